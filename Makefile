@@ -3,7 +3,7 @@
 # make soak    the long runs: chaos, seeds and damaged inputs, for an hour (MINUTES=10)
 # make lint    style and types
 # make wheel   dist/quorate_server-….whl; with COMPILED=1 for this platform, with hot modules compiled (minutes)
-# make bench   ours beside Apache's, in one run
+# make bench   ours beside Apache's, in one run; `make bench-deps` installs what all benchmarks need
 # make clean   remove what was built; ./data stays
 
 VENV := .venv
@@ -25,7 +25,7 @@ endif
 # pytest keeps the assertions that it has rewritten, also where the environment tells Python not to write bytecode
 test soak: export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: up test soak test-deps lint wheel bench clean
+.PHONY: up test soak test-deps lint wheel bench bench-deps clean
 
 up: $(VENV)/runtime.stamp
 	@$(BIN)/python -m compileall -q src/quorate
@@ -65,8 +65,11 @@ build/compiled: setup.py pyproject.toml $(shell find src -name '*.py')
 	QUORATE_USE_MYPYC=1 $(WHEEL) --wheel-dir build/wheel .
 	$(PIP) --no-deps --target $@ build/wheel/*.whl
 
-bench: $(VENV)/test.stamp test-deps
+bench-deps: $(VENV)/test.stamp test-deps
+	$(PIP) -r requirements/bench.txt
 	@$(BIN)/python -m compileall -q src/quorate
+
+bench: bench-deps
 	$(BIN)/python -m benchmarks.zookeeper $(ARGS)
 
 # Start-up time counts, so sources are compiled above even where the environment tells Python not to write bytecode.

@@ -25,14 +25,13 @@ from kafka.admin import KafkaAdminClient, NewTopic
 from tests.support.processes import ServerProcess, free_ports, wait_until
 from tests.support.raw import create_body, path_watch_body, set_body
 
+from benchmarks import report
 from quorate.binary import pack_buffer
 from quorate.kafka.protocol import Api, encode_request
 from quorate.kv import commands, wire
 from quorate.sentinel.resp import command
 from quorate.zookeeper.constants import Op
 
-DOCUMENT = Path(__file__).resolve().parents[1] / "docs" / "benchmarks.md"
-START, END = "<!-- tls: begin -->", "<!-- tls: end -->"
 PATIENCE = 60.0
 HOST = "127.0.0.1"
 CONNECTIONS = 16
@@ -278,10 +277,10 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=1.0, help="for each request, in each round")
     parser.add_argument("--only", default="", help="the ports whose names have this in them")
-    parser.add_argument("--write", action="store_true", help="put the table into docs/benchmarks.md")
-    arguments = parser.parse_args()
+    arguments = report.parse(parser)
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
+    machine = f"{report.machine(ssl.OPENSSL_VERSION)}; medians of {arguments.rounds} rounds of {arguments.seconds:g} s."
     lines = ["| port | request | plain, µs | TLS, µs | ratio |", "| --- | --- | ---: | ---: | ---: |"]
     with tempfile.TemporaryDirectory(prefix="quorate-tls-") as folder, servers(Path(folder)) as ports:
         fill(ports)
@@ -298,12 +297,10 @@ def main() -> None:
                 ratio = statistics.median(with_tls / without for without, with_tls in found)
                 lines.append(f"| {port.name} | {name} | {plain:.0f} | {secure:.0f} | {ratio:.2f} |")
                 print(lines[-1], file=sys.stderr, flush=True)
-    text = "\n".join(lines)
+    text = "\n".join([*lines, "", machine])
     print(text)
     if arguments.write:
-        document = DOCUMENT.read_text()
-        before, after = document.index(START) + len(START), document.index(END)
-        DOCUMENT.write_text(f"{document[:before]}\n{text}\n{document[after:]}")
+        report.write("tls", text)
 
 
 if __name__ == "__main__":

@@ -46,6 +46,8 @@ class Sample(NamedTuple):
     case: str
     kind: str
     figures: dict[str, float]
+    plotted: tuple[str, int] | None = None
+    """The panel of the plot, and the bytes of a record."""
 
 
 class Options(NamedTuple):
@@ -212,7 +214,8 @@ def load(subjects: Subjects, options: Options) -> Iterator[Sample]:
             case = f"{size:,} B, {partitions} partition{'s' if partitions > 1 else ''}, acks={acks}"
             name = f"load-{number}-{size}-{partitions}-{acks}"
             for work, figures in _loads(subjects[kind], name, partitions, size, acks, options.seconds):
-                yield Sample("load", f"{case}: {work}", kind, figures)
+                plotted = (work, size) if (partitions, acks) == (max(options.partitions), "all") else None
+                yield Sample("load", f"{case}: {work}", kind, figures, plotted)
     for kind, subject in subjects.items():
         yield Sample("load", "", kind, {"memory, after the load (MiB, largest node)": subject.memory()})
 

@@ -9,8 +9,6 @@ Samples go to build/kafka-benchmarks.json. Ends every process it started, also w
 
 import argparse
 import json
-import os
-import platform
 import signal
 import statistics
 import sys
@@ -22,10 +20,10 @@ from pathlib import Path
 
 from tests.support.kafka import APACHE, OURS, why_no_apache
 
+from benchmarks import report
 from benchmarks.kafka.parts import KINDS, PARTS, Options, Sample, Subject
 
 ROOT = Path(__file__).resolve().parents[2]
-DOCUMENT = ROOT / "docs" / "benchmarks.md"
 RESULTS = ROOT / "build" / "kafka-benchmarks.json"
 
 Rows = dict[str, dict[str, list[dict[str, float]]]]
@@ -42,8 +40,7 @@ def main() -> int:
     parser.add_argument("--partitions", default="1,12", help="of a load's topic")
     parser.add_argument("--kinds", default=",".join(KINDS), help="to measure one alone")
     parser.add_argument("--quick", action="store_true", help="one round, half a second, three partitions")
-    parser.add_argument("--write", action="store_true", help=f"put the tables into {DOCUMENT.name}")
-    arguments = parser.parse_args()
+    arguments = report.parse(parser)
     wanted = arguments.parts.split(",")
     if unknown := [name for name in wanted if name not in PARTS]:
         parser.error(f"unknown part {unknown[0]}: expected any of {', '.join(PARTS)}")
@@ -56,7 +53,8 @@ def main() -> int:
     sizes, partitions = (_numbers(text) for text in (arguments.sizes, arguments.partitions))
     last_begins = time.monotonic() + 60 * arguments.minutes
     options = Options(arguments.rounds, arguments.seconds, last_begins, sizes, partitions)
-    machine = _machine(options)
+    machine = report.machine("Apache Kafka 4.4.0 with the Java options of its start script")
+    machine += f"; medians of up to {options.rounds} rounds, {options.seconds:g} s a load."
     samples: dict[str, list[Sample]] = {}
     with tempfile.TemporaryDirectory(prefix="quorate-kafka-") as folder, ExitStack() as stack:
         subjects = {kind: stack.enter_context(Subject(kind, Path(folder))) for kind in arguments.kinds.split(",")}
@@ -73,7 +71,7 @@ def main() -> int:
             text = f"{_tables(found)}\n\n{machine}"
             print(f"{text}\n", flush=True)
             if arguments.write:
-                _write(part, text)
+                report.write(f"kafka {part}", text, _plot(found, options))
     return 0
 
 
@@ -81,11 +79,13 @@ def _numbers(text: str) -> Sequence[int]:
     return [int(word) for word in text.split(",")]
 
 
-def _write(part: str, text: str) -> None:
-    start, end = f"<!-- kafka {part}: begin -->", f"<!-- kafka {part}: end -->"
-    document = DOCUMENT.read_text()
-    before, after = document.index(start) + len(start), document.index(end)
-    DOCUMENT.write_text(f"{document[:before]}\n{text}\n{document[after:]}")
+def _plot(samples: list[Sample], options: Options) -> report.Plot:
+    points = []
+    for sample in samples:
+        if sample.plotted is not None:
+            panel, size = sample.plotted
+            points.append(report.Point(panel, sample.kind, size, sample.figures["per_second"] * size / 1e6))
+    return report.Plot(f"bytes of a record ({max(options.partitions)} partitions, acks=all)", "MB per second", points)
 
 
 def _tables(samples: list[Sample]) -> str:
@@ -134,13 +134,6 @@ def _shown(value: float | None) -> str:
 
 def _ratio(ours: float | None, theirs: float | None) -> str:
     return f"{ours / theirs:.2f}" if ours is not None and theirs else "-"
-
-
-def _machine(options: Options) -> str:
-    return (
-        f"{os.cpu_count()} cores, Linux {platform.release()}, Python {platform.python_version()}, Apache Kafka 4.4.0 with the Java options of its start script; load average"
-        f" {os.getloadavg()[0]:.1f} when the run began; medians of up to {options.rounds} rounds, {options.seconds:g} s a load."
-    )
 
 
 if __name__ == "__main__":

@@ -7,8 +7,6 @@ goload/go.mod pins; ``make build/compiled COMPILED=1`` builds the compiled store
 
 import argparse
 import json
-import os
-import platform
 import signal
 import statistics
 import subprocess
@@ -25,12 +23,12 @@ import psutil
 from tests.support.kvcluster import KvCluster
 from tests.support.processes import free_ports
 
+from benchmarks import report
+
 ROOT = Path(__file__).resolve().parents[2]
-DOCUMENT = ROOT / "docs" / "benchmarks.md"
 RESULTS = ROOT / "build" / "kv-benchmarks.json"
 GO_LOAD = ROOT / "build" / "goload"
 ETCD = ROOT / "build" / "etcd"
-START, END = "<!-- kv: begin -->", "<!-- kv: end -->"
 PACKAGES = {"pure": ROOT / "src", "compiled": ROOT / "build" / "compiled"}
 THEIRS = "etcd"
 PATIENCE = 30.0
@@ -146,8 +144,7 @@ def main() -> int:
     parser.add_argument("--loads", default="put,get,mixed,cas", help="any of %(default)s")
     parser.add_argument("--clients", type=int, default=0, help="only loads with so many")
     parser.add_argument("--etcd", type=Path, default=ETCD, help="the program to compare with; if not given it is built")
-    parser.add_argument("--write", action="store_true", help="put the table into docs/benchmarks.md")
-    arguments = parser.parse_args()
+    arguments = report.parse(parser)
     stores = arguments.stores.split(",")
     if "compiled" in stores and not list(PACKAGES["compiled"].glob("quorate/kv/*.so")):
         parser.error(f"{PACKAGES['compiled']} holds no compiled store: run `make build/compiled COMPILED=1`")
@@ -162,7 +159,7 @@ def main() -> int:
         for load in LOADS
         if load[0] in arguments.loads.split(",") and arguments.clients in (0, load[1])
     }
-    began = os.getloadavg()[0]
+    machine = report.machine(_version(arguments.etcd)) if THEIRS in stores else report.machine()
     with tempfile.TemporaryDirectory(dir=RESULTS.parent) as folder, ExitStack() as stack:
         clusters: dict[str, Etcd | KvCluster] = {}
         for store in stores:
@@ -181,17 +178,12 @@ def main() -> int:
                     found[store].append(figures)
                     shown = {name: round(value, 3) for name, value in figures.items()}
                     print(f"# {store} {load} {shown}", file=sys.stderr, flush=True)
-    machine = _machine(arguments.etcd if THEIRS in stores else None)
-    measured = (
-        f"load average {began:.1f} when the run began; medians of {arguments.rounds} rounds of {arguments.seconds:g} s."
-    )
+    measured = f"medians of {arguments.rounds} rounds of {arguments.seconds:g} s."
     text = f"{machine}; {measured}\n\nEach cell: {' / '.join(stores)}. {_EXPLAINED}\n\n{_table(samples)}"
     RESULTS.write_text(json.dumps([[*load, found] for load, found in samples.items()], indent=1))
     print(text)
     if arguments.write:
-        document = DOCUMENT.read_text()
-        before, after = document.index(START) + len(START), document.index(END)
-        DOCUMENT.write_text(f"{document[:before]}\n{text}\n{document[after:]}")
+        report.write("kv", text, _plot(samples))
     return 0
 
 
@@ -246,14 +238,20 @@ def _table(samples: Samples) -> str:
     return "\n".join(lines)
 
 
-def _machine(etcd: Path | None) -> str:
-    cpuinfo = Path("/proc/cpuinfo").read_text().splitlines()
-    model = next((line.partition(": ")[2].strip() for line in cpuinfo if "model name" in line), "unknown")
-    machine = f"{os.cpu_count()} cores ({model}), Linux {platform.release()}, Python {platform.python_version()}"
-    if etcd is not None:
-        version = subprocess.run([str(etcd), "--version"], capture_output=True, text=True, check=True).stdout
-        machine += f", etcd {version.splitlines()[0].split()[-1]}"
-    return machine
+def _plot(samples: Samples) -> report.Plot:
+    points = [
+        report.Point(work, store if store == THEIRS else f"ours, {store}", clients, found["per_second"])
+        for (work, clients, _), stores in samples.items()
+        if work in ("put", "get")
+        for store, runs in stores.items()
+        for found in runs
+    ]
+    return report.Plot("clients", "operations per second", points)
+
+
+def _version(etcd: Path) -> str:
+    said = subprocess.run([str(etcd), "--version"], capture_output=True, text=True, check=True).stdout
+    return f"etcd {said.splitlines()[0].split()[-1]}"
 
 
 if __name__ == "__main__":

@@ -6,8 +6,6 @@ docs/benchmarks.md. Ends every process it started, also when interrupted.
 
 import argparse
 import json
-import os
-import platform
 import signal
 import statistics
 import subprocess
@@ -21,12 +19,11 @@ from typing import Any, Final, NamedTuple
 from tests.support.consul import why_no_consul
 from tests.support.eureka import why_no_eureka
 
+from benchmarks import report
 from benchmarks.registry.servers import CONSUL, EUREKA, OURS, Server, start
 
 ROOT: Final = Path(__file__).resolve().parents[2]
-DOCUMENT: Final = ROOT / "docs" / "benchmarks.md"
 RESULTS: Final = ROOT / "build" / "registry-benchmarks.json"
-START, END = "<!-- registry: begin -->", "<!-- registry: end -->"
 SETTLED_SECONDS: Final = 2.0
 WEB: Final = 10
 """Instances of the service that is read."""
@@ -167,14 +164,14 @@ def main() -> int:
     parser.add_argument("--watchers", type=int, nargs="*", default=[1_000, 10_000])
     parser.add_argument("--only", choices=(CONSUL, EUREKA), help="one API")
     parser.add_argument("--ours-only", action="store_true")
-    parser.add_argument("--write", action="store_true", help="put the tables into docs/benchmarks.md")
-    arguments = parser.parse_args()
+    arguments = report.parse(parser)
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
     problem = "" if arguments.ours_only else why_no_consul() or why_no_eureka()
     if problem:
         raise SystemExit(problem)
     RESULTS.parent.mkdir(exist_ok=True)
+    machine = f"{report.machine()}; medians of {arguments.rounds} rounds of {arguments.seconds:g} s."
     apis = {CONSUL: OF_CONSUL, EUREKA: OF_EUREKA}
     samples: dict[str, dict[str, list[Found]]] = {name: {} for name in apis if arguments.only in (None, name)}
     with tempfile.TemporaryDirectory(dir=RESULTS.parent) as folder:
@@ -197,12 +194,10 @@ def main() -> int:
                         flush=True,
                     )
     RESULTS.write_text(json.dumps(samples, indent=1, ensure_ascii=False))
-    text = "\n\n".join([_machine(arguments), *[_table(name, kinds) for name, kinds in samples.items()]])
+    text = "\n\n".join([machine, *[_table(name, kinds) for name, kinds in samples.items()]])
     print(text)
     if arguments.write:
-        document = DOCUMENT.read_text()
-        before, after = document.index(START) + len(START), document.index(END)
-        DOCUMENT.write_text(f"{document[:before]}\n{text}\n{document[after:]}")
+        report.write("registry", text, _plot(samples.get(CONSUL, {}), arguments.watchers))
     return 0
 
 
@@ -224,13 +219,15 @@ def _shown(value: float) -> str:
     return f"{value:,.0f}" if value >= 100 else f"{value:.1f}"
 
 
-def _machine(arguments: argparse.Namespace) -> str:
-    cpuinfo = Path("/proc/cpuinfo").read_text().splitlines()
-    model = next((line.partition(": ")[2].strip() for line in cpuinfo if "model name" in line), "unknown")
-    return (
-        f"{os.cpu_count()} cores ({model}), Linux {platform.release()}, Python {platform.python_version()}; load average {os.getloadavg()[0]:.1f} when the table"
-        f" was made; medians of {arguments.rounds} rounds of {arguments.seconds:g} s."
-    )
+def _plot(kinds: dict[str, list[Found]], watchers: list[int]) -> report.Plot:
+    points = [
+        report.Point(f"to the {which} watcher", kind, count, found[f"{count:,} watchers: ms to the {which}"])
+        for which in ("median", "last")
+        for kind, runs in kinds.items()
+        for found in runs
+        for count in watchers
+    ]
+    return report.Plot("watchers", "milliseconds from a change", points)
 
 
 if __name__ == "__main__":

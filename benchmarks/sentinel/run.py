@@ -8,17 +8,15 @@
 """
 
 import argparse
-import os
-import platform
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
 from tests.support.redis import OURS, REDIS, why_no
 
+from benchmarks import report
 from benchmarks.sentinel import failover, footprint, losses
 
-DOCUMENT = Path(__file__).resolve().parents[2] / "docs" / "benchmarks.md"
 KINDS = (OURS, REDIS)
 DOWN_AFTER_MS = (200, 500, 1000)
 MASTERS = (1, 100, 1000)
@@ -30,25 +28,26 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=0, help="of each kind and setting (default: 10, losses 3)")
     parser.add_argument("--down-after", type=int, nargs="+", default=DOWN_AFTER_MS, help="milliseconds")
     parser.add_argument("--masters", type=int, nargs="+", default=MASTERS, help="how many, for footprint")
-    parser.add_argument("--write", action="store_true", help=f"put the table into {DOCUMENT.name}")
-    arguments = parser.parse_args()
+    arguments = report.parse(parser)
     if reason := why_no(REDIS):
         raise SystemExit(reason)
+    machine = report.machine("Redis 7.0.15")
     with tempfile.TemporaryDirectory(prefix="quorate-sentinel-") as name:
         folder = Path(name)
-        work: dict[str, Callable[[], str]] = {
+        work: dict[str, Callable[[], tuple[str, report.Plot | None]]] = {
             "failover": lambda: _failover(arguments.rounds or 10, arguments.down_after, folder),
-            "footprint": lambda: footprint.table(footprint.measure(KINDS, arguments.masters, folder)),
-            "losses": lambda: losses.table(losses.measure(arguments.rounds or 3, folder)),
+            "footprint": lambda: _footprint(arguments.masters, folder),
+            "losses": lambda: (losses.table(losses.measure(arguments.rounds or 3, folder)), None),
         }
-        text = f"{work[arguments.what]()}\n\n{_machine()}"
+        table, plot = work[arguments.what]()
+    text = f"{table}\n\n{machine}."
     print(text)
     if arguments.write:
-        _write(arguments.what, text)
+        report.write(f"sentinel {arguments.what}", text, plot)
     return 0
 
 
-def _failover(rounds: int, down_after_ms: list[int], folder: Path) -> str:
+def _failover(rounds: int, down_after_ms: list[int], folder: Path) -> tuple[str, report.Plot]:
     """Two batches of each kind, in turn, so that both have the same of what else the machine does."""
     found: dict[int, dict[str, list[failover.Round]]] = {}
     for milliseconds in down_after_ms:
@@ -58,21 +57,24 @@ def _failover(rounds: int, down_after_ms: list[int], folder: Path) -> str:
                 if count:
                     place = folder / f"{milliseconds}-{batch}-{kind}"
                     failover.measure(kind, milliseconds, count, place, kinds[kind])
-    return failover.table(found)
+    points = [
+        report.Point("from kill -9 to the next write", kind, milliseconds, one.written * 1000)
+        for milliseconds, kinds in found.items()
+        for kind, measured in kinds.items()
+        for one in measured
+    ]
+    return failover.table(found), report.Plot("down-after-milliseconds", "milliseconds", points)
 
 
-def _machine() -> str:
-    return (
-        f"{os.cpu_count()} cores, Linux {platform.release()}, Python {platform.python_version()}, Redis 7.0.15; load average {os.getloadavg()[0]:.1f}"
-        " when the table was made."
-    )
-
-
-def _write(what: str, text: str) -> None:
-    start, end = f"<!-- sentinel {what}: begin -->", f"<!-- sentinel {what}: end -->"
-    document = DOCUMENT.read_text()
-    before, after = document.index(start) + len(start), document.index(end)
-    DOCUMENT.write_text(f"{document[:before]}\n{text}\n{document[after:]}")
+def _footprint(masters: list[int], folder: Path) -> tuple[str, report.Plot]:
+    found = footprint.measure(KINDS, masters, folder)
+    points = [
+        report.Point(panel, kind, count, value)
+        for count, needs in found.items()
+        for kind, need in needs.items()
+        for panel, value in (("memory, MB", need.megabytes), ("CPU, % of a core", need.cpu))
+    ]
+    return footprint.table(found), report.Plot("masters", "cost of one sentinel", points)
 
 
 if __name__ == "__main__":

@@ -11,6 +11,7 @@ import signal
 import sys
 import time
 
+from benchmarks import report
 from benchmarks.transactions import tables
 from benchmarks.transactions.servers import Numbers, Servers, drive, make_folder, remove_folders
 from benchmarks.transactions.slowsync import SlowSync
@@ -100,8 +101,7 @@ def main() -> int:
     parser.add_argument("--binlog", action="store_true", help="MariaDB writes a binary log, and syncs it")
     parser.add_argument("--modes", default="", help=f"only these of {', '.join((*THREADS, *ASYNC))}")
     parser.add_argument("--markdown", action="store_true", help="print the tables as docs/benchmarks.md has them")
-    parser.add_argument("--write", action="store_true", help="put the tables into docs/benchmarks.md")
-    arguments = parser.parse_args()
+    arguments = report.parse(parser)
     arguments.modes = [mode for mode in arguments.modes.split(",") if mode]
     unknown = [mode for mode in arguments.modes if mode not in (*THREADS, *ASYNC)]
     if unknown:
@@ -110,6 +110,7 @@ def main() -> int:
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
     began = time.monotonic()
+    points: list[report.Point] = []
     try:
         text = [tables.machine(arguments)]
         if workers:
@@ -119,6 +120,7 @@ def main() -> int:
                 wanted = loads(arguments, workers, False)
                 samples = measure(servers, wanted, arguments.rounds, arguments.seconds)
             text += tables.speed(samples)
+            points += tables.points("this disk", samples)
         if arguments.slow_ms and slow_workers:
             folder = make_folder("slow")
             slow = SlowSync(make_folder("library"))
@@ -129,13 +131,14 @@ def main() -> int:
                 slowed = measure(servers, wanted, arguments.rounds, max(arguments.seconds, 1.0))
             slow.close()
             text += tables.slowed(slowed, counted, arguments.slow_ms, arguments.binlog)
+            points += tables.points(f"every flush {arguments.slow_ms:g} ms slower", slowed)
     finally:
         remove_folders()
     print(f"# {time.monotonic() - began:.0f} s", file=sys.stderr)
     shown = "\n\n".join(text)
     print(shown if arguments.markdown else tables.plain(shown))
     if arguments.write:
-        tables.rewrite(shown)
+        report.write("transactions", shown, report.Plot("workers", "transactions per second", points))
     return 0
 
 

@@ -1,15 +1,13 @@
 """What is shown of a run."""
 
 import argparse
-import os
-import platform
 import statistics
 import subprocess
 from collections.abc import Callable, Sequence
-from pathlib import Path
 
 from tests.support.databases import MariaDB, Postgres
 
+from benchmarks import report
 from benchmarks.transactions.servers import Numbers
 
 Load = tuple[str, int, int]
@@ -17,8 +15,6 @@ Load = tuple[str, int, int]
 Samples = dict[Load, list[Numbers]]
 """One for each round."""
 
-DOCUMENT = Path(__file__).resolve().parents[2] / "docs" / "benchmarks.md"
-_START, _END = "<!-- transactions: begin -->", "<!-- transactions: end -->"
 
 THREADS = ("alone", "dual", "hand", "hand-log", "local", "early", "replicated", "replicated-early")
 ASYNC = ("aio-hand", "aio-local", "aio-early", "aio-replicated")
@@ -201,26 +197,24 @@ def _slow_row(samples: Samples, load: Load) -> list[str]:
 
 
 def machine(arguments: argparse.Namespace) -> str:
-    cpuinfo = Path("/proc/cpuinfo").read_text().splitlines()
-    model = next((line.partition(": ")[2].strip() for line in cpuinfo if "model name" in line), "unknown")
-
     def version(find: Callable[[str], str], program: str) -> str:
         said = subprocess.run([find(program), "--version"], capture_output=True, text=True).stdout.split()
         return next((word for word in said if word[0].isdigit()), "unknown")
 
-    return (
-        f"{os.cpu_count()} cores ({model}), Linux {platform.release()}, Python {platform.python_version()},"
-        f" PostgreSQL {version(Postgres.program, 'postgres')}, MariaDB {version(MariaDB.program, 'mariadbd')}"
-        f" (binary log {'on, synced' if arguments.binlog else 'off'});"
-        f" load average {os.getloadavg()[0]:.1f} when the run began; {arguments.rounds} rounds of slices of {arguments.seconds:g} s."
-    )
+    postgres = f"PostgreSQL {version(Postgres.program, 'postgres')}"
+    binlog = "on, synced" if arguments.binlog else "off"
+    mariadb = f"MariaDB {version(MariaDB.program, 'mariadbd')} (binary log {binlog})"
+    return f"{report.machine(postgres, mariadb)}; {arguments.rounds} rounds of slices of {arguments.seconds:g} s."
 
 
-def rewrite(text: str) -> None:
-    """In docs/benchmarks.md, in the place of the tables there."""
-    document = DOCUMENT.read_text()
-    before, after = document.index(_START) + len(_START), document.index(_END)
-    DOCUMENT.write_text(f"{document[:before]}\n{text}\n{document[after:]}")
+def points(panel: str, samples: Samples) -> list[report.Point]:
+    """Throughput of the threads of one process, for the plot."""
+    return [
+        report.Point(panel, NAMES[mode].replace("**", ""), workers, numbers["per_second"])
+        for (mode, workers, processes), rounds in samples.items()
+        if processes == 1 and mode in ("hand", "hand-log", "local", "replicated")
+        for numbers in rounds
+    ]
 
 
 def plain(text: str) -> str:

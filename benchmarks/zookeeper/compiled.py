@@ -16,9 +16,7 @@ from pathlib import Path
 from tests.support.ensembles import OURS, Ensemble
 
 from benchmarks.zookeeper import generator
-from benchmarks.zookeeper.parts import SETTINGS, where
-
-WORKLOADS = ("get", "set", "create")
+from benchmarks.zookeeper.parts import SETTINGS, WORKLOADS, where
 
 
 def main() -> int:

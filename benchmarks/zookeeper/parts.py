@@ -26,6 +26,9 @@ JAVA_HEAP = ""
 """Java's default (a quarter of the machine's memory at most), as a user would run it."""
 MANY = 10_000
 RECOVERIES = 5
+WORKLOADS = ("get", "set", "create")
+PLOTTED_DEPTH = 10
+"""Requests in flight on each connection, in the loads that the plot shows."""
 
 
 class Sample(NamedTuple):
@@ -35,6 +38,8 @@ class Sample(NamedTuple):
     case: str
     kind: str
     figures: dict[str, float]
+    plotted: tuple[str, int] | None = None
+    """The panel of the plot, and the number of connections."""
 
 
 def turns(rounds: int) -> Iterator[str]:
@@ -118,12 +123,9 @@ def start(arguments: argparse.Namespace) -> Iterator[Sample]:
 def load_cases(quick: bool) -> list[tuple[str, int, int, int]]:
     """(workload, connections, in flight on each, payload in bytes)."""
     if quick:
-        return [(name, 16, depth, 100) for name in ("get", "set", "create") for depth in (1, 10)]
+        return [(name, 16, depth, 100) for name in WORKLOADS for depth in (1, 10)]
     cases = [
-        (name, connections, depth, 100)
-        for name in ("get", "set", "create")
-        for connections in (1, 16, 64)
-        for depth in (1, 10, 100)
+        (name, connections, depth, 100) for name in WORKLOADS for connections in (1, 16, 64) for depth in (1, 10, 100)
     ]
     return [*cases, ("set", 16, 10, 1024), ("exists", 16, 10, 100), ("ping", 16, 10, 100)]
 
@@ -134,10 +136,12 @@ def load(arguments: argparse.Namespace) -> Iterator[Sample]:
         with ensemble(OURS, members) as ours, ensemble(THEIRS, members) as theirs:
             pairs = {OURS: ours, THEIRS: theirs}
             for servers in pairs.values():  # Java's compiler needs some seconds of load before its code is fast
-                for workload in ("get", "set", "create"):
+                for workload in WORKLOADS:
                     generator(servers).run(workload, 16, 10, 100, 0, arguments.warm_up)
             for workload, connections, depth, payload in load_cases(arguments.quick):
                 case = f"{where(members)}: {workload} {payload} B, {connections} × {depth}"
+                shown = workload in WORKLOADS and (depth, payload) == (PLOTTED_DEPTH, 100)
+                plotted = (f"{where(members)}: {workload}", connections) if shown else None
                 for kind in turns(arguments.rounds):
                     wanted = (workload, connections, depth, payload, min(0.3, arguments.seconds), arguments.seconds)
                     try:
@@ -152,7 +156,7 @@ def load(arguments: argparse.Namespace) -> Iterator[Sample]:
                         figures = generator(pairs[kind]).run(*wanted)
                     # CPU times come in ticks of 10 ms
                     figures["per_cpu"] = figures["operations"] / max(figures["server_cpu"], 0.01)
-                    yield Sample("load", case, kind, figures)
+                    yield Sample("load", case, kind, figures, plotted)
             for kind, servers in pairs.items():
                 label = f"{where(members)}: memory after the load (MiB, largest member)"
                 yield Sample("memory", "", kind, {label: resident(servers)})

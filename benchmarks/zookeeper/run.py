@@ -6,16 +6,14 @@
 import argparse
 import json
 import os
-import platform
 import resource
 import signal
 import sys
 import time
-from pathlib import Path
 
+from benchmarks import report
 from benchmarks.zookeeper import generator, parts, tables
 
-DOCUMENT = generator.ROOT / "docs" / "benchmarks.md"
 RESULTS = generator.ROOT / "build" / "zookeeper-benchmarks.json"
 
 
@@ -27,8 +25,7 @@ def main() -> int:
     parser.add_argument("--warm-up", type=float, default=3.0, help="seconds of load before the first counted one")
     parser.add_argument("--nodes", default="100000", help="numbers of nodes, with commas between")
     parser.add_argument("--quick", action="store_true", help="one round, one second, fewer loads")
-    parser.add_argument("--write", action="store_true", help="put the tables into docs/benchmarks.md")
-    arguments = parser.parse_args()
+    arguments = report.parse(parser)
     if arguments.quick:
         arguments.rounds, arguments.seconds, arguments.warm_up = 1, 1.0, 1.0
     for number in (signal.SIGINT, signal.SIGTERM):  # a shell's background job ignores SIGINT unless told otherwise
@@ -39,7 +36,7 @@ def main() -> int:
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))  # the servers inherit it
     cores = os.cpu_count() or 1
-    machine = _machine(arguments)
+    machine = f"{report.machine()}; {arguments.rounds} rounds of {arguments.seconds:g} s. Java's heap: {parts.JAVA_HEAP or 'its default'}."
     samples: list[parts.Sample] = []
     status = 0
     try:
@@ -62,18 +59,8 @@ def main() -> int:
     text = f"{machine}\n\n{tables.tables(samples)}"
     print(text)
     if arguments.write and status == 0:
-        tables.rewrite(DOCUMENT, text)
+        report.write("zookeeper", text, tables.plot(samples))
     return status
-
-
-def _machine(arguments: argparse.Namespace) -> str:
-    cpuinfo = Path("/proc/cpuinfo").read_text().splitlines()
-    model = next((line.partition(": ")[2].strip() for line in cpuinfo if "model name" in line), "unknown")
-    return (
-        f"{os.cpu_count()} cores ({model}), Linux {platform.release()}, Python {platform.python_version()}; load average"
-        f" {os.getloadavg()[0]:.1f} when the run began; {arguments.rounds} rounds of {arguments.seconds:g} s."
-        f" Java's heap: {parts.JAVA_HEAP or 'its default'}."
-    )
 
 
 if __name__ == "__main__":

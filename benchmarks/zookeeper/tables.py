@@ -1,14 +1,12 @@
-"""Medians of samples, and their tables in markdown between two markers of a document."""
+"""Medians of samples, their tables in markdown, and their plot."""
 
 import statistics
 from collections.abc import Iterable, Sequence
-from pathlib import Path
 
 from tests.support.ensembles import OURS, THEIRS
 
-from benchmarks.zookeeper.parts import MANY, Sample
-
-START, END = "<!-- tables: begin -->", "<!-- tables: end -->"
+from benchmarks import report
+from benchmarks.zookeeper.parts import MANY, PLOTTED_DEPTH, Sample
 
 TITLES = {
     "start": "Start",
@@ -90,11 +88,11 @@ def _number(value: float | None) -> str:
     return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.2f}"
 
 
-def rewrite(document: Path, text: str) -> None:
-    """Put ``text`` between the markers. Raises ValueError if the document lacks them."""
-    whole = document.read_text()
-    before, begin, rest = whole.partition(START)
-    _, end, after = rest.partition(END)
-    if not begin or not end:
-        raise ValueError(f"{document}: expected the markers {START} and {END}")
-    document.write_text(f"{before}{START}\n\n{text}\n\n{END}{after}")
+def plot(samples: Sequence[Sample]) -> report.Plot:
+    points = []
+    for sample in samples:
+        if sample.plotted is not None:
+            panel, connections = sample.plotted
+            line = "ours" if sample.kind == OURS else "Apache 3.8"
+            points.append(report.Point(panel, line, connections, sample.figures["rate"]))
+    return report.Plot(f"connections, each with {PLOTTED_DEPTH} requests in flight", "operations per second", points)

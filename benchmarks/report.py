@@ -1,0 +1,102 @@
+"""What all benchmarks report alike: the machine, and their section of docs/benchmarks.md with its plot."""
+
+import argparse
+import os
+import platform
+import statistics
+from collections.abc import Sequence
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any, NamedTuple
+
+DOCUMENT = Path(__file__).resolve().parents[1] / "docs" / "benchmarks.md"
+_COLUMNS = 3
+_MARKERS = "os^Dv"
+
+
+class Point(NamedTuple):
+    """One measurement. A line goes through the medians of the points that have the same ``x``."""
+
+    panel: str
+    line: str
+    x: int
+    y: float
+
+
+class Plot(NamedTuple):
+    """``x`` and ``y``: the labels of the axes, with their units."""
+
+    x: str
+    y: str
+    points: Sequence[Point]
+
+
+def machine(*programs: str) -> str:
+    """The machine and its load, in a sentence without its end. Call it before the first load. ``programs``: names with versions."""
+    cpuinfo = Path("/proc/cpuinfo").read_text().splitlines()
+    model = next((line.partition(": ")[2].strip() for line in cpuinfo if "model name" in line), "unknown")
+    parts = [f"{os.cpu_count()} cores ({model})", f"Linux {platform.release()}", f"Python {platform.python_version()}"]
+    return f"{', '.join([*parts, *programs])}; load average {os.getloadavg()[0]:.1f} when the run began"
+
+
+def parse(parser: argparse.ArgumentParser) -> argparse.Namespace:
+    """The command line, with ``--write``. A run that could not draw its plot is refused before it measures."""
+    parser.add_argument("--write", action="store_true", help="put the results into docs/benchmarks.md")
+    arguments = parser.parse_args()
+    if arguments.write and find_spec("matplotlib") is None:
+        parser.error("--write needs matplotlib for its plots: run `make bench-deps`")
+    return arguments
+
+
+def write(section: str, text: str, plot: Plot | None = None) -> None:
+    """Replace what stands between the section's markers. Raises ValueError if the document lacks them."""
+    start, end = f"<!-- {section}: begin -->", f"<!-- {section}: end -->"
+    before, _, rest = DOCUMENT.read_text().partition(start)
+    _, found, after = rest.partition(end)
+    if not found:
+        raise ValueError(f"{DOCUMENT}: expected the markers {start} and {end}")
+    if plot is not None and plot.points:
+        image = f"images/benchmark-{section.replace(' ', '-')}.svg"
+        _draw(plot, DOCUMENT.parent / image)
+        text = f"![{plot.y} over {plot.x}]({image})\n\n{text}"
+    DOCUMENT.write_text(f"{before}{start}\n{text}\n{end}{after}")
+
+
+def _draw(plot: Plot, path: Path) -> None:
+    from matplotlib import rc_context
+    from matplotlib.figure import Figure
+
+    panels = list(dict.fromkeys(point.panel for point in plot.points))
+    lines = list(dict.fromkeys(point.line for point in plot.points))
+    rows = -(-len(panels) // _COLUMNS)
+    columns = -(-len(panels) // rows)
+    # text stays text, and the same figures give the same file
+    with rc_context({"svg.fonttype": "none", "svg.hashsalt": "quorate", "font.size": 8}):
+        figure = Figure(figsize=(1 + 3 * columns, 0.8 + 2.2 * rows), layout="constrained")
+        drawn: dict[str, Any] = {}
+        for number, panel in enumerate(panels, 1):
+            axes = figure.add_subplot(rows, columns, number, title=panel, xscale="log")
+            drawn |= _panel(axes, lines, [point for point in plot.points if point.panel == panel])
+        figure.supxlabel(plot.x)
+        figure.supylabel(plot.y)
+        figure.legend(list(drawn.values()), list(drawn), loc="outside upper center", ncols=len(drawn), frameon=False)
+        figure.savefig(path, metadata={"Date": None, "Creator": None})
+
+
+def _panel(axes: Any, lines: list[str], points: list[Point]) -> dict[str, Any]:
+    """Medians as lines, and the range of the rounds as bands. Returns the lines that were drawn, by name."""
+    drawn = {}
+    for number, line in enumerate(lines):
+        xs = sorted({point.x for point in points if point.line == line})
+        rounds = [[point.y for point in points if (point.line, point.x) == (line, x)] for x in xs]
+        if xs:
+            colour, marker = f"C{number}", _MARKERS[number % len(_MARKERS)]
+            (drawn[line],) = axes.plot(xs, list(map(statistics.median, rounds)), color=colour, marker=marker, ms=4)
+            axes.fill_between(xs, list(map(min, rounds)), list(map(max, rounds)), color=colour, alpha=0.15, lw=0)
+    ticks = sorted({point.x for point in points})
+    axes.set_xticks(ticks, [f"{x:,}" for x in ticks])
+    axes.minorticks_off()
+    axes.set_ylim(bottom=0)
+    axes.yaxis.set_major_formatter("{x:,.10g}")
+    axes.grid(alpha=0.3)
+    return drawn
