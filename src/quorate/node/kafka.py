@@ -14,7 +14,7 @@ from quorate.kafka.node import KafkaNode
 from quorate.kafka.worlds import Worlds
 from quorate.node import exposure
 from quorate.node.exposure import OpenPort
-from quorate.runtime import loop
+from quorate.runtime import allocator, loop
 from quorate.runtime.environment import Listener
 from quorate.runtime.files import FileDisk
 from quorate.runtime.network import AsyncioEnvironment
@@ -25,6 +25,8 @@ log = logging.getLogger(__name__)
 
 _STOP_TIMEOUT_S = 80.0
 """Thousands of logs take their time to be synced. Service managers have 90 seconds of patience."""
+_KEPT_BYTES = 32 << 20
+"""Of freed memory. A follower's fetch brings up to 10 MiB by default, in pieces that are then joined."""
 _SCRAPERS = 32
 """Connections for metrics."""
 _LOCK = ".lock"
@@ -33,6 +35,7 @@ _LOCK = ".lock"
 
 def run(config: ServerConfig) -> int:
     """Serve until SIGTERM or SIGINT; the exit status. Raises UsageError, StorageError, CorruptionError."""
+    allocator.keep_freed(_KEPT_BYTES)
     return loop.run(lambda env: KafkaProcess(env, config).stop, _STOP_TIMEOUT_S)
 
 

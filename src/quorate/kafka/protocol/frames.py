@@ -18,7 +18,7 @@ class Frames:
 
     def __init__(self, max_bytes: int) -> None:
         self._max = max_bytes
-        self._pieces: list[bytes] = []
+        self._pieces: list[bytes | memoryview] = []
         """Of the frame that is incomplete, or of its length."""
         self._missing = 0
         """Bytes of that frame that are to come; 0 while its length is not known."""
@@ -38,13 +38,13 @@ class Frames:
                 self._pieces.append(data)
                 self._missing -= end
                 return
-            self._pieces.append(data if end == missing else data[:missing])
+            self._pieces.append(memoryview(data)[:missing])
             self.whole.append(b"".join(self._pieces))
             self._pieces = []
             self._missing = 0
             at = missing
         elif self._pieces:
-            data = self._pieces.pop() + data
+            data = bytes(self._pieces.pop()) + data
             end = len(data)
         while end - at >= 4:
             (size,) = _LENGTH.unpack_from(data, at)
@@ -53,7 +53,7 @@ class Frames:
             at += 4
             if end - at < size:
                 if at < end:
-                    self._pieces.append(data[at:])
+                    self._pieces.append(memoryview(data)[at:])
                 self._missing = size - (end - at)
                 return
             self.whole.append(data[at : at + size])
