@@ -207,6 +207,23 @@ def test_a_backup_that_is_not_whole_is_no_empty_ensemble(tmp_path: Path) -> None
     assert "has no whole snapshot" in quorate("restore", "zookeeper", new, backup, status=2)
 
 
+def test_a_backup_that_is_not_whole_is_no_empty_store(tmp_path: Path) -> None:
+    (tmp_path / "backup/groups/1").mkdir(parents=True)
+    file = tmp_path / "1.toml"
+    file.write_text(KvCluster(tmp_path, 1, started=False).configuration(1, False))
+    assert "groups/1 has no snapshot" in quorate("restore", "kv", file, tmp_path / "backup", status=2)
+    assert not (tmp_path / "kv/1/data/groups").exists()
+
+
+def test_a_data_folder_may_be_relative_and_new(tmp_path: Path) -> None:
+    with Ensemble(["quorate"], tmp_path / "old") as old:
+        quorate("backup", "zookeeper", old.members[0].config, tmp_path / "backup")
+    (tmp_path / "zoo.cfg").write_text(f"dataDir=data\nclientPort={free_ports(1)[0]}\n")
+    command = [sys.executable, "-m", "quorate", "restore", "zookeeper", "zoo.cfg", "backup"]
+    subprocess.run(command, cwd=tmp_path, check=True, timeout=PATIENCE)
+    assert list(tmp_path.glob("data/version-2/snapshot.*"))
+
+
 @pytest.mark.parametrize("snapshots", [False, True])
 def test_a_copy_of_a_store_members_folder(tmp_path: Path, snapshots: bool) -> None:
     for name in ("old", "new"):

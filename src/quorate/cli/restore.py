@@ -141,6 +141,8 @@ def _kv(file: str, backup: str, times: int) -> str:
             index, _, commands = stopped.read(
                 disk, number, logs.get(number, journal.GroupLog()), restorer, f"{backup}/"
             )
+            if not index and not snapshots.indices(disk, number):
+                raise UsageError(f"{backup}/{snapshots.folder_of(number)} has no snapshot and no log, expected one")
             machine = restorer.machine
             for command in commands:
                 machine.apply(command)

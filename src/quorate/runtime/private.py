@@ -146,6 +146,7 @@ def act_for_owner(folder: str) -> None:
     """Root gives up its rights for those of the folder's owner, or of that of the one it is to be made in: or else the owner's server could not open what is made there."""
     if os.geteuid() != 0:
         return
+    folder = os.path.abspath(folder)
     while not os.path.isdir(folder):
         folder = os.path.dirname(folder)
     owner = os.stat(folder)
