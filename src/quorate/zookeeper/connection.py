@@ -476,7 +476,7 @@ class ClientConnection:
             server.timings.preparing += (now() - started) * (server.outstanding - outstanding) // count
         if out and not self._dirty:
             self.flush()
-        if len(pending) > PENDING_MAX or server.overloaded:
+        if (len(pending) > PENDING_MAX or server.overloaded) and not self._throttled:
             server.throttle(self)
 
     def _yields(self) -> bool:

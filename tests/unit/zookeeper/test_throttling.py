@@ -1,0 +1,38 @@
+"""A client whose requests wait behind a write that is not committed."""
+
+import struct
+from types import SimpleNamespace
+from typing import cast
+
+from tests.support.clock import Clock
+from tests.support.line import Line
+from tests.support.raw import path_watch_body, set_body
+
+from quorate.binary import pack_buffer, pack_string
+from quorate.zookeeper.connection import PENDING_MAX
+from quorate.zookeeper.constants import Op
+from quorate.zookeeper.server import Replication, Server
+from quorate.zookeeper.settings import RequestSettings
+
+
+def request(op: int, body: bytes) -> bytes:
+    return pack_buffer(struct.pack(">ii", 1, op) + body)
+
+
+def test_a_connection_waits_once_for_however_many_reasons() -> None:
+    """Each place in the queue has it looked at again: two places became four, and so on."""
+    clock = Clock()
+    server = Server(clock, 1, RequestSettings(), 2000, (4000, 40_000), 0, 1000, lambda *_: None, lambda: None)
+    server.follow(cast(Replication, SimpleNamespace(following=False)))
+    client = server.accept()
+    line = Line(clock, client)
+    client.received(pack_buffer(struct.pack(">iqiq", 0, 0, 30_000, 0) + pack_buffer(bytes(16))))
+    client.established(True)
+    clock.go()
+    reads = request(Op.EXISTS, path_watch_body("/")) * PENDING_MAX
+    scan = request(Op.GET_ALL_CHILDREN_NUMBER, pack_string("/"))
+    client.received(request(Op.SET_DATA, set_body("/", b"")) + reads + scan)
+    for looks in range(1, 6):
+        assert (server.stats.request_throttle_wait_count, line.is_reading()) == (looks, False)
+        server.finished(0)
+        clock.go()
