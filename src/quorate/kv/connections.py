@@ -163,7 +163,7 @@ class ClientConnection:
         if self._paused or self._requests:
             self._requests.extend(requests)
         else:
-            self._handle(requests)
+            self._handle(deque(requests))
         self._pace()
 
     def writing_paused(self) -> None:
@@ -179,7 +179,7 @@ class ClientConnection:
     def _go_on(self) -> None:
         """The client takes more. Requests come before watches, which may have much to tell: sessions and leases are kept alive by requests."""
         if self._requests and not self._paused and self._connection is not None:
-            requests, self._requests = list(self._requests), deque()
+            requests, self._requests = self._requests, deque()
             try:
                 self._handle(requests)
             except RemoteProtocolError as error:
@@ -215,8 +215,8 @@ class ClientConnection:
 
     # ---- what the requests are
 
-    def _handle(self, requests: Sequence[tuple[int, int, bytes]]) -> None:
-        """Handle them in their order; keep in ``_requests`` what follows once the client takes no more."""
+    def _handle(self, requests: deque[tuple[int, int, bytes]]) -> None:
+        """Handle them in their order; those that have to wait become ``_requests``, without a copy."""
         raise NotImplementedError
 
     def _catch_up(self) -> None:

@@ -2,6 +2,7 @@
 
 import json
 from bisect import bisect_right
+from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
@@ -147,8 +148,9 @@ class Requests(ClientConnection):
                 self._watches[id_] = self._watches.pop(id_)
                 service.goes_on(watch)
 
-    def _handle(self, requests: Sequence[tuple[int, int, bytes]]) -> None:
-        for at, (id_, op, body) in enumerate(requests, 1):
+    def _handle(self, requests: deque[tuple[int, int, bytes]]) -> None:
+        while requests:
+            id_, op, body = requests.popleft()
             self._under_way += 1
             if op == wire.WRITE:
                 self._write(id_, body)
@@ -158,12 +160,12 @@ class Requests(ClientConnection):
                 self._decision(id_, body)
             else:
                 self._other(id_, op, body)
-                if at < len(requests) and not self._paused and self._front.arrivals.full():
-                    self._requests.extend(requests[at:])
+                if requests and not self._paused and self._front.arrivals.full():
+                    self._requests = requests
                     self._front.arrivals.wait(self._go_on)
                     return
             if self._paused:
-                self._requests.extend(requests[at:])
+                self._requests = requests
                 return
 
     def _decision(self, id_: int, body: bytes) -> None:

@@ -1,5 +1,7 @@
 """Clients of the store that say nothing, or never end what they say."""
 
+import tracemalloc
+
 import pytest
 from tests.support.clock import Clock
 from tests.support.line import Line
@@ -48,6 +50,29 @@ def test_dear_requests_of_one_client_leave_room_for_others() -> None:
     assert len(asked) == 50
     assert line.sent.count(b'"id": 1') == 50
     assert line.is_reading()
+
+
+def test_requests_that_wait_are_not_copied_for_each_slice_of_time() -> None:
+    clock = Clock()
+    peaks: list[int] = []
+
+    def describe() -> dict[str, object]:
+        clock.spend(20)
+        if tracemalloc.is_tracing():
+            peaks.append(tracemalloc.get_traced_memory()[1])
+            handler.closed("seen enough")
+        return {"id": 1}
+
+    handler = Front(clock, describe).accept()
+    Line(clock, handler)
+    count = 20_000
+    handler.received(STATUS * count)
+    tracemalloc.start()
+    try:
+        clock.go()
+    finally:
+        tracemalloc.stop()
+    assert peaks[0] < 4 * count, "a copy takes 8 bytes for each request"
 
 
 def test_a_client_that_is_idle_or_slow_stays() -> None:
