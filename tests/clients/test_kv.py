@@ -8,6 +8,8 @@ import sys
 import threading
 import urllib.request
 from collections.abc import Iterator
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -566,6 +568,23 @@ def test_the_cluster_key_is_changed_while_the_cluster_serves(tmp_path: Path) -> 
         # not each time that it was tried
         assert cluster.log(3).count("does not have this member's cluster key") <= 2
         assert KEY not in cluster.log(1) + cluster.log(3)
+
+
+def test_a_follower_forwards_writes_again_when_its_key_is_mended(tmp_path: Path) -> None:
+    with KvCluster(tmp_path, 3) as cluster:
+        follower = cluster.steady() % 3 + 1
+
+        def written() -> bool:
+            with closing(HTTPConnection(cluster.http(follower), timeout=PATIENCE)) as connection:
+                connection.request("PUT", "/v1/kv/k", b"1")
+                return connection.getresponse().status == 200
+
+        key = tmp_path / f"{follower}.key"
+        key.write_text(f"{'fedcba9876543210' * 4}\n{KEY}\n")
+        # refused, unless the follower has become the leader meanwhile
+        written()
+        key.write_text(KEY)
+        wait_until(written, PATIENCE, "the follower's writes are accepted")
 
 
 def test_only_the_owner_gets_at_what_a_member_keeps(tmp_path: Path) -> None:

@@ -486,6 +486,20 @@ def test_a_client_without_the_key_decides_nothing_and_is_not_held_up(
         assert [raw.ask(op, body)[0] for op, body in _decide(steps)] == [wire.DONE] * 4
 
 
+def test_a_coordinator_proves_itself_again_when_its_key_is_mended(cluster: KvCluster, tmp_path: Path) -> None:
+    key = tmp_path / "coordinators.key"
+    key.touch(0o600)
+    key.write_text("fedcba9876543210" * 4)
+    with Client(cluster.addresses, key=key) as kv:
+        steps = Steps(kv, timeout=60.0)
+        with pytest.raises(Refused, match="this is for coordinators"):
+            steps.prepare("n")
+        key.write_text(KEY)
+        steps.prepare("n")
+        steps.decide()
+        assert kv.get("n") is not None
+
+
 def test_a_key_is_read_only_where_one_is_expected(tmp_path: Path) -> None:
     """A server on this machine may name any file."""
     named, other, open_ = (tmp_path / name for name in ("a.key", "passwords", "open.key"))

@@ -159,9 +159,14 @@ class _Channel:
             if not self._greeted and self._connection is not None:
                 # a member of an older build refuses this version, and serves all the same
                 self._begin(self._connection, json.loads(body) if status == wire.DONE else {})
+            elif id_ == 0 and status == wire.REFUSED:
+                # of our proof: the next request makes another channel, with the keys of then
+                self.over = True
             waiting = self._waiting.pop(id_, None)
             if waiting is not None:
                 waiting[0](wire.UNAVAILABLE if status in (wire.NOT_LEADER, wire.BUSY) else status, body)
+        if self.over and not self._waiting:
+            self.close()
 
     def writing_paused(self) -> None:
         """The number of open HTTP requests bounds the queue."""

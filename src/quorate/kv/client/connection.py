@@ -129,12 +129,18 @@ class Channel(asyncio.Protocol):
         return waiting
 
     def _prove(self, deadline: float) -> None:
-        make, self.proof = self.proof, None
+        """Without a key, or with one that is refused, the next request is refused with a sentence. The one after it tries again."""
+        make = self.proof
         proof = make() if make is not None else b""
-        if proof:
-            # if it is refused so is the next request, with a sentence
-            proved = self.request(wire.PROVE, proof, deadline)
-            proved.add_done_callback(lambda done: done.cancelled() or done.exception())
+        if not proof:
+            return
+
+        def proved(done: "asyncio.Future[tuple[int, bytes]]") -> None:
+            if done.cancelled() or done.exception() or done.result()[0] != wire.DONE:
+                self.proof = make
+
+        self.proof = None
+        self.request(wire.PROVE, proof, deadline).add_done_callback(proved)
 
     def watch(self, id_: int, events: Events) -> None:
         """What comes with this id after the first answer goes to ``events``."""
