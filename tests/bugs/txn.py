@@ -20,7 +20,7 @@ from quorate.transactions.logs.kv import KvLog, Riding
 from quorate.transactions.participant import Branch, Outcome, Vote
 from quorate.transactions.records import Decision, Record
 from quorate.transactions.sql.mariadb import MariaDBParticipant
-from quorate.transactions.sql.postgres import PostgresBegun, PostgresParticipant, gid
+from quorate.transactions.sql.postgres import _LAST_QUESTION, PostgresBegun, PostgresParticipant, _question, gid
 from quorate.transactions.sql.session import SqlError
 
 _decide = commits.decide
@@ -97,7 +97,7 @@ def _prepare_by_the_book(self: PostgresParticipant, branch: Branch) -> Flow[Vote
     """As drivers do it: what raises no error is a yes."""
     session = self._begun[branch.gtid.text].session
     try:
-        ((_, _, number),) = (yield from self._ask(session, self._last_question(branch), "number")).rows
+        ((_, _, number),) = (yield from self._ask(session, _question(_LAST_QUESTION, branch), "number")).rows
         branch.token = str(number)
     except SqlError:
         """A driver would not have asked."""
@@ -116,7 +116,7 @@ def _prepare_unless_it_has_no_number(self: PostgresParticipant, branch: Branch) 
     """As ours did until somebody wrote to a foreign table."""
     session = self._begun[branch.gtid.text].session
     ((_, wrote, number),) = (
-        yield from self._preparing(self._begun[branch.gtid.text], self._last_question(branch))
+        yield from self._preparing(self._begun[branch.gtid.text], _question(_LAST_QUESTION, branch))
     ).rows
     if wrote is None:
         return (yield from _prepare_as_if_read_only(self, branch))

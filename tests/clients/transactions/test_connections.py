@@ -187,7 +187,7 @@ def test_a_kept_connection_is_as_it_was_opened(
 
 
 def test_a_program_may_deallocate_all_statements(bank: Bank, decisions: Path) -> None:
-    """Ours among them, which the vote and the next transaction would use."""
+    """Ours among them, which the next transaction would use."""
     orders = Postgres("orders", bank.postgres.conninfo, max_open=1)
     with Coordinator(decisions, [orders, bank.participants()[1]], sweep_every=None, timeout=PATIENCE) as coordinator:
         for _ in range(2):
@@ -196,7 +196,21 @@ def test_a_program_may_deallocate_all_statements(bank: Bank, decisions: Path) ->
                 ((ours,),) = connection.execute("select count(*) from pg_prepared_statements where from_sql").fetchall()
                 connection.execute("deallocate all")
                 tx.enlist("stock")
-            assert (ours, tx.state) == (2, "committed")
+            assert (ours, tx.state) == (1, "committed")
+
+
+def test_a_savepoint_may_be_rolled_back_after_a_prepared_statement(bank: Bank, decisions: Path) -> None:
+    """psycopg deallocates all statements then, and no cursor sees it."""
+    orders = Postgres("orders", bank.postgres.conninfo, max_open=1)
+    with Coordinator(decisions, [orders, bank.participants()[1]], sweep_every=None, timeout=PATIENCE) as coordinator:
+        for _ in range(2):
+            with coordinator.transaction() as tx:
+                connection = tx.enlist("orders")
+                connection.execute("select 1", prepare=True)
+                with connection.transaction():
+                    raise psycopg.Rollback
+                tx.enlist("stock")
+            assert tx.state == "committed"
 
 
 # ---- how many

@@ -61,7 +61,8 @@ class PsycopgSession:
         """It is to be reset with the next statement."""
         self._plain = True
         """No statement can have left what others notice."""
-        self._remembers: bool | None = None
+        self.remembers: bool | None = None
+        """Whether the adapter has prepared its question on it; None if it has not tried yet."""
         self._as_opened = {name: getattr(connection, name) for name in (*_BEGINS, *_MAKES)}
 
     @property
@@ -80,16 +81,6 @@ class PsycopgSession:
     def backend(self) -> int:
         """The server's process, as the connection was told."""
         return int(self._pgconn.backend_pid)
-
-    @property
-    def remembers(self) -> bool | None:
-        """Whether what the adapter has prepared on it is there still; None if it has not yet. The program may deallocate everything."""
-        refusal = vars(self.connection).get("commit")
-        return self._remembers and (not isinstance(refusal, Refusal) or refusal.plain)
-
-    @remembers.setter
-    def remembers(self, prepared: bool) -> None:
-        self._remembers = prepared
 
     def state(self) -> str:
         if self._hung_up or self._pgconn.status != pq.ConnStatus.OK:

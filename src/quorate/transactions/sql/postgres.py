@@ -66,12 +66,9 @@ _LAST_QUESTION = (
 )
 """Makes the lock the transaction's own, and asks for its number before and after it surely has one. Fails if it is not the transaction that was begun, or if the lock
 was let go of, so that nothing else is committed."""
-_REMEMBERED = {"quorate_first": _FIRST_QUESTION, "quorate_last": _LAST_QUESTION}
-"""Prepared once on each connection of ours: the server takes longer to plan them than to answer them."""
-_REMEMBER = "; ".join(
-    f"prepare {name}(bigint, text) as {text.format(key='$1', name='$2')}" for name, text in _REMEMBERED.items()
-)
-_FIRST, _LAST = _REMEMBERED
+_REMEMBER = f"prepare quorate_first(bigint, text) as {_FIRST_QUESTION.format(key='$1', name='$2')}"
+"""Once on each connection of ours: the server takes longer to plan the question than to answer it. The last question is never prepared: psycopg
+deallocates all statements when a savepoint is rolled back, and a vote cannot be tried again."""
 STATEMENT_MAX = 200
 """Characters of a waiting session's statement that are shown."""
 _LOCK_TAG = (
@@ -106,11 +103,8 @@ def _holds(branch: Branch) -> str:
     )
 
 
-def _question(session: Session, name: str, branch: Branch) -> str:
-    """One of ``_REMEMBERED``, by its name if the session has it."""
-    if getattr(session, "remembers", False):
-        return f"execute {name}({lock_key(branch)}, '{gid(branch)}')"
-    return _REMEMBERED[name].format(key=lock_key(branch), name=f"'{gid(branch)}'")
+def _question(text: str, branch: Branch) -> str:
+    return text.format(key=lock_key(branch), name=f"'{gid(branch)}'")
 
 
 def _told(error: SqlError) -> str:
@@ -159,7 +153,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBegun]):
                 # half begun: nobody should find it so
                 session.hang_up()
             if isinstance(error, SqlError) and error.code == _NO_SUCH_STATEMENT:
-                # a trigger has deallocated them: another connection will do
+                # the program or its driver has deallocated it: another connection will do
                 raise ConnectionBroken(str(error), error.code) from error
             raise
         self._begun[branch.gtid.text] = begun
@@ -170,8 +164,10 @@ class PostgresParticipant(DatabaseParticipant[PostgresBegun]):
         if read_only:
             return begin
         name = gid(branch)
-        if getattr(session, "is_own", False):
-            first = _question(session, _FIRST, branch)
+        if getattr(session, "remembers", False):
+            first = f"execute quorate_first({lock_key(branch)}, '{name}')"
+        elif getattr(session, "is_own", False):
+            first = _question(_FIRST_QUESTION, branch)
         else:
             first = f"select pg_advisory_lock_shared({lock_key(branch)}), set_config('{_MARK}', '{name} rolled back', false)"
         return (
@@ -180,7 +176,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBegun]):
         )
 
     def _remember(self, session: Any) -> Flow[None]:
-        """Prepare our statements on it, unless a pooler gives it another one's server session each time."""
+        """Prepare our first question on it, unless a pooler gives it another one's server session each time."""
         if self._setup.is_direct(session):
             yield from self._ask(session, _REMEMBER, "prepare statements")
             session.remembers = True
@@ -209,7 +205,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBegun]):
             return Vote.READ_ONLY
         begun.asked = True
         prepare = f"prepare transaction '{gid(branch)}'"
-        question = self._last_question(branch)
+        question = _question(_LAST_QUESTION, branch)
         if getattr(begun.session, "several", False):
             answer = yield from self._preparing(begun, f"{question}; {prepare}")
             ((_, wrote, number),) = answer.rows
@@ -222,9 +218,6 @@ class PostgresParticipant(DatabaseParticipant[PostgresBegun]):
         begun.session.detach()
         branch.token = str(number)
         return Vote.GUARDS if wrote is None else Vote.YES
-
-    def _last_question(self, branch: Branch) -> str:
-        return _question(self._begun[branch.gtid.text].session, _LAST, branch)
 
     def _preparing(self, begun: PostgresBegun, statement: str) -> Flow[Answer]:
         try:
@@ -260,7 +253,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBegun]):
         begun.asked = True
         try:
             # the number tells the outcome if the answer to the commit is lost
-            ((_, wrote, number),) = (yield from self._ask(session, self._last_question(branch), "number")).rows
+            ((_, wrote, number),) = (yield from self._ask(session, _question(_LAST_QUESTION, branch), "number")).rows
         except SqlError as error:
             begun.ended = _NOT_OURS in str(error)
             raise VotedNo(_told(error), error.code) from error
