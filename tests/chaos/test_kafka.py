@@ -150,25 +150,27 @@ def test_each_fault(scene: Scene, tmp_path: Path, report: list[str]) -> None:
 
 
 def move(scene: Scene, folder: Path) -> None:
-    """Every partition gets other replicas in another order, under load."""
+    """Under load, every partition loses a replica, and then gets it back as its leader: all its records are copied."""
     plan = folder / "plan.json"
-    partitions = [
-        {
-            "topic": scene.load.topic,
-            "partition": partition,
-            "replicas": [(partition + shift) % NODES + 1 for shift in (2, 0, 1)],
-        }
-        for partition in range(scene.load.partitions)
-    ]
-    plan.write_text(json.dumps({"version": 1, "partitions": partitions}))
-    file = ("--reassignment-json-file", str(plan))
+    command = ("reassign.ReassignPartitionsCommand", "--reassignment-json-file", str(plan))
     with Tools(scene.cluster) as tools:
-        tools.admin("reassign.ReassignPartitionsCommand", *file, "--execute")
-        wait_until(
-            lambda: "still in progress" not in tools.admin("reassign.ReassignPartitionsCommand", *file, "--verify"),
-            PATIENCE,
-            "the reassignment is completed",
-        )
+        for shifts in ((0, 1), (2, 0, 1)):
+            partitions = [
+                {
+                    "topic": scene.load.topic,
+                    "partition": partition,
+                    "replicas": [(partition + shift) % NODES + 1 for shift in shifts],
+                }
+                for partition in range(scene.load.partitions)
+            ]
+            plan.write_text(json.dumps({"version": 1, "partitions": partitions}))
+            tools.admin(*command, "--execute")
+            wait_until(
+                lambda: tools.admin(*command, "--verify").count("is completed") == scene.load.partitions,
+                PATIENCE,
+                "the reassignment is completed",
+            )
+            scene.load.going()
         tools.admin("LeaderElectionCommand", "--election-type", "preferred", "--all-topic-partitions")
     scene.load.going()
 
