@@ -94,7 +94,7 @@ class QueryFamily:
             raise Refusal(500, "ID must be empty when creating a new prepared query")
         _need(request.rights, query, write=True)
         _check(query)
-        id_ = str(UUID(int=self._backend.env.random.getrandbits(128), version=4))
+        id_ = str(UUID(bytes=self._backend.env.secret(16), version=4))
         return self._change(id_, query, lambda: answer({"ID": id_}), changed=False)
 
     def _change(
