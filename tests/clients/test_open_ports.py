@@ -4,13 +4,15 @@ import socket
 import subprocess
 import sys
 from collections.abc import Mapping
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 import trustme
 from tests.support.authority import issue
-from tests.support.processes import free_ports, wait_until
+from tests.support.processes import ServerProcess, free_ports, wait_until
 
 PATIENCE = 30.0
 SAID = "open to the network without authentication"
@@ -140,3 +142,39 @@ def test_a_server_says_what_is_open(name: str, closed: bool, tmp_path: Path) -> 
     for port, setting in {} if closed else server.says.items():
         (about,) = [part for part in said[0].split("; ") if f"at port {ports[port]} " in part]
         assert setting in about
+
+
+MONITORED = {
+    "admin": ("zookeeper", "dataDir={folder}\nclientPort={a}\nadmin.serverAddress={host}\nadmin.serverPort={c}\n"),
+    "zookeeper": (
+        "zookeeper",
+        "dataDir={folder}\nclientPort={a}\nadmin.enableServer=false\nmetricsProvider.httpHost={host}\nmetricsProvider.httpPort={c}\n"
+        "metricsProvider.className=org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider\n",
+    ),
+    "sentinel": ("sentinel", "port {a}\nrequirepass secret\nbind {host}\nsentinel metrics-port {c}\n"),
+    "kafka": ("kafka", KAFKA + "quorate.metrics.address={host}:{c}\n"),
+}
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "0.0.0.0"])
+@pytest.mark.parametrize("name", MONITORED)
+def test_a_port_for_monitoring_is_called_open_or_refuses_unknown_names(name: str, host: str, tmp_path: Path) -> None:
+    command, text = MONITORED[name]
+    ports = dict(zip("abc", free_ports(3), strict=True))
+    file = tmp_path / "configuration"
+    file.write_text(text.format(folder=tmp_path, host=host, **ports))
+
+    def status(named: str) -> int:
+        with closing(HTTPConnection("127.0.0.1", ports["c"], timeout=PATIENCE)) as connection:
+            connection.request("GET", "/commands/ruok" if name == "admin" else "/metrics", headers={"Host": named})
+            return connection.getresponse().status
+
+    server = ServerProcess([sys.executable, "-m", "quorate", command, str(file)], tmp_path / "log")
+    server.start()
+    try:
+        wait_until(lambda: listens(ports["c"]), PATIENCE, "it listens")
+        assert status("localhost") == 200
+        found = status("monitoring.example"), f"at port {ports['c']} (closed by" in server.output()
+        assert found == ((403, False) if host == "127.0.0.1" else (200, True))
+    finally:
+        server.kill()

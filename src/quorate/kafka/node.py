@@ -178,6 +178,7 @@ class Broker:
         self.dispatcher.check = sasl.check
         self.connections = Connections(env, config, self.dispatcher.run)
         self.connections.serving = False
+        self.connections.login_max_bytes = sasl.max_bytes
         self.connections.principals = config.security.principals()
         if authorizing:
             # most nodes do without, and start sooner then

@@ -83,10 +83,12 @@ class KafkaProcess:
         """Raises UsageError if the port is unavailable."""
         # imported here because many nodes do without, and start sooner then
         from quorate.kafka.metrics.endpoint import Endpoint
+        from quorate.runtime.browsers import Browsers
         from quorate.runtime.http import HttpServer
         from quorate.runtime.process import usage
 
-        server = HttpServer(self._env, Endpoint(self.node, usage, time.thread_time), max_connections=_SCRAPERS)
+        router = Browsers().monitored(host, Endpoint(self.node, usage, time.thread_time))
+        server = HttpServer(self._env, router, max_connections=_SCRAPERS)
         self._metrics = self._env.listen(host, port, server.accept)
 
     def _age(self, _: int) -> None:
@@ -133,6 +135,10 @@ def open_ports(config: ServerConfig) -> Iterator[OpenPort]:
         if listener.protocol == "PLAINTEXT" or (listener.protocol == "SSL" and not certified):
             closed_by = f"{listener.name}:SASL_SSL in listener.security.protocol.map"
             yield OpenPort(listener.host, listener.port, may, closed_by)
+        elif listener.protocol.startswith("SASL") and config.security.unsecured(listener.name):
+            yield OpenPort(listener.host, listener.port, may, "signed tokens: sasl.oauthbearer.jwks.endpoint.url")
+    if config.metrics is not None:
+        yield OpenPort(*config.metrics, "read metrics", "quorate.metrics.address on 127.0.0.1")
 
 
 def _worlds(env: AsyncioEnvironment, config: ServerConfig) -> Worlds:

@@ -95,8 +95,7 @@ class SentinelProcess:
         log.info("Sentinel ID is %s", config.my_id)
         for tls in self._tls.followed if self._tls is not None else ():
             tls.follow(env)
-        if self._clients.users.open:
-            exposure.tell(open_ports(config))
+        exposure.tell(open_ports(config, self._clients.users.open))
         self._monitor.start()
         env.tell_role(_ROLE)
 
@@ -114,11 +113,16 @@ class SentinelProcess:
 
     def _serve_metrics(self, port: int) -> None:
         # imported here because most sentinels do without, and start sooner then
+        from quorate.runtime.browsers import Browsers
         from quorate.runtime.http import HttpServer
         from quorate.sentinel.metrics import Metrics
 
-        server = HttpServer(self._env, Metrics(self._clients, self._state, self._events))
-        self._listeners += _bound(self._config.bind, lambda host: self._env.listen(host, port, server.accept))
+        metrics = Metrics(self._clients, self._state, self._events)
+
+        def listen(host: str) -> Listener:
+            return self._env.listen(host, port, HttpServer(self._env, Browsers().monitored(host, metrics)).accept)
+
+        self._listeners += _bound(self._config.bind, listen)
 
     def _publish(self, event: str, text: str, level: int) -> None:
         log.log(level, "%s %s", event, text)
@@ -151,13 +155,15 @@ class SentinelProcess:
         stopped()
 
 
-def open_ports(config: SentinelConfig) -> Iterator[OpenPort]:
-    """Those that ask nobody who they are, where no login is needed."""
+def open_ports(config: SentinelConfig, without_login: bool) -> Iterator[OpenPort]:
+    """Those that ask nobody who they are."""
     tls = config.tls
     outside = [host for host in config.bind if not is_loopback(host.removeprefix("-"))]
     for port in (config.port, tls.port if tls.auth_clients != "yes" else 0):
-        if port and outside and not config.protected_mode:
+        if without_login and port and outside and not config.protected_mode:
             yield OpenPort(outside[0], port, "start a failover", "requirepass")
+    if config.metrics_port and outside:
+        yield OpenPort(outside[0], config.metrics_port, "read metrics", "sentinel metrics-port 0")
 
 
 def _bound(addresses: Sequence[str], listen: Callable[[str], Listener]) -> list[Listener]:

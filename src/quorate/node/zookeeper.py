@@ -91,20 +91,14 @@ class MemberProcess:
         try:
             self.member.start()
             self._purger.start()
+            browsers = Browsers(server.quorum.host for server in config.servers)
             if config.admin_enabled:
                 commands = AdminCommands(report, config.admin_command_url)
-                # monitoring reads by whatever name it knows; only what changes something is kept from pages of other people
-                browsers = Browsers(server.quorum.host for server in config.servers)
-                self._serve_http(
-                    self._admin,
-                    config.admin_address.bind_host,
-                    config.admin_address.port,
-                    browsers.shield(commands, commands.changes, reads=False),
-                )
+                host, port = config.admin_address.bind_host, config.admin_address.port
+                self._serve_http(self._admin, host, port, browsers.monitored(host, commands, commands.changes))
             if config.metrics_address is not None:
-                self._serve_http(
-                    env, config.metrics_address.bind_host, config.metrics_address.port, MetricsEndpoint(report)
-                )
+                host, port = config.metrics_address.bind_host, config.metrics_address.port
+                self._serve_http(env, host, port, browsers.monitored(host, MetricsEndpoint(report)))
         except BaseException:
             self.stop(lambda: None)
             raise
@@ -202,6 +196,9 @@ def open_ports(config: MemberConfig) -> Iterator[OpenPort]:
     if config.admin_enabled and not (config.admin_https and config.admin_client_auth):
         host, port = config.admin_address
         yield OpenPort(host, port, "see settings and sessions", "admin.serverAddress=127.0.0.1")
+    if config.metrics_address is not None:
+        host, port = config.metrics_address
+        yield OpenPort(host, port, "read metrics", "metricsProvider.httpHost=127.0.0.1")
 
 
 def _warn_of_passwords(config: MemberConfig) -> None:

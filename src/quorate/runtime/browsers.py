@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable
 from ipaddress import ip_address
 from typing import Final
 
+from quorate.runtime.addresses import is_loopback
 from quorate.runtime.http import Pending, Request, Response, Router, error_response
 
 log = logging.getLogger(__name__)
@@ -33,7 +34,7 @@ def changes(request: Request) -> bool:
 class Browsers:
     """``names``: under which clients reach this process, besides the machine's own. Addresses and ``localhost`` need no mention."""
 
-    def __init__(self, names: Iterable[str]) -> None:
+    def __init__(self, names: Iterable[str] = ()) -> None:
         self._names = {name.lower().rstrip(".") for name in (socket.gethostname(), *names)}
         self._known: dict[str, bool] = {}
         """By Host header."""
@@ -55,6 +56,10 @@ class Browsers:
             return router(request)
 
         return route
+
+    def monitored(self, host: str, router: Router, changes: Callable[[Request], bool] = changes) -> Router:
+        """As ``shield``, for a port on ``host`` that monitoring reads. Where it is open to the network, monitoring may use any name, as with the originals."""
+        return self.shield(router, changes, reads=is_loopback(host))
 
     def _is_ours(self, host: str) -> bool:
         known = self._known.get(host)

@@ -15,6 +15,7 @@ from quorate.kafka.access.tokens import Expected, Signed, TokenError, Unsecured
 from quorate.kafka.config.security import Security
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.protocol import Api, ErrorCode, Message
+from quorate.node.kafka import open_ports
 
 NOW = 1_800_000_000
 MODULE = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required"
@@ -137,6 +138,17 @@ def test_new_keys() -> None:
     assert tokens.user(signed(OTHER, "c"), NOW * 1000) == "alice"
 
 
+def test_the_last_key_can_be_withdrawn() -> None:
+    keys = Keys(a=RSA_KEY)
+    tokens = Signed(keys, EXPECTED)
+    assert tokens.user(signed(), NOW * 1000) == "alice"
+    keys.data = b'{"error": "try again"}'
+    assert tokens.user(signed(), NOW * 1000) == "alice"
+    keys.data = b'{"keys": []}'
+    with pytest.raises(TokenError, match="no key 'a'"):
+        tokens.user(signed(), NOW * 1000)
+
+
 SIGNED = {
     "sasl.jaas.config": MODULE,
     "sasl.server.callback.handler.class": HANDLER,
@@ -153,6 +165,7 @@ SIGNED = {
         ({"sasl.server.callback.handler.class": ""}, "signed tokens need it together"),
         ({"sasl.server.callback.handler.class": "com.example.Own"}, "is not supported"),
         ({"sasl.oauthbearer.jwks.endpoint.url": ""}, "signed tokens need it together"),
+        ({"sasl.oauthbearer.jwks.endpoint.url": "", "sasl.server.callback.handler.class": ""}, "signed tokens need"),
         ({"sasl.oauthbearer.expected.audience": ""}, "expected.audience: is missing"),
         ({"sasl.oauthbearer.expected.issuer": ""}, "expected.issuer: is missing"),
         ({"sasl.oauthbearer.clock.skew.seconds": "1m"}, "invalid value '1m'"),
@@ -197,6 +210,20 @@ def test_a_login(start: str) -> None:
     client, answer = log_in(f"{start}\x01auth=Bearer {token}\x01traceId=7\x01\x01")
     assert (answer["error_code"], answer["auth_bytes"]) == (0, b"")
     assert client.ask(Api.METADATA, 9, topics=None)["error_code"] == 0
+
+
+def test_large_requests_need_a_login() -> None:
+    known, _ = log_in(f"n,,\x01auth=Bearer {unsecured(scope='write', iat=0, exp=1 << 40)}\x01\x01")
+    large = bytes(600_000)
+    assert known.ask(Api.SASL_AUTHENTICATE, 2, auth_bytes=large)["error_code"] == ErrorCode.ILLEGAL_SASL_STATE
+    stranger = Client(known.nodes, 1)
+    stranger.begin(Api.SASL_AUTHENTICATE, 2, auth_bytes=large)
+    known.nodes.until(lambda: bool(stranger.closed_because or stranger.answers))
+    assert not stranger.answers
+
+
+def test_unsecured_tokens_close_no_port() -> None:
+    assert PORT in [found.port for found in open_ports(Guarded().config(1))]
 
 
 def test_a_refusal_is_told_twice() -> None:

@@ -155,8 +155,11 @@ class Signed:
         if self._source.data is not self._data:
             self._data = self._source.data
             try:
-                found = self._jwt.PyJWKSet.from_json(self._data.decode()).keys
-            except (self._jwt.PyJWTError, ValueError, TypeError, AttributeError) as error:
+                found = self._jwt.PyJWKSet(json.loads(self._data)["keys"]).keys
+            except self._jwt.PyJWKSetError as error:
+                log.error("the issuer publishes no usable key, so all tokens are refused: %s", error)
+                self._keys = []
+            except (self._jwt.PyJWTError, ValueError, TypeError, AttributeError, KeyError) as error:
                 log.error("the issuer's keys cannot be read, and the last ones stay: %s", error)
             else:
                 self._keys = [

@@ -69,7 +69,7 @@ class ClientConnection:
         self.unsent = 0
         """Bytes that the client had not taken when it was last looked at."""
         self._connection: Connection | None = None
-        self._frames = Frames(server.request_max_bytes)
+        self._frames = Frames(server.login_max_bytes.get(listener, server.request_max_bytes))
         """Requests that have not been run."""
         self._waiting: deque[Request] = deque()
         """Requests under way, the oldest first."""
@@ -132,6 +132,10 @@ class ClientConnection:
     def abort(self) -> None:
         if self._connection is not None:
             self._connection.abort()
+
+    def logged_in(self, principal: str) -> None:
+        self.principal = principal
+        self._frames.max_bytes = self._server.request_max_bytes
 
     @property
     def authorizer(self) -> "Authorizer | None":

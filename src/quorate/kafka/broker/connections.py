@@ -32,6 +32,8 @@ class Connections:
         """Says what clients may do; without one, all may do everything."""
         self.principals = Principals()
         self.request_max_bytes: int = config.get("socket.request.max.bytes")
+        self.login_max_bytes: dict[str, int] = {}
+        """The same until a client has logged in, by the listeners that ask for a login."""
         self._idle: int = config.get("connections.max.idle.ms") * MILLISECOND
         self._most: int = config.get("max.connections")
         self._most_per_ip: int = config.get("max.connections.per.ip")

@@ -49,6 +49,8 @@ class Sasl:
             if listener.protocol.startswith("SASL")
         }
         """Of those that ask who a client is: the mechanisms, and the passwords for PLAIN."""
+        self.max_bytes = {name: config.security.login_max_bytes(name) for name in self._listeners}
+        """Of a request before the login, by listener."""
         self._tokens = {
             name: config.security.tokens(name)
             for name, (mechanisms, _) in self._listeners.items()
@@ -115,7 +117,7 @@ class Sasl:
         except StopIteration as end:
             user, told = end.value
             del self._conversations[connection]
-            connection.principal = f"User:{user}"
+            connection.logged_in(f"User:{user}")
             self._known[connection] = None
         except PermissionError as error:
             request.answer({"error_code": ErrorCode.SASL_AUTHENTICATION_FAILED, "error_message": str(error)})
@@ -135,7 +137,7 @@ class Sasl:
         if flag not in ("n", "y") or not fields.get("r") or credential is None:
             raise failed
         salt, stored_key, server_key, iterations = credential
-        nonce = fields["r"] + b64encode(self._env.random.randbytes(18)).decode()
+        nonce = fields["r"] + b64encode(self._env.secret(18)).decode()
         challenge = f"r={nonce},s={b64encode(salt).decode()},i={iterations}"
         final = (yield challenge.encode()).decode("utf-8", "replace")
         fields = _fields(final.split(","))
@@ -157,7 +159,7 @@ class Sasl:
         try:
             user = tokens.user(token[1], self._env.wall_ms())
         except TokenError as error:
-            log.warning("a client's token is refused: %s", error)
+            log.warning("a client's token is refused: %.200s", error)
             scope = f', "scope":"{error.scope}"' if error.scope else ""
             why = f'{{"status":"{error.status}"{scope}}}'
             # the client says that it has heard that, and is told once more

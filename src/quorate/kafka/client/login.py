@@ -85,7 +85,7 @@ class LoggingIn:
         self._login = login
 
     def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
-        nonce = b64encode(self.random.randbytes(18)).decode()
+        nonce = b64encode(self.secret(18)).decode()
         self._env.connect(
             host, port, _Newcomer(self._env, handler, self._login, words(self._login, nonce), timeout_ms), timeout_ms
         )

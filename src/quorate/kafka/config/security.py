@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable, Mapping
+from functools import partial
 
 from quorate.errors import ConfigError, UsageError
 from quorate.kafka.access.principals import Principals
@@ -43,6 +44,7 @@ SASL = frozenset(
         "sasl.oauthbearer.jwks.endpoint.url",
         "sasl.oauthbearer.sub.claim.name",
         "sasl.server.callback.handler.class",
+        "sasl.server.max.receive.size",
     )
 )
 BEARER = "OAUTHBEARER"
@@ -100,11 +102,25 @@ class Security:
             if name.startswith(_USER)
         }
 
+    def login_max_bytes(self, listener: str) -> int:
+        """Of a request of a client that has not logged in yet. Raises ConfigError."""
+        name = "sasl.server.max.receive.size"
+        text = self.get(listener, name, "524288")
+        if not text.isdecimal():
+            raise ConfigError(f"{name}: invalid value {text!r}, expected a number of bytes", self._file)
+        return int(text)
+
+    def unsecured(self, listener: str) -> bool:
+        """Whether a listener with SASL accepts tokens that anybody can write. Raises ConfigError."""
+        judge = self._of_tokens(listener, "sasl.server.callback.handler.class", _UNSECURED)
+        return BEARER in self.mechanisms(listener) and judge == _UNSECURED
+
+    def _of_tokens(self, listener: str, name: str, default: str = "") -> str:
+        return self.get(listener, f"{BEARER.lower()}.{name}") or self.get(listener, name, default)
+
     def tokens(self, listener: str) -> Tokens:
         """Who judges the tokens of clients that log in with OAUTHBEARER. Raises ConfigError, UsageError."""
-
-        def get(name: str, default: str = "") -> str:
-            return self.get(listener, f"{BEARER.lower()}.{name}") or self.get(listener, name, default)
+        get = partial(self._of_tokens, listener)
 
         def wrong(name: str, why: str) -> ConfigError:
             return ConfigError(f"{name}: {why}", self._file)
@@ -117,7 +133,8 @@ class Security:
         judge, url = get("sasl.server.callback.handler.class", _UNSECURED), get("sasl.oauthbearer.jwks.endpoint.url")
         if judge not in (_UNSECURED, _SIGNED):
             raise wrong("sasl.server.callback.handler.class", f"{judge} is not supported, expected {_SIGNED}")
-        if bool(url) != (judge == _SIGNED):
+        expects = get("sasl.oauthbearer.expected.audience") or get("sasl.oauthbearer.expected.issuer")
+        if bool(url) != (judge == _SIGNED) or (expects and not url):
             # Kafka would accept tokens that anybody can write
             raise wrong(
                 "sasl.oauthbearer.jwks.endpoint.url",

@@ -47,6 +47,7 @@ class Guard:
         dispatcher.add(self._sasl.handlers())
         dispatcher.check = self._sasl.check
         self._connections = Connections(self._env, config, dispatcher.run)
+        self._connections.login_max_bytes = self._sasl.max_bytes
         self._connections.principals = config.security.principals()
         self.newcomer = self._connections.accept(config.controller_listeners[0].name)
 

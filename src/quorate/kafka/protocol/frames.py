@@ -14,10 +14,10 @@ class Frames:
     Memory is taken as bytes come, never for a length that was only announced. Every byte is copied once.
     """
 
-    __slots__ = ("_max", "_missing", "_pieces", "whole")
+    __slots__ = ("_missing", "_pieces", "max_bytes", "whole")
 
     def __init__(self, max_bytes: int) -> None:
-        self._max = max_bytes
+        self.max_bytes = max_bytes
         self._pieces: list[bytes | memoryview] = []
         """Of the frame that is incomplete, or of its length."""
         self._missing = 0
@@ -48,8 +48,8 @@ class Frames:
             end = len(data)
         while end - at >= 4:
             (size,) = _LENGTH.unpack_from(data, at)
-            if not 0 < size <= self._max:
-                raise RemoteProtocolError(f"a frame of {size} bytes, expected 1 to {self._max}")
+            if not 0 < size <= self.max_bytes:
+                raise RemoteProtocolError(f"a frame of {size} bytes, expected 1 to {self.max_bytes}")
             at += 4
             if end - at < size:
                 if at < end:
