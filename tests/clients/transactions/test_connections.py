@@ -207,8 +207,8 @@ def test_a_savepoint_may_be_rolled_back_after_a_prepared_statement(bank: Bank, d
             with coordinator.transaction() as tx:
                 connection = tx.enlist("orders")
                 connection.execute("select 1", prepare=True)
-                with connection.transaction():
-                    raise psycopg.Rollback
+                with connection.transaction(force_rollback=True):
+                    connection.execute("select 2")
                 tx.enlist("stock")
             assert tx.state == "committed"
 
