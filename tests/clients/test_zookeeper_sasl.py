@@ -3,6 +3,7 @@
 import asyncio
 import struct
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from urllib.parse import quote
 
@@ -273,3 +274,18 @@ def test_who_must_log_in_is_told_as_by_apache(mode: str, tmp_path: Path) -> None
     assert ours == theirs
     assert ours["login"] == (0, 0, True)
     assert ours["read"] == ((7, 0, True) if mode == "nothing" else (7, Code.SESSION_CLOSED_REQUIRE_SASL_AUTH, False))
+
+
+def test_a_client_s_session_moves_to_its_new_connection_with_the_login(tmp_path: Path) -> None:
+    login = bytes(4) + pack_string("digest") + pack_string("bob:secret")
+    with logins(OURS, tmp_path, {"enforce.auth.enabled": "true", "enforce.auth.schemes": "digest"}, 3) as servers:
+        for member in servers.members:
+            connect = partial(RawClient, member.host, member.client_port, timeout_ms=40_000, patience=PATIENCE)
+            with connect() as old:
+                old.call(Op.AUTH, login, AUTH_XID)
+                with connect(session=old.handshake.session, password=old.handshake.password) as new:
+                    assert old.call(Op.CREATE, create_body(f"/old{member.sid}"))[-1].err == Code.OK
+                    new.call(Op.AUTH, login, AUTH_XID)
+                    assert new.call(Op.CREATE, create_body(f"/new{member.sid}"))[-1].err == Code.OK
+                    with pytest.raises(Closed):
+                        old.read()

@@ -1,9 +1,9 @@
 """Access control lists: who may do what to a znode.
 
-An ACL is an interned tuple of entries, so that equal lists are one object and the common open list is an identity test.
+An ACL is an interned tuple of entries, so that equal lists share their memory and the common open list is an identity test.
 """
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from quorate.binary import INT, Reader, pack_string
 from quorate.zookeeper.constants import ALL, READ
@@ -26,14 +26,29 @@ class AclEntry(NamedTuple):
 
 Acl = tuple[AclEntry, ...]
 
-_interned: dict[Acl, Acl] = {}
+OPEN_ACL: Acl = (AclEntry(ALL, "world", "anyone"),)
+
+INTERNED_MAX: Final = 16 << 20
+"""Bytes of the lists that are remembered. Those of refused requests and deleted nodes are among them, so all are forgotten at this size."""
+_ENTRY_BYTES: Final = 200
+"""What Python takes for an entry, besides its characters."""
+_interned: dict[Acl, Acl] = {OPEN_ACL: OPEN_ACL}
+_interned_bytes = 0
 
 
 def intern_acl(acl: Acl) -> Acl:
-    return _interned.setdefault(acl, acl)
+    """An equal list that is there already, or this one. The open list is always ``OPEN_ACL``."""
+    global _interned, _interned_bytes
+    known = _interned.get(acl)
+    if known is not None:
+        return known
+    if _interned_bytes > INTERNED_MAX:
+        _interned, _interned_bytes = {OPEN_ACL: OPEN_ACL}, 0
+    _interned[acl] = acl
+    _interned_bytes += sum([_ENTRY_BYTES + len(scheme) + len(id_) for _, scheme, id_ in acl])
+    return acl
 
 
-OPEN_ACL: Acl = intern_acl((AclEntry(ALL, "world", "anyone"),))
 READ_ACL: Acl = intern_acl((AclEntry(READ, "world", "anyone"),))
 
 PACKED_OPEN_ACL = INT.pack(1) + INT.pack(ALL) + pack_string("world") + pack_string("anyone")

@@ -71,12 +71,7 @@ def fix_acl(acl: Acl, identities: tuple[Id, ...], schemes: frozenset[str] = BUIL
     for entry in dict.fromkeys(acl):
         perms, scheme, id_ = entry
         if scheme == "auth":
-            # the ip scheme identifies but does not authenticate, and super is a privilege, not an identity
-            own = [
-                AclEntry(perms, *identity)
-                for identity in identities
-                if identity.scheme != "ip" and identity.scheme in schemes
-            ]
+            own = [AclEntry(perms, *identity) for identity in _authenticated(identities, schemes)]
             if not own:
                 raise RequestError(Code.INVALID_ACL)
             fixed += own
@@ -94,6 +89,17 @@ def fix_acl(acl: Acl, identities: tuple[Id, ...], schemes: frozenset[str] = BUIL
         raise RequestError(Code.INVALID_ACL)
     result = tuple(fixed)
     return OPEN_ACL if result == OPEN_ACL else result
+
+
+def expansion(acls: list[Acl], identities: tuple[Id, ...], schemes: frozenset[str]) -> int:
+    """The packed bytes, at least, that ``fix_acl`` would put in the place of ``auth`` in these lists."""
+    count = sum([len({entry for entry in acl if entry.scheme == "auth"}) for acl in acls])
+    return count and count * sum([12 + len(scheme) + len(id_) for scheme, id_ in _authenticated(identities, schemes)])
+
+
+def _authenticated(identities: tuple[Id, ...], schemes: frozenset[str]) -> list[Id]:
+    """The ip scheme identifies but does not authenticate, and super is a privilege, not an identity."""
+    return [identity for identity in identities if identity.scheme != "ip" and identity.scheme in schemes]
 
 
 def mask_acl(acl: Acl) -> Acl:

@@ -62,6 +62,8 @@ UNREAD_MAX = 64 << 20
 """Bytes queued for a client that does not read (watch events can still come), before it is dropped."""
 PENDING_MAX = 2000
 """Requests of one connection waiting for a write before it stops reading."""
+_HEAVY_IDENTITIES = 256
+"""Bytes. Each forwarded request carries them: a client with more is throttled within what one read brings, not after it."""
 HANDSHAKE_TIMEOUT = 10_000 * MILLISECOND
 
 _CXID_MASK = 0x7FFFFFFF
@@ -85,8 +87,9 @@ _WRITES = frozenset(
 """Requests that go to the leader. SYNC is no transaction but is ordered like one."""
 
 # states
-_NEW, _CONNECTING, _UNPROVEN, _ESTABLISHED, _CLOSED = range(5)
-"""UNPROVEN: the session is established, but the client has to log in before it may do anything else."""
+_NEW, _CONNECTING, _UNPROVEN, _CLAIMING, _ESTABLISHED, _CLOSED = range(6)
+"""UNPROVEN: the session is established, but the client has to log in before it may do anything else.
+CLAIMING: a client that came back to its session has logged in, and the leader is asked for the session."""
 
 
 class Pending:
@@ -121,11 +124,13 @@ class ClientConnection:
         "_state",
         "_throttled",
         "_timer",
+        "_unclaimed",
         "_unwritten",
         "acceptor",
         "address",
         "established_ms",
         "identities",
+        "identity_bytes",
         "last_heard",
         "pending",
         "read_only_aware",
@@ -155,6 +160,8 @@ class ClientConnection:
         self._paused = False
         """The peer does not take what it is sent."""
         self._throttled = False
+        self._unclaimed = False
+        """The client came back to a session and has not logged in yet. Until it has, the session stays as it is."""
         self._answered = 0
         """Replies to requests that waited, since the last flush."""
         self._last_answered: Pending | None = None
@@ -164,6 +171,8 @@ class ClientConnection:
         self.timeout = 0
         """Negotiated, ms."""
         self.identities: tuple[Id, ...] = ()
+        self.identity_bytes = 0
+        """Their packed size, as of the last login."""
         self.pending: deque[Pending] = deque()
         self.read_only_aware: bool | None = None
         """Whether the client's handshake had the readOnly byte (and what it said); its answer has it too."""
@@ -201,7 +210,7 @@ class ClientConnection:
             raise RemoteProtocolError(f"the client's certificate has no name that could be read: {error}") from None
 
     def _handshake_late(self) -> None:
-        if self._state == _NEW and self._connection is not None:
+        if (self._state == _NEW or self._unclaimed) and self._connection is not None:
             self.server.stats.sessionless_connections_expired += 1
             self._connection.abort()
 
@@ -333,14 +342,23 @@ class ClientConnection:
         server.stats.connection_revalidate_count += 1
         self.session = request.session
         self._first_cxid = server.env.random.getrandbits(31)
-        if request.password == session_password(request.session):
-            server.reopen_session(self)
-        else:
+        if request.password != session_password(request.session):
             log.warning("client %s:%d gave a wrong password for session %#x", *self.address, request.session)
             self.established(False)
+        elif login.is_missing(self) and request.session in server.tree.sessions:
+            self._unclaimed = True
+            self.established(True)
+        else:
+            server.reopen_session(self)
 
     def established(self, valid: bool) -> None:
         """The session exists, or does not: tell the client."""
+        if self._state == _CLAIMING:
+            if valid:
+                self._state = _ESTABLISHED
+                self.server.soon(self._go_on)
+            else:
+                self.close()  # its next handshake is told that the session has ended
         if self._state != _CONNECTING:
             return
         if not valid:
@@ -348,7 +366,7 @@ class ClientConnection:
             self.close()
             return
         self._state = _UNPROVEN if login.is_missing(self) else _ESTABLISHED
-        if self._timer is not None:
+        if self._timer is not None and not self._unclaimed:
             self._timer.cancel()
         read_only = None if self.read_only_aware is None else False
         self._send(encode_connect_response(self.timeout, self.session, session_password(self.session), read_only))
@@ -357,7 +375,8 @@ class ClientConnection:
     def _logins(self, data: bytes) -> None:
         """Requests of a client that has to log in first."""
         self.last_heard = self.server.now()
-        self.server.touch(self)
+        if not self._unclaimed:
+            self.server.touch(self)
         while self._state == _UNPROVEN and len(data) >= 12:
             size, xid, op = _REQUEST.unpack_from(data)
             if not 8 <= size <= self.server.max_buffer:
@@ -370,11 +389,19 @@ class ClientConnection:
                 return
             login.log_in(self, xid, op, body)
             if self._state == _UNPROVEN and not login.is_missing(self):
-                self._state = _ESTABLISHED
+                self._logged_in()
         if self._state == _UNPROVEN:
             self._rest = data
         elif data:
             self.received(data)
+
+    def _logged_in(self) -> None:
+        if self._unclaimed:
+            self._unclaimed = False
+            self._state = _CLAIMING
+            self.server.reopen_session(self)
+        else:
+            self._state = _ESTABLISHED
 
     # ---- requests
 
@@ -456,6 +483,8 @@ class ClientConnection:
                 self._request(xid, op, body, started)
                 if self._state != _ESTABLISHED:
                     return
+                if self.identity_bytes > _HEAVY_IDENTITIES and server.overloaded:
+                    break
         else:
             if end - offset >= 4:
                 size = INT.unpack_from(data, offset)[0]

@@ -22,10 +22,8 @@ if TYPE_CHECKING:
 log = getLogger(__name__)
 
 LOGINS: Final = frozenset((Op.AUTH, Op.SASL))
-IDENTITIES_MAX: Final = 256
-"""Of one client."""
-IDENTITY_MAX: Final = 4096
-"""Characters of one."""
+IDENTITY_BYTES_MAX: Final = 16 << 10
+"""Of all logins of one client, packed: some 300 usual ones."""
 _NOTHING: Final = INT.pack(-1)
 """A token that is null."""
 
@@ -97,7 +95,11 @@ def _by_sasl(client: "ClientConnection", xid: int, body: bytes) -> None:
 
 def _bounded(client: "ClientConnection", proven: tuple[Id, ...]) -> bool:
     """Whether the client may have these identities, too: each request that goes to the leader carries them all."""
-    return len(client.identities) < IDENTITIES_MAX and all(len(id_) <= IDENTITY_MAX for _, id_ in proven)
+    return client.identity_bytes + _size(proven) <= IDENTITY_BYTES_MAX
+
+
+def _size(identities: tuple[Id, ...]) -> int:
+    return sum([8 + len(scheme) + len(id_.encode()) for scheme, id_ in identities])
 
 
 def _failed(client: "ClientConnection", how: str) -> None:
@@ -107,3 +109,4 @@ def _failed(client: "ClientConnection", how: str) -> None:
 
 def _add(client: "ClientConnection", proven: tuple[Id, ...]) -> None:
     client.identities += tuple([identity for identity in proven if identity not in client.identities])
+    client.identity_bytes = _size(client.identities)

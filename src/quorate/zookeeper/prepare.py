@@ -17,7 +17,7 @@ from typing import Final
 from quorate.binary import INT
 from quorate.errors import RemoteProtocolError
 from quorate.zookeeper.acl import OPEN_ACL, Acl, intern_acl
-from quorate.zookeeper.auth import fix_acl, permitted
+from quorate.zookeeper.auth import expansion, fix_acl, permitted
 from quorate.zookeeper.bodies import (
     NO_TTL,
     Part,
@@ -280,6 +280,7 @@ class Preparer:
             raise RequestError(Code.BAD_ARGUMENTS)
         acl = given_acl
         if acl is not OPEN_ACL:
+            self._check_expansion(request, [acl])
             acl = intern_acl(fix_acl(acl, request.identities, self._settings.logins.schemes))
         above = path[:slash] or "/"
         parent = self._find(above)
@@ -354,6 +355,7 @@ class Preparer:
     def _set_acl(self, request: Request, zxid: int, path: str, given_acl: Acl, expected: int) -> SetAcl:
         if not valid_path(path):
             raise RequestError(Code.BAD_ARGUMENTS)
+        self._check_expansion(request, [given_acl])
         acl = fix_acl(given_acl, request.identities, self._settings.logins.schemes)
         change = self._find(path)
         if change is None:
@@ -382,6 +384,7 @@ class Preparer:
             parts = read_multi(request.body)
         except RequestError:
             raise RequestError(Code.MARSHALLING_ERROR) from None
+        self._check_expansion(request, [part.acl for part in parts if part.acl is not OPEN_ACL])
         digest = self._digest
         undo = self._undo = {}
         records: list[Record] = []
@@ -520,6 +523,11 @@ class Preparer:
     def _check_quota(self, path: str, more_bytes: int, more_nodes: int) -> None:
         if exceeds(self._tree, path, more_bytes, more_nodes):
             raise RequestError(Code.QUOTA_EXCEEDED)
+
+    def _check_expansion(self, request: Request, acls: list[Acl]) -> None:
+        """As ``_check_size``, before the memory is taken."""
+        if acls and expansion(acls, request.identities, self._settings.logins.schemes) > self._small:
+            raise RequestError(Code.MARSHALLING_ERROR)
 
     def _check_size(self, record: Record) -> None:
         if len(record.pack()) > self._small:

@@ -405,9 +405,9 @@ class DataTree:
             self._close_session(CloseSession(None), session, zxid)
         for path, node in self.nodes.items():
             if path != "/zookeeper" and not path.startswith("/zookeeper/"):
-                node.version += VERSIONS_SKIPPED
-                node.cversion += VERSIONS_SKIPPED
-                node.aversion += VERSIONS_SKIPPED
+                node.version = _skipped(node.version)
+                node.cversion = min(node.cversion + VERSIONS_SKIPPED, 0x7FFFFFFF)
+                node.aversion = _skipped(node.aversion)
                 self._changed(path, node)
         self.last_zxid = zxid
         self.snapshot_digest = None
@@ -534,3 +534,9 @@ def _failed_parts(parts: list[Record]) -> list[TxnResult]:
         else:
             results.append(TxnResult(_RUNTIME_INCONSISTENCY if failed else 0))
     return results
+
+
+def _skipped(version: int) -> int:
+    """Versions go round in 32 bits, and leave out -1."""
+    skipped = (version + VERSIONS_SKIPPED + (1 << 31)) % (1 << 32) - (1 << 31)
+    return skipped if skipped != -1 else 0

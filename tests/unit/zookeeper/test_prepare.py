@@ -8,14 +8,24 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate.binary import INT, LONG, pack_buffer, pack_string
-from quorate.zookeeper.acl import OPEN_ACL, PACKED_OPEN_ACL, READ_ACL, Acl, AclEntry, Id, pack_acl
+from quorate.zookeeper.acl import (
+    INTERNED_MAX,
+    OPEN_ACL,
+    PACKED_OPEN_ACL,
+    READ_ACL,
+    Acl,
+    AclEntry,
+    Id,
+    intern_acl,
+    pack_acl,
+)
 from quorate.zookeeper.auth import SUPER, digest_id
 from quorate.zookeeper.constants import CONTAINER_OWNER, MAX_TTL, TTL_OWNER_MASK, Code, Op
 from quorate.zookeeper.digest import DIGEST_MASK, node_digest
 from quorate.zookeeper.prepare import RECORD_SLACK, Preparer
 from quorate.zookeeper.request import Request
 from quorate.zookeeper.settings import RequestSettings
-from quorate.zookeeper.tree import DataTree, TxnResult
+from quorate.zookeeper.tree import VERSIONS_SKIPPED, DataTree, TxnResult
 from quorate.zookeeper.txns import (
     Check,
     CloseSession,
@@ -455,6 +465,40 @@ def test_a_request_as_large_as_a_frame_may_be_is_taken() -> None:
     empty = len(create("/a")) + 8
     assert leader.code(Op.CREATE, create("/a", b"x" * (5000 - empty))) == 0
     assert leader.code(Op.SET_DATA, set_data("/a", b"y" * (5000 - 8 - len(set_data("/a"))))) == 0
+
+
+def test_an_access_list_is_measured_before_it_is_made() -> None:
+    """So it is refused for its size before anything else is looked at."""
+    leader = Leader(max_buffer=5000)
+    many = tuple(Id("digest", digest_id(f"user{i}:x")) for i in range(4))
+    wide: Acl = tuple(AclEntry(perms, "auth", "") for perms in range(1, 32))
+    for op, body in (
+        (Op.CREATE, create("/no/a", acl=wide)),
+        (Op.SET_ACL, set_acl("/no", wide)),
+        (Op.MULTI, multi((Op.CREATE, create("/no/a", acl=wide[:15])), (Op.CREATE, create("/no/b", acl=wide[15:])))),
+    ):
+        assert leader.code(op, body, identities=many) == Code.MARSHALLING_ERROR
+
+
+def test_access_lists_of_refused_requests_are_forgotten() -> None:
+    leader = Leader()
+    first = intern_acl((AclEntry(1, "digest", "first:x"),))
+    for number in range(INTERNED_MAX // 500_000 + 2):
+        acl = (AclEntry(1, "digest", f"{number:0500000}:x"),)
+        assert leader.code(Op.CREATE, create("/no/a", acl=acl)) == Code.NO_NODE
+    assert intern_acl((*first,)) is not first
+    assert intern_acl((*OPEN_ACL,)) is OPEN_ACL
+
+
+@pytest.mark.parametrize(("before", "after"), [(2**31 - 1, VERSIONS_SKIPPED - 1 - 2**31), (-1 - VERSIONS_SKIPPED, 0)])
+def test_versions_go_round_when_a_tree_is_restored(before: int, after: int) -> None:
+    leader = Leader()
+    leader.do(Op.CREATE, create("/a"))
+    node = leader.tree.nodes["/a"]
+    node.version = node.aversion = before
+    node.cversion = 2**31 - 2
+    leader.tree.renew()
+    assert (node.version, node.aversion, node.cversion) == (after, after, 2**31 - 1)
 
 
 def test_transactions_above_the_limit_are_refused_before_they_are_logged() -> None:

@@ -22,7 +22,7 @@ from tests.unit.zookeeper.test_tree import (
 
 from quorate.binary import INT, LONG, pack_buffer, pack_string
 from quorate.errors import CorruptionError, RemoteProtocolError
-from quorate.zookeeper.acl import OPEN_ACL, PACKED_OPEN_ACL, READ_ACL, Acl, AclEntry, pack_acl
+from quorate.zookeeper.acl import OPEN_ACL, PACKED_OPEN_ACL, READ_ACL, Acl, AclEntry, intern_acl, pack_acl
 from quorate.zookeeper.compression import SNAPPY, compress
 from quorate.zookeeper.constants import CONTAINER_OWNER, Op
 from quorate.zookeeper.quota import stats_path
@@ -162,7 +162,7 @@ def test_equal_access_lists_are_shared() -> None:
     history.create("/a", acl=USER_ACL)
     history.create("/b", acl=OPEN_ACL)
     tree = parse(whole(history.tree))
-    assert tree.nodes["/a"].acl is USER_ACL
+    assert tree.nodes["/a"].acl is intern_acl(USER_ACL)
     assert tree.nodes["/b"].acl is OPEN_ACL
     # Apache gives the open list a number like any other
     tree = parse(INT.pack(0) + INT.pack(1) + LONG.pack(5) + PACKED_OPEN_ACL + node("", key=5) + END)
