@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from struct import pack
 
@@ -19,8 +20,11 @@ from kazoo.exceptions import NoNodeError
 from tests.support.processes import ROOT, wait_until
 from tests.support.raw import RawClient, create_body
 
+from quorate.cli.main import main
 from quorate.errors import UsageError
+from quorate.node.services import SERVICES
 from quorate.testing import Cluster, ClusterError
+from quorate.testing.parts import PARTS
 from quorate.zookeeper.constants import EPHEMERAL, PERSISTENT_WITH_TTL, Op
 
 PATIENCE = 60.0
@@ -216,17 +220,57 @@ def test_kafka_moves_to_another_leader(cluster: Cluster) -> None:
     assert "orders" not in administrator.list_topics(timeout=PATIENCE).topics
 
 
-def test_faults_from_the_command_line(cluster: Cluster) -> None:
-    def fault(*words: str) -> str:
-        done = subprocess.run(
-            [sys.executable, "-m", "quorate", "fault", "--data-dir", cluster.data_dir, *words],
-            capture_output=True,
-            text=True,
-            timeout=PATIENCE,
-        )
-        assert done.returncode == 0, done.stderr
-        return done.stdout
+def fault_at(cluster: Cluster, *words: str) -> str:
+    done = subprocess.run(
+        [sys.executable, "-m", "quorate", "fault", "--data-dir", cluster.data_dir, *words],
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE,
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stdout
 
+
+def test_reset_and_expire_from_the_command_line() -> None:
+    from quorate.kv.client.sync import Client as Store
+
+    with Cluster(registry=1) as cluster, Store(cluster.kv.hosts) as store:
+        fault = partial(fault_at, cluster)
+        port = cluster.zookeeper[1].ports["client"]
+
+        def create(path: str) -> int:
+            with RawClient("127.0.0.1", port, timeout_ms=40_000, patience=PATIENCE) as client:
+                return client.call(Op.CREATE, create_body(path))[-1].err
+
+        with RawClient("127.0.0.1", port, timeout_ms=40_000, patience=PATIENCE) as owner:
+            assert owner.call(Op.CREATE, create_body("/mine", flags=EPHEMERAL))[-1].err == 0
+            fault("expire", str(owner.handshake.session), owner.handshake.password.hex())
+        assert create("/mine") == 0
+        with pytest.raises(AssertionError, match="has ended already, or its password is wrong"):
+            fault("expire", hex(owner.handshake.session), owner.handshake.password.hex())
+
+        store.put("key", b"value")
+        fault("reset", "zookeeper")
+        assert create("/mine") == 0
+        assert [item.key for item in store.list()] == ["key"]
+        fault("reset")
+        assert create("/mine") == 0
+        assert store.list() == []
+
+
+@pytest.mark.parametrize("words", [("one", "00" * 16), (hex(1 << 63), "00" * 16), ("1", "00")])
+def test_expire_refuses_what_is_no_session(words: tuple[str, str], capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["fault", "expire", *words]) == 2
+    assert "invalid value" in capsys.readouterr().err
+
+
+def test_every_row_of_the_service_table_has_its_part() -> None:
+    assert {part.name for part in PARTS.values()} == set(SERVICES)
+    assert all(hasattr(Cluster, name) for name in PARTS)
+
+
+def test_faults_from_the_command_line(cluster: Cluster) -> None:
+    fault = partial(fault_at, cluster)
     leader = cluster.zookeeper.leader
     fault("kill", "zookeeper/leader")
     assert leader.pid == 0

@@ -28,6 +28,8 @@ _COMMANDS = {
     "simulate": "run a protocol with faults in virtual time, from seeds",
     "explore": "visit every state of a small ensemble, and draw the way to one that must not be",
 }
+_ELSEWHERE = {"fault": "quorate.testing.fault"}
+"""The modules of commands that are not in this package."""
 
 
 class Command(Protocol):
@@ -61,5 +63,5 @@ def run(words: Sequence[str]) -> int:
 
 
 def _load(name: str) -> Command:
-    module: Command = import_module(f"quorate.cli.{name}")
+    module: Command = import_module(_ELSEWHERE.get(name, f"quorate.cli.{name}"))
     return module

@@ -178,6 +178,12 @@ class Control:
             self._lonely.clear()
             self._delays.clear()
             return self._tell_all()
+        if what == "may_reset":
+            if not self._network:
+                raise UsageError(
+                    "reset deletes data, so it needs a platform that was started with `quorate up --faults`"
+                )
+            return (lambda: True), ""
         if what == "advance":
             return self._advance(str(request.get("service")), float(request.get("seconds", 0)))
         child = self._member(request.get("member"))

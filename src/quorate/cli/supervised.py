@@ -10,7 +10,7 @@ from typing import Any
 from quorate.cli.datafolder import CONTROL
 from quorate.errors import QuorateError, UsageError
 
-_QUESTIONS = ("members", "serve")
+_QUESTIONS = ("members", "serve", "may_reset")
 _PATIENCE = 30.0
 """Seconds. The supervisor answers sooner, if only that something did not come about."""
 

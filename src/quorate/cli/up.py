@@ -42,7 +42,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--faults",
         action="store_true",
-        help="let `quorate fault` cut and slow down the members' network, too, which costs them some speed",
+        help="let `quorate fault` cut and slow down the members' network, move their time and delete their data; costs some speed",
     )
     logs.add_argument(parser)
 

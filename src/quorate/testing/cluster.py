@@ -9,21 +9,15 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import TypeVar
 
-from quorate.cli.supervised import ClusterError, Supervised
+from quorate.cli.supervised import ClusterError
 from quorate.errors import UsageError
 from quorate.testing.kafka import Kafka
-from quorate.testing.members import Service
+from quorate.testing.parts import PARTS, Parts
 from quorate.testing.redis import Redis, Sentinel
-from quorate.testing.speaking import Speaker
 from quorate.testing.store import Kv, Registry
 from quorate.testing.zookeeper import ZooKeeper
 
-Part = TypeVar("Part", bound=Service)
-
-_NEEDS = {"registry": ("zookeeper", "kv"), "sentinel": ("sentinel", "redis")}
-"""Services of `quorate up` that a part consists of, where it is not the one of its name."""
 _STOP_SECONDS = 20.0
 
 
@@ -55,11 +49,9 @@ class Cluster:
         if len(sizes) > 1 or not sizes <= {1, 3, 5}:
             raise UsageError(f"members of a cluster are 1, 3 or 5, the same for each service, found {asked}")
         self._nodes = sizes.pop()
-        self._services = list(dict.fromkeys(part for name in asked for part in _NEEDS.get(name, (name,))))
+        self._services = list(dict.fromkeys(part for name in asked for part in (PARTS[name].name, *PARTS[name].needs)))
         self._kept = None if data_dir is None else os.fspath(data_dir)
-        self._speaker = Speaker()
-        self._parts: dict[type[Service], Service] = {}
-        self._control: Supervised | None = None
+        self._parts: Parts | None = None
         self._process: subprocess.Popen[bytes] | None = None
         self.data_dir = ""
 
@@ -77,65 +69,50 @@ class Cluster:
                     said.seek(0)
                     lines = said.read().decode("utf-8", "replace").splitlines()
                     raise ClusterError(f"the cluster does not start: {lines[-1] if lines else 'it says nothing'}")
-                self._control = Supervised(self.data_dir)
+                self._parts = Parts(self.data_dir)
             except BaseException:
                 self.close()
                 raise
         return self
 
-    def _running(self) -> Supervised:
-        if self._control is None:
+    def _running(self) -> Parts:
+        if self._parts is None:
             raise ClusterError("the cluster does not run; use it inside `with`, or call start()")
-        return self._control
-
-    def _part(self, kind: type[Part]) -> Part:
-        control = self._running()
-        if kind.name not in self._services:
-            raise ClusterError(f"this cluster has no {kind.name}; it has {', '.join(self._services)}")
-        part = self._parts.get(kind)
-        if part is None:
-            part = self._parts[kind] = kind(control, self._speaker, kind.name)
-        assert isinstance(part, kind)
-        return part
+        return self._parts
 
     @property
     def zookeeper(self) -> ZooKeeper:
-        return self._part(ZooKeeper)
+        return self._running().get(ZooKeeper)
 
     @property
     def kv(self) -> Kv:
-        return self._part(Kv)
+        return self._running().get(Kv)
 
     @property
     def registry(self) -> Registry:
         """Consul's and Eureka's address, and Curator's ensemble."""
-        return self._part(Registry)
+        return self._running().get(Registry)
 
     @property
     def sentinel(self) -> Sentinel:
-        return self._part(Sentinel)
+        return self._running().get(Sentinel)
 
     @property
     def redis(self) -> Redis:
         """What the sentinels watch."""
-        return self._part(Redis)
+        return self._running().get(Redis)
 
     @property
     def kafka(self) -> Kafka:
-        return self._part(Kafka)
+        return self._running().get(Kafka)
 
     def reset(self) -> None:
         """Empty every service, without a restart."""
-        parts: list[type[Service]] = [Kv, ZooKeeper, Redis, Kafka]
-        if {"zookeeper", "kv"}.issubset(self._services):
-            parts.insert(0, Registry)
-        for kind in parts:
-            if kind.name in self._services:
-                self._part(kind).reset()
+        self._running().reset()
 
     def heal(self) -> None:
         """End all faults: cuts and delays, and members that were killed, stopped or paused. Returns when everything serves."""
-        control = self._running()
+        control = self._running().control
         control.ask("heal")
         for row in control.ask("members"):
             control.ask("resume" if row["pid"] else "start", member=row["name"])
@@ -144,19 +121,17 @@ class Cluster:
     @property
     def faults(self) -> Sequence[tuple[float, str]]:
         """What was done to the members: when (seconds since the Unix epoch), and what."""
-        return self._running().faults
+        return self._running().control.faults
 
     def logs(self) -> dict[str, Path]:
         """Of each member, by name."""
-        return {row["name"]: Path(row["log"]) for row in self._running().ask("members")}
+        return {row["name"]: Path(row["log"]) for row in self._running().control.ask("members")}
 
     def close(self) -> None:
         """End all processes and remove the temporary folder."""
-        if self._control is not None:
-            self._control.close()
-            self._control = None
-        self._parts.clear()
-        self._speaker.close()
+        if self._parts is not None:
+            self._parts.close()
+            self._parts = None
         process, self._process = self._process, None
         if process is not None:
             process.terminate()

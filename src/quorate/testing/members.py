@@ -94,6 +94,9 @@ class Service:
     """All members of one service."""
 
     name: ClassVar[str]
+    """The row of the service table whose members these are."""
+    needs: ClassVar[tuple[str, ...]] = ()
+    """Other rows that must run with it."""
     leads: ClassVar[str] = "leader"
     """What ``quorate status`` calls the member that leads."""
 

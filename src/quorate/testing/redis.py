@@ -27,6 +27,7 @@ class Sentinel(Service):
     """``hosts`` are the sentinels'; the master that they watch is called ``master_name``."""
 
     name = "sentinel"
+    needs = ("redis",)
     master_name: Final = "mymaster"
 
     def reset(self) -> None:

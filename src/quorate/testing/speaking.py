@@ -27,6 +27,8 @@ class Speaker:
             try:
                 async with asyncio.timeout(_PATIENCE):
                     return await work(environment)
+            except TimeoutError:
+                raise TimeoutError(f"the members do not answer within {_PATIENCE:g} s") from None
             finally:
                 environment.close()
 

@@ -54,6 +54,8 @@ class Kv(_Consul):
 class Registry(_Consul):
     """``consul`` is its address for Consul's clients. Curator's find it in the ensemble."""
 
+    needs = ("zookeeper",)
+
     @property
     def eureka(self) -> Sequence[str]:
         """Service URLs for Eureka's clients."""

@@ -200,6 +200,20 @@ def test_a_service_is_a_row_in_the_table_and_a_process(tmp_path: Path) -> None:
         running.process.communicate()
 
 
+def test_only_a_platform_for_faults_is_reset(up: Callable[..., Up], tmp_path: Path) -> None:
+    folder = str(tmp_path / "data")
+    zk = client(up("--data-dir", folder, "--nodes", "1").addresses())
+    zk.start(PATIENCE)
+    zk.create("/kept")
+    words = [sys.executable, "-m", "quorate", "fault", "--data-dir", folder, "reset"]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=PATIENCE)
+    assert done.returncode == 1
+    assert "started with `quorate up --faults`" in done.stderr
+    assert zk.retry(zk.exists, "/kept")
+    zk.stop()
+    zk.close()
+
+
 def test_without_any_redis_the_others_are_started(tmp_path: Path) -> None:
     hidden = "from quorate.node.services import redis; redis._PACKAGE, redis._PROGRAMS = 'missing', ('missing',) * 2;"
     program = ("-c", f"import sys; {hidden} from quorate.cli.main import main; sys.exit(main())")

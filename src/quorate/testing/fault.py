@@ -4,11 +4,14 @@ A member is called ``zookeeper/2``, or by its role: ``zookeeper/leader``. The co
 """
 
 import argparse
+import re
 import sys
+from contextlib import closing
 
-from quorate.cli.supervised import Supervised
 from quorate.cli.table import table
 from quorate.errors import UsageError
+from quorate.testing.parts import PARTS, Parts
+from quorate.testing.zookeeper import ZooKeeper
 
 _MEMBER = {
     "kill": "end a member at once (SIGKILL); it stays dead until `start`",
@@ -38,16 +41,43 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     advance = faults.add_parser("advance", help="let time pass for what expires (needs `quorate up --faults`)")
     advance.add_argument("service", metavar="SERVICE", help="zookeeper, kv or kafka")
     advance.add_argument("seconds", metavar="SECONDS", type=float)
+    expire = faults.add_parser("expire", help="end the session of a ZooKeeper client now")
+    expire.add_argument("session", metavar="SESSION", type=_session, help="its id: decimal, or hexadecimal with 0x")
+    expire.add_argument("password", metavar="PASSWORD", type=_password, help="its password: 32 hexadecimal digits")
+    reset = faults.add_parser("reset", help="delete all data of clients (needs `quorate up --faults`)")
+    reset.add_argument("service", metavar="SERVICE", nargs="?", choices=PARTS, help="%(choices)s (default: all)")
     faults.add_parser("heal", help="end all cuts and delays")
     faults.add_parser("members", help="list the members")
 
 
+def _session(text: str) -> int:
+    if not re.fullmatch(r"0x[0-9a-fA-F]{1,16}|[1-9][0-9]{0,18}", text) or int(text, 0) >= 1 << 63:
+        raise argparse.ArgumentTypeError(f"invalid value {text!r}, expected for example 0x100000a2b3c0001")
+    return int(text, 0)
+
+
+def _password(text: str) -> bytes:
+    if not re.fullmatch(r"[0-9a-fA-F]{32}", text):
+        raise argparse.ArgumentTypeError("invalid value, expected 32 hexadecimal digits")
+    return bytes.fromhex(text)
+
+
 def run(arguments: argparse.Namespace) -> int:
     """Raises UsageError, ClusterError."""
-    platform, fault = Supervised(arguments.data_dir), arguments.fault
+    with closing(Parts(arguments.data_dir)) as parts:
+        _strike(parts, arguments)
+    return 0
+
+
+def _strike(parts: Parts, arguments: argparse.Namespace) -> None:
+    platform, fault = parts.control, arguments.fault
     if fault == "members":
         rows = [(row["name"], str(row["pid"] or "-"), row["role"], row["address"]) for row in platform.ask("members")]
         sys.stdout.write(table([("member", "pid", "role", "client"), *rows]))
+    elif fault == "reset":
+        parts.reset(arguments.service)
+    elif fault == "expire":
+        parts.get(ZooKeeper).expire((arguments.session, arguments.password))
     elif fault == "heal":
         platform.ask("heal")
     elif fault == "advance":
@@ -62,4 +92,3 @@ def run(arguments: argparse.Namespace) -> int:
         platform.ask(fault, member=arguments.member)
         if fault in ("start", "resume"):
             platform.ask("serve", members=[arguments.member])
-    return 0
