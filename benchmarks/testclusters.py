@@ -10,13 +10,15 @@ import statistics
 import time
 from collections.abc import Callable
 
+import httpx
+import redis
 from kazoo.client import KazooClient
 
 from quorate.kv.client.sync import Client
 from quorate.testing import Cluster
 
 _RECORDS = 20
-"""Znodes or keys that a reset finds."""
+"""Znodes, keys or instances that a reset finds."""
 
 
 def _fill(cluster: Cluster, service: str) -> None:
@@ -31,6 +33,15 @@ def _fill(cluster: Cluster, service: str) -> None:
         with Client(cluster.kv.hosts) as store:
             for number in range(_RECORDS):
                 store.put(str(number), b"")
+    elif service == "registry":
+        url = f"http://{cluster.registry.consul.split(',')[0]}/v1/agent/service/register"
+        with httpx.Client(trust_env=False) as http:
+            for number in range(_RECORDS):
+                http.put(url, json={"Name": "web", "ID": f"web-{number}", "Port": 80}).raise_for_status()
+    elif service == "sentinel":
+        with redis.Redis("127.0.0.1", cluster.redis.leader.ports["server"]) as master:
+            for number in range(_RECORDS):
+                master.set(str(number), b"")
 
 
 def _took(work: Callable[[], object]) -> float:
@@ -56,7 +67,7 @@ def main() -> None:
     print(
         f"Median of {rounds} rounds (range), in milliseconds\n\n| | members | ready | reset | processor |\n| --- | --- | --- | --- | --- |"
     )
-    for service in ("zookeeper", "kv", "kafka"):
+    for service in ("zookeeper", "kv", "kafka", "registry", "sentinel"):
         for members in (1, 3):
             ready, reset, processor = [], [], []
             for _ in range(rounds):

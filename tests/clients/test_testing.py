@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 from struct import pack
 
+import httpx
 import pytest
 from kazoo.client import KazooClient, KazooState
 from kazoo.exceptions import NoNodeError
@@ -197,6 +198,20 @@ def test_reset_empties_every_service(cluster: Cluster, client: KazooClient) -> N
         assert not services.instances("web")
     with pytest.raises(NoNodeError):
         client.get_children("/some")
+
+
+def test_reset_tells_instances_from_the_members_of_the_registry() -> None:
+    with (
+        Cluster(registry=1) as cluster,
+        httpx.Client(
+            base_url=f"http://{cluster.registry.consul}/v1/catalog", timeout=PATIENCE, trust_env=False
+        ) as http,
+    ):
+        for service in ({"Service": "named", "ID": "consul"}, {"Service": "consul", "ID": "other"}):
+            entry = {"Node": "host", "Address": "127.0.0.1", "Service": service}
+            http.put("/register", json=entry).raise_for_status()
+        cluster.registry.reset()
+        assert http.get("/node/host?consistent").json()["Services"] == {}
 
 
 def test_kafka_moves_to_another_leader(cluster: Cluster) -> None:

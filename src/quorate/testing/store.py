@@ -1,7 +1,9 @@
 """The key-value store and the registry of a cluster for tests, over Consul's API, which both have."""
 
 import json
+from collections import Counter
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection
 from typing import Any, Final
 from urllib.parse import quote
@@ -10,6 +12,8 @@ from quorate.cli.supervised import ClusterError
 from quorate.testing.members import Service
 
 _PATIENCE: Final = 20.0
+_AT_ONCE: Final = 32
+"""Deregistrations under way, so that they share the ensemble's syncs."""
 
 
 class _Consul(Service):
@@ -27,9 +31,9 @@ class _Consul(Service):
         # what has ended comes before this in the log
         self._ask("DELETE", "/v1/kv/quorate/advance")
 
-    def _ask(self, method: str, path: str, body: Any = None) -> Any:
-        """At the leader, which needs nobody else to answer. Raises ClusterError."""
-        connection = HTTPConnection("127.0.0.1", self.leader.ports["http"], timeout=_PATIENCE)
+    def _ask(self, method: str, path: str, body: Any = None, port: int = 0) -> Any:
+        """At ``port``, or at the leader, which needs nobody else to answer. Raises ClusterError."""
+        connection = HTTPConnection("127.0.0.1", port or self.leader.ports["http"], timeout=_PATIENCE)
         try:
             connection.request(method, path, None if body is None else json.dumps(body))
             answer = connection.getresponse()
@@ -63,8 +67,20 @@ class Registry(_Consul):
 
     def reset(self) -> None:
         """Deregister all instances."""
-        for service in self._ask("GET", "/v1/catalog/services"):
-            for found in self._ask("GET", f"/v1/catalog/service/{quote(service)}"):
-                if found["ServiceID"] != "consul":
-                    gone = {"Node": found["Node"], "ServiceID": found["ServiceID"]}
-                    self._ask("PUT", "/v1/catalog/deregister", gone)
+        # the members list themselves, and cannot be deregistered: each attempt would wait for the ensemble
+        own = {("consul", "quorate", f"consul-node-{number}") for number in range(1, len(self.members) + 1)}
+        # instances of Eureka's in several services may share an id, and one request removes one of them
+        instances = Counter(
+            (found["Node"], found["ServiceID"])
+            for service in self._ask("GET", "/v1/catalog/services")
+            for found in self._ask("GET", f"/v1/catalog/service/{quote(service)}")
+            if (service, found["Node"], found["ServiceID"]) not in own
+        )
+        port = self.leader.ports["http"] if instances else 0
+
+        def remove(place: tuple[str, str]) -> None:
+            for _ in range(instances[place]):
+                self._ask("PUT", "/v1/catalog/deregister", {"Node": place[0], "ServiceID": place[1]}, port)
+
+        with ThreadPoolExecutor(_AT_ONCE) as threads:
+            list(threads.map(remove, instances))
