@@ -1,5 +1,9 @@
-"""A service of its own in 50 lines, with the program ``quorate`` that knows it: all that it takes is its row in the table and its process."""
+"""A service of its own in 50 lines, with the program ``quorate`` that knows it: all that it takes is its row in the table and its process.
 
+``GREETER_TLS`` names the files of a certificate, its key and an authority. ``greeterworld`` has its simulation.
+"""
+
+import os
 import sys
 from pathlib import Path
 
@@ -9,6 +13,7 @@ from quorate.runtime import loop
 from quorate.runtime.environment import Connection
 from quorate.runtime.loop import Stopper
 from quorate.runtime.network import AsyncioEnvironment
+from quorate.runtime.tls import Files, Tls, accepting
 
 
 class Greeting:
@@ -26,7 +31,9 @@ class Greeting:
 
 def member(file: str) -> int:
     def start(env: AsyncioEnvironment) -> Stopper:
-        listener = env.listen(HOST, int(Path(file).read_text()), Greeting)
+        pems = os.environ.get("GREETER_TLS")
+        ports = env.secured(Tls(Files(*pems.split(os.pathsep))).context(accepting), None) if pems else env
+        listener = ports.listen(HOST, int(Path(file).read_text()), Greeting)
         env.tell_role("greeting")
 
         def stop(stopped: loop.Stopped) -> None:

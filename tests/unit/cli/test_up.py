@@ -7,6 +7,7 @@ import re
 import select
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import urllib.request
@@ -17,11 +18,14 @@ from typing import Any
 import psutil
 import pytest
 import redis
+import trustme
 from kazoo.client import KazooClient
+from tests.support.authority import issue
 from tests.support.processes import wait_until
 
 from quorate.cli.datafolder import CONTROL, MARKER
 from quorate.kv.client.sync import Client
+from quorate.simulation import protocols
 
 PATIENCE = 60.0
 
@@ -178,17 +182,28 @@ def accepted(connection: Any, *words: str) -> bool:
     return True
 
 
-def test_a_service_is_a_row_in_the_table_and_a_process(tmp_path: Path) -> None:
+@pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls"])
+def test_a_service_is_a_row_in_the_table_and_a_process(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, tls: bool
+) -> None:
+    trusted = str(tmp_path / "ca.pem")
+    if tls:
+        authority = trustme.CA()
+        authority.cert_pem.write_to_path(trusted)
+        monkeypatch.setenv("GREETER_TLS", os.pathsep.join((*issue(authority, tmp_path, "greeter"), trusted)))
     program = str(Path(__file__).with_name("greeter.py"))
     folder = str(tmp_path / "data")
     running = Up("--data-dir", folder, "--services", "greeter", program=(program,))
     try:
         addresses = running.services()["hello"]
         host, port = addresses[0].split(":")
-        with socket.create_connection((host, int(port))) as connection:
+        connection = socket.create_connection((host, int(port)), PATIENCE)
+        if tls:
+            connection = ssl.create_default_context(cafile=trusted).wrap_socket(connection, server_hostname=host)
+        with connection:
             connection.sendall(b"?")
             assert connection.recv(100) == b"hello"
-        words = [sys.executable, program, "status", *addresses]
+        words = [sys.executable, program, "status", *(("--cacert", trusted, "--wait", "50") if tls else ()), *addresses]
         done = subprocess.run(words, capture_output=True, text=True, timeout=PATIENCE)
         assert [line.split() for line in done.stdout.splitlines()] == [
             ["member", "role", "says"],
@@ -198,6 +213,21 @@ def test_a_service_is_a_row_in_the_table_and_a_process(tmp_path: Path) -> None:
     finally:
         running.process.kill()
         running.process.communicate()
+
+
+def test_the_simulation_kit_works_for_that_service() -> None:
+    simulation = protocols.load("tests.unit.cli.greeterworld:SIMULATION")
+    results = [simulation.run(seed) for seed in range(10)]
+    assert [result.failure for result in results] == [""] * 10
+    assert min(result.operations for result in results) > 50
+    struck = {name for result in results for name in result.probes}
+    assert struck >= {f"fault: {name}" for name in ("crash", "power", "reset", "pause", "loss")}
+    assert simulation.run(1).digest == results[1].digest != results[2].digest
+    # a promise that holds only without faults is found broken, and its schedule breaks it again
+    assert simulation.run(1, {"always": True, "enabled": []}).failure == ""
+    broken = simulation.run(1, {"always": True, "enabled": ["crash"], "faults": 200})
+    assert broken.failure.startswith("a greeting is missing")
+    assert simulation.run(1, broken.options).failure == broken.failure
 
 
 def test_only_a_platform_for_faults_is_reset(up: Callable[..., Up], tmp_path: Path) -> None:
