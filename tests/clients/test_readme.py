@@ -5,11 +5,14 @@ import re
 import signal
 import subprocess
 import sys
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from tests.support.processes import ROOT, free_ports
+
+from quorate.testing import Cluster
 
 README, CHINESE = (ROOT / name for name in ("README.md", "README.zh-CN.md"))
 PATIENCE = 60
@@ -111,6 +114,21 @@ def test_the_first_example_of_operations(tmp_path: Path) -> None:
     first, *_, last = done.stdout.splitlines()
     assert first.split() == shown.splitlines()[0].split()
     assert last == shown.splitlines()[-1]
+
+
+def test_the_first_example_of_kafka() -> None:
+    example = (ROOT / "docs/kafka.md").read_text().partition("```python\n")[2].partition("```")[0]
+    with Cluster(kafka=1) as cluster:
+        code = example.replace("127.0.0.1:31201,127.0.0.1:31202,127.0.0.1:31203", cluster.kafka.hosts)
+        code = code.replace("poll(10)", f"poll({2 * PATIENCE})")  # for a busy machine
+        done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=4 * PATIENCE)
+    assert (done.returncode, done.stdout) == (0, "b'apples'\n"), done.stderr
+
+
+def test_the_readme_names_every_extra() -> None:
+    extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+    rows = README.read_text().partition("| brings |\n")[2].partition("\n\n")[0].splitlines()
+    assert {name for row in rows for name in re.findall(r"`(.+?)`", row.split("|")[1])} == set(extras)
 
 
 def code_of(path: Path) -> list[str]:

@@ -1,0 +1,31 @@
+"""The transaction of the README, as a program of its own. Only its addresses and its time limit are replaced."""
+
+import subprocess
+import sys
+
+from tests.support import snippets
+from tests.support.bank import Bank
+
+from quorate.kv.client.sync import Client
+from quorate.testing import Cluster
+
+
+def test_the_readme_commits_in_both_databases_and_the_store(bank: Bank) -> None:
+    bank.pg_run("drop table if exists orders")
+    bank.pg_run("create table orders (item text, amount int)")
+    bank.my_run("create or replace table stock (item varchar(20) primary key, amount int not null) engine = InnoDB")
+    bank.my_run("insert into stock values ('apples', 10)")
+    with Cluster(kv=1) as cluster:
+        program = (
+            snippets.snippet("../README.md", "Coordinator(")
+            .replace("host=db1 dbname=shop user=app", bank.postgres.conninfo)
+            .replace('host="db2", database="shop", user="app"', f"**{bank.mariadb.parameters!r}")
+            .replace("127.0.0.1:31141,127.0.0.1:31142,127.0.0.1:31143", cluster.kv.hosts)
+            .replace("timeout=5", "timeout=60")
+        )
+        done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=120)
+        assert (done.returncode, done.stdout) == (0, "committed\n"), done.stderr
+        with Client(cluster.kv.hosts) as store:
+            assert [(item.key, item.value) for item in store.list("orders/")] == [("orders/last", b"apples")]
+    assert bank.pg_run("select * from orders") == [("apples", 3)]
+    assert bank.my_run("select amount from stock") == [(7,)]
