@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from quorate.cli import interrupts
 from quorate.errors import QuorateError, UnavailableError, UsageError
+from quorate.runtime.system import require_linux
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -19,6 +20,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     from quorate.cli import commands
 
     try:
+        require_linux()
         return commands.run(sys.argv[1:] if argv is None else argv)
     except UnavailableError as error:
         return _say(error, os.EX_TEMPFAIL)

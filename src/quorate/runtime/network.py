@@ -36,8 +36,9 @@ BACKLOG = 4096
 """Connections that may wait to be accepted (the kernel caps it at net.core.somaxconn)."""
 WRITE_HIGH_WATER = 1 << 20
 WRITE_LOW_WATER = 1 << 18
-KEEPALIVE = {socket.TCP_KEEPIDLE: 60, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 3}
-"""The kernel asks a peer that has been silent for a minute, and gives the connection up after half a minute without an answer."""
+KEEPALIVE = {"TCP_KEEPIDLE": 60, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 3}
+"""The kernel asks a peer that has been silent for a minute, and gives the connection up after half a minute without an answer.
+By name, because ``quorate.testing`` must load on systems that lack one of them."""
 _NOWHERE = ("?", 0)
 _TLS_HANDSHAKE = b"\x16"
 """The first byte of every connection with TLS."""
@@ -525,7 +526,7 @@ def _set_up(sock: socket.socket) -> None:
     # whoever is gone without a word, its machine or the network, is noticed in the end, though we have nothing to say to it
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option, value in KEEPALIVE.items():
-        sock.setsockopt(socket.IPPROTO_TCP, option, value)
+        sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
 
 
 def _address(name: object) -> tuple[str, int]:

@@ -12,6 +12,7 @@ from types import TracebackType
 
 from quorate.cli.supervised import ClusterError
 from quorate.errors import UsageError
+from quorate.runtime.system import require_linux
 from quorate.testing.kafka import Kafka
 from quorate.testing.parts import PARTS, Parts
 from quorate.testing.redis import Redis, Sentinel
@@ -56,7 +57,8 @@ class Cluster:
         self.data_dir = ""
 
     def start(self) -> "Cluster":
-        """Returns when everything serves. Raises ClusterError if it cannot start."""
+        """Returns when everything serves. Raises ClusterError if it cannot start, UsageError if this system is not Linux."""
+        require_linux()
         self.data_dir = self._kept or tempfile.mkdtemp(prefix="quorate-testing-")
         command = [sys.executable, "-m", "quorate", "up", "--with-parent", "--faults", "--data-dir", self.data_dir]
         command += ["--nodes", str(self._nodes), "--services", ",".join(self._services)]
