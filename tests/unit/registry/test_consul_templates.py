@@ -9,7 +9,7 @@ import pytest
 from quorate.consul.access import EVERYTHING
 from quorate.consul.answers import Refusal
 from quorate.registry.consul.queries import QueryFamily
-from quorate.registry.consul.templates import rendered
+from quorate.registry.consul.templates import BadTemplate, rendered
 from quorate.runtime.http import Request
 
 
@@ -32,3 +32,23 @@ def test_a_template_cannot_be_made_to_fill_the_memory() -> None:
     request.rights = EVERYTHING
     with pytest.raises(Refusal, match=r"Service has 24[0-9]{3} bytes, expected at most 16384"):
         QueryFamily(MagicMock()).all(request, "")
+
+
+@pytest.mark.parametrize(
+    ("pattern", "why"),
+    [
+        ("a" * 1025, "1025 characters, expected at most 1024"),
+        ("(a)" * 33, "33 groups, expected at most 32"),
+        ("a{900}b{900}c{900}d{900}e{900}", "instructions when compiled, expected at most 4000"),
+    ],
+    ids=["length", "groups", "program"],
+)
+def test_a_pattern_is_bounded_whenever_it_is_used(pattern: str, why: str) -> None:
+    """So the limits also hold for a query that an older build has stored."""
+    with pytest.raises(BadTemplate, match=why):
+        rendered(template("web", pattern), "a-b")
+
+
+@pytest.mark.parametrize("pattern", [r"^(\pL+)-(\pL+)$", "^(.{1,63})-(.{1,63})$", "(a)-(b)" + "(c)?" * 30])
+def test_usual_patterns_are_within_the_bounds(pattern: str) -> None:
+    assert rendered(template("${match(2)}", pattern), "a-b")["Service"]["Service"] == "b"

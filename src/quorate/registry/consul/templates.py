@@ -14,10 +14,16 @@ KIND: Final = "name_prefix_match"
 _PART: Final = re.compile(r"\$\$\{|\$\{([^{}]*)\}|\$\{")
 _MATCH: Final = re.compile(r"match\(\s*(\d{1,9})\s*\)")
 _CALL: Final = re.compile(r"([\w.]+)\(")
+# a match takes time in proportion to the name's length, times the groups, times the instructions
+_LENGTH_MAX: Final = 1 << 10
+_GROUPS_MAX: Final = 32
+_INSTRUCTIONS_MAX: Final = 4000
+_MEMORY_MAX: Final = 256 << 10
+"""Bytes for one compiled expression. The library keeps the last 128."""
 
 
 class BadTemplate(ValueError):
-    """The text is Consul's own."""
+    """The text is Consul's own, except for our limits."""
 
 
 def rendered(query: Mapping[str, Any], name: str) -> dict[str, Any]:
@@ -78,6 +84,7 @@ def _groups(pattern: str, name: str) -> list[str]:
     """Raises BadTemplate."""
     if not pattern:
         return []
+    _at_most(_LENGTH_MAX, len(pattern), "characters")
     try:
         # a library that only this needs: Python's own would try one way after another, and a hostile pattern keep the member busy for hours
         import re2
@@ -85,8 +92,18 @@ def _groups(pattern: str, name: str) -> list[str]:
         raise BadTemplate("Template.Regexp needs google-re2: pip install 'quorate-server[queries]'") from None
     options = re2.Options()
     options.log_errors = False
+    options.max_mem = _MEMORY_MAX
     try:
-        found = re2.compile(pattern, options).search(name)
+        compiled = re2.compile(pattern, options)
     except re2.error as error:
         raise BadTemplate(f"Bad Regexp: error parsing regexp: {error}") from None
+    _at_most(_GROUPS_MAX, compiled.groups, "groups")
+    _at_most(_INSTRUCTIONS_MAX, compiled.programsize, "instructions when compiled")
+    found = compiled.search(name)
     return [] if found is None else [found[0], *[group or "" for group in found.groups()]]
+
+
+def _at_most(most: int, count: int, what: str) -> None:
+    """Raises BadTemplate."""
+    if count > most:
+        raise BadTemplate(f"Bad Regexp: Template.Regexp has {count} {what}, expected at most {most}")
