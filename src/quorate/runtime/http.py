@@ -7,6 +7,9 @@ Everything a client can make us keep is bounded: the header section, the body, w
 pending, and the answers it does not read. A connection on which no whole request arrives in the idle time, or that
 leaves its answers unread that long, is dropped. A ``backlog`` hears of what clients leave unread.
 
+All connections share one budget for requests that are not handled yet. When it is used up, the oldest of them is refused. To stop
+reading instead would let a few clients that never finish keep all others waiting.
+
 A body that is too large is refused before it is read. The rest of it is then read and dropped until the client hangs up: a client that is still
 sending would lose the answer if the connection were closed under it (RFC 9112, 9.6).
 """
@@ -31,6 +34,12 @@ log = logging.getLogger(__name__)
 
 MAX_HEADER_BYTES = 16 << 10
 MAX_BODY_BYTES = 1 << 20
+MAX_UNHANDLED_BYTES = 64 << 20
+"""Of all connections of a server together: unfinished bodies, and requests that wait for their turn."""
+_UNCOUNTED_BYTES = 4 << 10
+"""A connection may hold so much outside that budget: a heartbeat is never refused because of large requests."""
+_CHUNKS = 64
+"""Chunks of a body between two looks at the clock."""
 IDLE_MS = 30_000
 """Milliseconds from the end of one answer to the end of the next request; and for a client to take some more of an answer."""
 LARGE = 32 << 10
@@ -201,6 +210,8 @@ class HttpServer:
     __slots__ = (
         "_date",
         "_second",
+        "_unhandled",
+        "_unhandled_bytes",
         "arrivals",
         "backlog",
         "connections",
@@ -236,6 +247,9 @@ class HttpServer:
         self.backlog = backlog or Backlog(environment)
         self.arrivals = Arrivals(environment)
         self.heads = Heads()
+        self._unhandled: dict[HttpConnection, int] = {}
+        """Bytes by connection, the oldest first."""
+        self._unhandled_bytes = 0
         self._second = -1
         self._date = ""
 
@@ -248,6 +262,17 @@ class HttpServer:
 
     def accept(self) -> "HttpConnection":
         return HttpConnection(self)
+
+    def holds(self, connection: "HttpConnection", size: int) -> None:
+        """The connection now has so many bytes that are not handled. This may evict it, or others."""
+        unhandled = self._unhandled
+        if not size:
+            self._unhandled_bytes -= unhandled.pop(connection, 0)
+            return
+        self._unhandled_bytes += size - unhandled.get(connection, 0)
+        unhandled[connection] = size
+        while self._unhandled_bytes > MAX_UNHANDLED_BYTES:
+            next(iter(unhandled)).evict()
 
 
 class _Refused(Exception):
@@ -265,8 +290,9 @@ class HttpConnection:
     __slots__ = (
         "_ahead",
         "_body",
-        "_body_size",
+        "_chunks",
         "_connection",
+        "_counted",
         "_deadline",
         "_host",
         "_late",
@@ -297,8 +323,10 @@ class HttpConnection:
         """The one that is read or answered, if it came through the parser."""
         self._without_body = False
         """The request was HEAD."""
-        self._body: list[bytes] = []
-        self._body_size = 0
+        self._body = bytearray()
+        self._chunks = 0
+        self._counted = False
+        """It uses some of the server's budget."""
         self._pending: Pending | None = None
         self._ahead = False
         """The client has sent more than could be handled yet, and is not read until that is done."""
@@ -331,15 +359,25 @@ class HttpConnection:
         if self._late:
             self._late.append(data)
             self._stop_reading()
+            self._count()
         elif self._server.arrivals.full():
-            self._late.append(data)
-            self._server.arrivals.wait(self._handle_late)
+            self._postpone(data)
         else:
             self._take(data)
+
+    def _postpone(self, data: bytes) -> None:
+        if self._over:
+            return
+        self._late.append(data)
+        self._server.arrivals.wait(self._handle_late)
+        if len(data) > _UNCOUNTED_BYTES:
+            self._count()
 
     def _handle_late(self) -> None:
         late, self._late = self._late, []
         self._take(b"".join(late))
+        if self._counted:
+            self._count()
         self._go_on_reading()
 
     def _stop_reading(self) -> None:
@@ -371,6 +409,7 @@ class HttpConnection:
         self._parser.receive_data(data)
         if self._pending is not None or self._turn:
             self._stop_reading()
+            self._count()
         self._run()
 
     def writing_paused(self) -> None:
@@ -394,7 +433,7 @@ class HttpConnection:
 
     def closed(self, reason: str) -> None:
         self._over = True
-        self._parser = None
+        self._forget_input()
         if self._host:
             self._server.connections -= 1
             self._server.shares.leave(self._host)
@@ -417,6 +456,36 @@ class HttpConnection:
             log.warning("client %s:%d is dropped: %s", *self._connection.peer, why)
             self._over = True
             self._connection.abort()
+
+    # ---- the budget
+
+    def _count(self) -> None:
+        size = len(self._body) + sum(map(len, self._late))
+        if self._parser is not None:
+            size += len(self._parser.trailing_data[0])
+        if self._counted or size > _UNCOUNTED_BYTES:
+            self._counted = size > _UNCOUNTED_BYTES
+            self._server.holds(self, size if self._counted else 0)
+
+    def _forget_input(self) -> None:
+        self._parser = None
+        self._body = bytearray()
+        self._late.clear()
+        if self._counted:
+            self._count()
+
+    def evict(self) -> None:
+        """For the server: give up all input that is not handled."""
+        self._forget_input()
+        if self._over:
+            return
+        why = f"too many unfinished requests at this server, expected at most {MAX_UNHANDLED_BYTES} bytes in all"
+        if self._pending is not None or self._running:
+            # the client would take a refusal for the answer to its earlier request, which may still succeed
+            self.drop(why)
+        else:
+            self._send_only(error_response(503, why), sending=True)
+            self._go_on_reading()
 
     # ---- time
 
@@ -465,8 +534,7 @@ class HttpConnection:
                 data = data[end:]
                 self._handle(Request(method, head.path, head.query, head.headers, body, connection.peer))
                 if data and server.arrivals.full():
-                    self._late.append(data)
-                    server.arrivals.wait(self._handle_late)
+                    self._postpone(data)
                     return b""
         finally:
             self._running = False
@@ -490,6 +558,13 @@ class HttpConnection:
         finally:
             self._running = False
         self._drop_parser()
+        self._count()
+
+    def _give_way(self) -> None:
+        """If the slice of time is over, the parser goes on in a later turn."""
+        if self._server.arrivals.full():
+            self._turn = True
+            self._server.arrivals.wait(self._take_turn)
 
     def _take_turn(self) -> None:
         self._turn = False
@@ -501,7 +576,9 @@ class HttpConnection:
         import h11
 
         parser = self._parser
-        if self._over or (parser is not None and parser.their_state is h11.IDLE and not parser.trailing_data[0]):
+        if self._over:
+            self._forget_input()
+        elif parser is not None and parser.their_state is h11.IDLE and not parser.trailing_data[0]:
             self._parser = None
 
     def _step(self, parser: "h11.Connection") -> bool:
@@ -517,23 +594,23 @@ class HttpConnection:
         if isinstance(event, h11.Request):
             self._request = event
             self._without_body = event.method == b"HEAD"
-            self._body = []
-            self._body_size = 0
+            self._chunks = 0
             self._check(event)
         elif isinstance(event, h11.Data):
-            self._body_size += len(event.data)
-            if self._body_size > self._server.max_body:
-                self._check_larger(self._body_size)
-            self._body.append(bytes(event.data))
+            size = len(self._body) + len(event.data)
+            if size > self._server.max_body:
+                self._check_larger(size)
+            self._body += event.data
+            self._chunks += 1
+            if not self._chunks % _CHUNKS:
+                self._give_way()
         elif isinstance(event, h11.EndOfMessage):
             assert self._request is not None, "a body ends only after its request began"
             assert self._connection is not None, "events come only while connected"
-            request = _decode(self._request, b"".join(self._body), self._connection.peer)
-            self._body = []
+            request = _decode(self._request, bytes(self._body), self._connection.peer)
+            self._body = bytearray()
             self._handle(request)
-            if self._server.arrivals.full():
-                self._turn = True
-                self._server.arrivals.wait(self._take_turn)
+            self._give_way()
         elif isinstance(event, h11.ConnectionClosed):
             self._close()
             return False

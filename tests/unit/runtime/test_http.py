@@ -571,3 +571,76 @@ def test_nothing_is_read_between_the_answers_to_what_was_sent_ahead() -> None:
         assert client.link.is_reading() == (number == 2)
         pending[number].respond(Response(200))
     assert client.link.is_reading()
+
+
+UNFINISHED = b"PUT / HTTP/1.1\r\nHost: here\r\nContent-Length: 1000001\r\n\r\n" + bytes(1_000_000)
+FITTING = 67
+"""So many of them are within a server's budget."""
+
+
+def crowd(server: HttpServer, count: int, data: bytes = UNFINISHED) -> list[Client]:
+    clients = [Client(server) for _ in range(count)]
+    for client in clients:
+        client.raw(data)
+    return clients
+
+
+@pytest.mark.parametrize("busy", [False, True])
+def test_the_oldest_unfinished_bodies_make_room_for_new_ones(busy: bool) -> None:
+    world, server, small = start(lambda request: Response(200))
+    small.raw(b"PUT / HTTP/1.1\r\nHost: here\r\nContent-Length: 2\r\n\r\na")
+    if busy:
+        world.time += SECOND
+    clients = crowd(server, FITTING + 3)
+    assert [client.link.sent[9:12] for client in clients] == [b"503"] * 3 + [b""] * FITTING
+    for client in (small, *clients):
+        client.raw(b"a")
+    world.pass_time(1)
+    assert [client.link.sent[9:12] for client in (*clients, small)] == [b"503"] * 3 + [b"200"] * (FITTING + 1)
+    assert all(client.link.sent.count(b"HTTP/1.1") == 1 and client.link.is_reading() for client in clients)
+
+
+@pytest.mark.parametrize("finished", [False, True])
+def test_a_request_that_ends_gives_its_room_back(finished: bool) -> None:
+    _, server, slow = start(lambda request: Response(200))
+    slow.raw(UNFINISHED)
+    for _ in range(FITTING + 3):
+        (client,) = crowd(server, 1)
+        if finished:
+            client.raw(b"a")
+        else:
+            client.link.hang_up()
+    assert not slow.link.sent
+
+
+def test_a_body_behind_a_pending_answer_counts_too() -> None:
+    _, server, _ = start(lambda request: Pending())
+    clients = crowd(server, FITTING + 1, b"GET / HTTP/1.1\r\nHost: here\r\n\r\n" + UNFINISHED)
+    assert [client.link.state for client in clients] == ["aborted"] + ["open"] * FITTING
+    assert not clients[0].link.sent
+
+
+class SlowWorld(World):
+    """A millisecond passes between two looks at the clock."""
+
+    def now(self) -> int:
+        self.time += SECOND // 1000
+        return self.time
+
+
+def test_others_are_served_between_the_chunks_of_a_body() -> None:
+    bodies: list[bytes] = []
+
+    def route(request: Request) -> Response:
+        bodies.append(request.body)
+        return Response(200)
+
+    world = SlowWorld()
+    server = HttpServer(world, route)
+    client, other = Client(server), Client(server)
+    client.raw(b"PUT / HTTP/1.1\r\nHost: here\r\nTransfer-Encoding: chunked\r\n\r\n" + b"1\r\na\r\n" * 2000)
+    client.raw(b"1\r\nb\r\n0\r\n\r\n")
+    other.send("PUT", "/", b"other")
+    world.pass_time(10)
+    assert bodies == [b"other", b"a" * 2000 + b"b"]
+    assert client.link.is_reading()
