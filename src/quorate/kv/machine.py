@@ -316,6 +316,13 @@ class Machine:
         self._take_over(view)
         return pack_done(store.revision, numbers, items)
 
+    def read_sequence(self, body: bytes) -> bytes:
+        """The result of a SEQUENCE without writes. It changes nothing, so it need not come from the log."""
+        assert not any(commands.commit_of(commit)[1] for commit in commands.sequence_of(body)), (
+            "a write outside the log"
+        )
+        return self._sequence(body)
+
     def _commit_one(self, put: Put) -> bytes:
         """The same for what most commits are."""
         store = self.store

@@ -1,22 +1,25 @@
 """The store behind the endpoints: shards, writes through their leaders, blocking reads of keys."""
 
+import logging
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from quorate.consul.answers import NO_LEADER, Refusal
-from quorate.consul.blocking import Answer, BlockingRead
+from quorate.consul.blocking import HOLD, PAUSE, Answer, BlockingRead
 from quorate.errors import RemoteProtocolError
 from quorate.kv import checks, commands, wire
 from quorate.kv.commands import LOCKED
-from quorate.kv.consul.settling import Settler, locked, result_of
+from quorate.kv.consul.settling import Attempt, Settler, Told, locked, result_of
 from quorate.kv.forward import Forwarder
 from quorate.kv.front import Front
 from quorate.kv.intents import Intent
-from quorate.kv.results import Result
+from quorate.kv.results import Result, unpack_result
 from quorate.kv.service import KvService
 from quorate.kv.watches import Watch
 from quorate.runtime.environment import Environment
 from quorate.runtime.http import Request
+
+log = logging.getLogger(__name__)
 
 Value = TypeVar("Value")
 _ROUNDS = 50
@@ -49,13 +52,47 @@ class Backend:
             if (not end or service.start < end) and (not service.end or start < service.end)
         ]
 
-    # ---- writes
+    # ---- commands
 
     def command(self, service: KvService, kind: int, body: bytes, told: Callable[[Result | Refusal], None]) -> None:
         """Send a command to the shard's leader. An invalid one is refused here."""
-        command = commands.pack_command(kind, body)
+
+        def attempt(one: Told[Result]) -> None:
+            command = commands.pack_command(kind, body)
+            self._forwarder.submit(service, command, lambda status, answer: one(result_of(status, answer)))
+
+        self._carry_out(service, kind, body, attempt, told)
+
+    def read_sequence(self, service: KvService, body: bytes, told: Told[Result]) -> None:
+        """Answer a SEQUENCE without writes from this member's data, as a linearizable read."""
+        self._carry_out(service, commands.SEQUENCE, body, lambda one: self._read(service, body, one), told)
+
+    def _read(self, service: KvService, body: bytes, told: Told[Result], held_until: int = 0) -> None:
+        def look() -> None:
+            result: Result | Refusal
+            try:
+                result = unpack_result(service.machine.read_sequence(body))
+            except Exception:
+                # a bug of ours ends this request, and nothing else
+                log.exception("a request failed")
+                result = Refusal(500, "Internal Server Error")
+            told(result)
+
+        def ready(fresh: bool) -> None:
+            now = self.env.now()
+            until = held_until or now + HOLD
+            if fresh:
+                self.front.backlog.run(look)
+            elif now < until:
+                self.env.call_at(now + PAUSE, lambda: self._read(service, body, told, until))
+            else:
+                told(Refusal(500, NO_LEADER))
+
+        service.read(ready)
+
+    def _carry_out(self, service: KvService, kind: int, body: bytes, attempt: Attempt, told: Told[Result]) -> None:
         try:
-            _, keys, _ = checks.check(command)
+            _, keys, _ = checks.check(commands.pack_command(kind, body))
         except RemoteProtocolError as error:
             told(Refusal(400, str(error)))
             return
@@ -68,14 +105,13 @@ class Backend:
             )
             return
 
-        def answered(status: int, answer: bytes) -> None:
-            result = result_of(status, answer)
+        def answered(result: Result | Refusal) -> None:
             if isinstance(result, Result) and result.status == LOCKED:
-                self.settler.carry_out(service, kind, body, result, told)
+                self.settler.carry_out(service, kind, body, result, attempt, told)
             else:
                 told(result)
 
-        self._forwarder.submit(service, command, answered)
+        attempt(answered)
 
     def everywhere(self, kind: int, body: bytes, told: Callable[[bool | Refusal], None]) -> None:
         """In every shard: True, or the first refusal."""

@@ -18,6 +18,8 @@ WAIT_SECONDS = 2.0
 """For transactions that hold the keys of a write."""
 Value = TypeVar("Value")
 Told = Callable[[Value | Refusal], None]
+Attempt = Callable[[Told[Result]], None]
+"""Tries a client's command once."""
 
 
 class Settler:
@@ -27,7 +29,9 @@ class Settler:
         self._forwarder = forwarder
         self.by = by
 
-    def carry_out(self, service: KvService, kind: int, body: bytes, first: Result, told: Told[Result]) -> None:
+    def carry_out(
+        self, service: KvService, kind: int, body: bytes, first: Result, again: Attempt, told: Told[Result]
+    ) -> None:
         """Try a command again that transactions blocked. ``first``: its first result, which names them."""
 
         def ended(result: Result | Refusal) -> None:
@@ -36,7 +40,7 @@ class Settler:
             told(result)
 
         work = resolving.carried_out(kind, body, service.replica.group, WAIT_SECONDS, first=first)
-        self.run(work, ended)
+        self.run(work, ended, again=again)
 
     def settle(self, found: Sequence[tuple[KvService, Intent]], told: Told[bool]) -> None:
         """Finish the transactions that are decided; tell whether there was one."""
@@ -49,8 +53,8 @@ class Settler:
 
         self.run(all_of_them(), told)
 
-    def run(self, work: Work[Value], told: Told[Value], answer: object = None) -> None:
-        """Tell the work's result, or the refusal that ended it."""
+    def run(self, work: Work[Value], told: Told[Value], answer: object = None, again: Attempt | None = None) -> None:
+        """Tell the work's result, or the refusal that ended it. ``again``: tries the work's own command."""
         while True:
             try:
                 step = work.send(answer)
@@ -69,12 +73,14 @@ class Settler:
                 work.close()
                 told(answer)
             else:
-                self.run(work, told, answer)
+                self.run(work, told, answer, again)
 
         if isinstance(step, Look):
             self._look(step.key, done)
         elif isinstance(step, Settle):
             self.run(resolving.settle(step.locker, step.group, self.by), done)
+        elif isinstance(step, Submit) and step.own and again is not None:
+            again(done)
         elif isinstance(step, Submit):
             shards = self._front.shards
             service = shards.of_group(step.group) if step.group else shards.of_key(step.key)

@@ -1,6 +1,7 @@
 """``/v1/txn``: several operations on keys, one after another, all or none.
 
 The store gets a SEQUENCE with one commit for each operation. The answer lists every operation that failed, with its number.
+A transaction without writes is a linearizable read. It stays out of the log: clients without any rights may send one.
 """
 
 import json
@@ -87,15 +88,17 @@ class TxnFamily:
         service = self._backend.front.shards.of_keys(keys, ranges)
         if service is None:
             raise Refusal(400, "the keys are in several shards, and a transaction of this interface is of one")
-        machine = service.machine
 
         def respond(result: Result) -> Response:
+            machine = service.machine
             if result.status == commands.TOO_LARGE:
                 raise Refusal(413, commands.MESSAGES[result.status])
             if result.status == commands.CONFLICT:
                 return told_as(None, _errors(operations, result, machine))
             return told_as(_results(operations, result, machine, request.rights), None)
 
+        if only_reads:
+            return later(partial(self._backend.read_sequence, service, body), respond)
         return later(partial(self._backend.command, service, commands.SEQUENCE, body), respond)
 
 
