@@ -75,6 +75,14 @@ def read(fields: object, app: str, now: int) -> Instance:
     )
 
 
+def vips(fields: object) -> set[str]:
+    """All VIP addresses that a registration claims. Raises Unreadable."""
+    if not isinstance(fields, dict):
+        raise Unreadable
+    given = [text(fields, name) for name in ("vipAddress", "secureVipAddress") if fields.get(name) is not None]
+    return {address for addresses in given for address in addresses.split(",") if address}
+
+
 def _complete(id: str, given: Mapping[str, Any], app: str, center: Mapping[str, Any] | None) -> None:
     """Raises Incomplete."""
     named = text(given, "app").upper()

@@ -16,7 +16,7 @@ from quorate.registry.eureka.applications import JSON, XML, Applications, Shape
 from quorate.registry.eureka.bodies import acceptable, document, shape, written
 from quorate.registry.eureka.leases import Leases, Outcome
 from quorate.registry.eureka.peers import Peers
-from quorate.registry.eureka.registrations import Incomplete, Unreadable
+from quorate.registry.eureka.registrations import Incomplete, Unreadable, vips
 from quorate.registry.eureka.replication import Batch
 from quorate.registry.eureka.settings import EurekaSettings
 from quorate.registry.eureka.statuses import DOWN, STATUSES, UNKNOWN
@@ -61,7 +61,7 @@ class _Call(NamedTuple):
         found = self.request.argument("lastDirtyTimestamp")
         if found is None:
             return None
-        if not found.isascii() or not found.lstrip("-").isdigit() or len(found) > 19:
+        if not found.isascii() or not found.removeprefix("-").isdigit() or len(found) > 19:
             raise _Failed(500)
         return int(found)
 
@@ -145,7 +145,11 @@ class Eureka:
         write = request.method != "GET"
         if not write or not names:
             return bool(request.rights.may_all("service", write=write))
-        app = names[0].upper()
+        return self._may_write(request, names[0])
+
+    def _may_write(self, request: Request, name: str) -> bool:
+        """``name``: of an application or a VIP address. Clients ignore the case of both."""
+        app = name.upper()
         services = {app.lower(), *self._applications.services(app)}
         return all(request.rights.may("service", service, write=True) for service in services)
 
@@ -202,6 +206,11 @@ class Eureka:
         body = document(call.request)
         if "instance" not in body:
             raise Unreadable
+        # clients find a service by these addresses, whatever its application is called
+        if call.request.rights.limited and not all(
+            self._may_write(call.request, vip) for vip in vips(body["instance"])
+        ):
+            return unauthorized()
         app = call.names[0].upper()
         return self._later(call, lambda told: self._leases.register(app, body["instance"], call.replicated, told))
 
