@@ -113,7 +113,7 @@ class AgentFamily:
 
             backend.registry.register(new, registered, keep_checks=not replace, refuse=refuse)
 
-        return backend.write(ask)
+        return backend.write_replacing(backend.claim_checks(request.rights, new.checks, host), ask)
 
     def deregister(self, request: Request, rest: str) -> Pending:
         """One that is not there is gone already. Raises Refusal."""

@@ -2,17 +2,19 @@
 
 import json
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from ipaddress import ip_address
+from itertools import chain
 from typing import NamedTuple
 
 from quorate import __version__
+from quorate.consul.access import EVERYTHING, Rights
 from quorate.consul.answers import JSON, Refusal, headers, later
 from quorate.registry.consul.definitions import SOURCE
 from quorate.registry.consul.reads import Listing, Look
 from quorate.registry.consul.shapes import given_id, host_of, id_on_host, shown_node_id
 from quorate.registry.consul.visible import See, Visible
-from quorate.registry.records import CRITICAL, OWN_NODE, Instance, Key, Node
+from quorate.registry.records import CRITICAL, OWN_NODE, Check, Instance, Key, Node
 from quorate.registry.registry import UNAVAILABLE, Done, Registry
 from quorate.runtime.backlog import Backlog
 from quorate.runtime.environment import Environment
@@ -40,6 +42,11 @@ class CheckPlace(NamedTuple):
     key: Key | None
     id: str
 
+    @property
+    def owner(self) -> tuple[str, str]:
+        """The kind and the name that rules know it by."""
+        return ("node", OWN_NODE) if self.key is None else ("service", self.key.service)
+
 
 class Backend:
     """``address``: host and port at which clients reach this member's HTTP."""
@@ -53,6 +60,9 @@ class Backend:
         self.backlog = backlog
         self._checks: dict[str, dict[CheckPlace, None]] = {}
         """By the check's id."""
+        self._node_checks: dict[str, list[CheckPlace]] = {}
+        """The same for the checks of ``_indexed``, the record of OWN_NODE that was looked at last."""
+        self._indexed: Node | None = None
         self._ids: dict[str, dict[Key, None]] = {}
         """Records that have another id than their instances."""
         self._names: dict[str, dict[str, None]] = {}
@@ -161,19 +171,44 @@ class Backend:
         found = self.with_given_id(id_)
         return min(found, key=lambda one: (host_of(one) != host, one.source != SOURCE), default=None)
 
-    def check_place(self, id_: str, host: str) -> CheckPlace | None:
-        """``host``: the client's, if its agent has a check of that id for the whole host."""
-        places = self._checks.get(id_)
-        if places:
-            return next((place for place in places if self._is_on(place, host)), next(iter(places)))
-        node = self.catalogue.nodes()[OWN_NODE]
-        for check in (node.check(id_on_host(id_, host)), *node.checks):
-            if check is not None and shown_node_id(check) == id_:
-                return CheckPlace(None, check.id)
-        return None
+    def check_place(self, id_: str, host: str, rights: Rights = EVERYTHING) -> CheckPlace | None:
+        """Of several checks with one id, a client means one that it may change, if possible on its own ``host``.
 
-    def _is_on(self, place: CheckPlace, host: str) -> bool:
-        found = None if place.key is None else self.catalogue.instance(place.key)
+        A node's check comes before a service's, so that a service cannot take its heartbeats by registering first.
+        """
+        places = self._places(id_)
+        if len(places) < 2:
+            return places[0] if places else None
+        own = (place for place in places if self._is_on(place, id_, host))
+        return next((place for place in chain(own, places) if rights.may(*place.owner, write=True)), places[0])
+
+    def claim_checks(self, rights: Rights, checks: Iterable[Check], host: str) -> set[str]:
+        """Before a service gets these checks: the client must be allowed to change the host's checks with the same ids.
+
+        Returns the ids, as they are stored, of the node's checks among those. Raises Refusal.
+        """
+        replaced = set()
+        for id_ in dict.fromkeys(check.id for check in checks):
+            for place in self._places(id_):
+                if (place.key is None or rights.limited) and self._is_on(place, id_, host):
+                    rights.need_to_write(*place.owner)
+                    if place.key is None:
+                        replaced.add(place.id)
+        return replaced
+
+    def _places(self, id_: str) -> list[CheckPlace]:
+        """The node's come first."""
+        node = self.catalogue.nodes()[OWN_NODE]
+        if node is not self._indexed:
+            self._indexed, self._node_checks = node, {}
+            for check in node.checks:
+                self._node_checks.setdefault(shown_node_id(check), []).append(CheckPlace(None, check.id))
+        return [*self._node_checks.get(id_, ()), *self._checks.get(id_, ())]
+
+    def _is_on(self, place: CheckPlace, id_: str, host: str) -> bool:
+        if place.key is None:
+            return place.id == id_on_host(id_, host)
+        found = self.catalogue.instance(place.key)
         return found is not None and host_of(found) == host
 
     def check_status(self, id_: str) -> str:
@@ -227,6 +262,18 @@ class Backend:
             ask(lambda problem: one(refusal(problem) if problem else problem))
 
         return later(told, lambda _: response())
+
+    def write_replacing(self, replaced: set[str], ask: Callable[[Done], None]) -> Pending:
+        """As ``write``. Afterwards the node loses the checks that ``claim_checks`` has named."""
+
+        def edit(before: Node | None) -> Node:
+            node = before or Node(OWN_NODE)
+            return node._replace(checks=tuple(check for check in node.checks if check.id not in replaced))
+
+        def both(done: Done) -> None:
+            ask(lambda problem: done(problem) if problem else self.registry.change_node(OWN_NODE, edit, done))
+
+        return self.write(both if replaced else ask)
 
 
 def refusal(problem: str) -> Refusal:

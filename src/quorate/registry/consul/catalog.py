@@ -9,7 +9,7 @@ from quorate.registry.consul.backend import ITSELF, PLACE, Backend, packed
 from quorate.registry.consul.certainty import Missing
 from quorate.registry.consul.entries import Entry, deregistration, entry
 from quorate.registry.consul.reads import Listing
-from quorate.registry.consul.shapes import Shape, catalog_service_shape, node_shape, service_shape
+from quorate.registry.consul.shapes import Shape, catalog_service_shape, host_of, node_shape, service_shape
 from quorate.registry.consul.wanted import filter_of, has_meta, has_tags, named, node_meta, tags
 from quorate.registry.consul.written import Written
 from quorate.registry.records import OWN_NODE, Instance, Key, Node
@@ -155,6 +155,9 @@ class CatalogFamily:
             known = self._on(name, id_)
             if known is not None:
                 rights.need("service", known.service, write=True)
+            holder = instance if instance is not None and instance.id == id_ else known
+            if holder is not None and name == OWN_NODE:
+                self._backend.claim_checks(rights, given.service_checks.get(id_, ()), host_of(holder))
 
     def _check_services(self, given: Entry) -> None:
         """A check must be of the service in the same request, or of one that is there."""

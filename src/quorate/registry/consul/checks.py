@@ -7,7 +7,7 @@ from quorate.registry.consul.backend import Backend, CheckPlace
 from quorate.registry.consul.catalog import node_without_check, without_check
 from quorate.registry.consul.certainty import NOTHING_TO_DO, Missing
 from quorate.registry.consul.definitions import STATUSES, WRONG, agent_check, fields, only_with_scripts
-from quorate.registry.consul.shapes import Shape, check_shape, checks_of, id_on_host, shown_node_id
+from quorate.registry.consul.shapes import Shape, check_shape, checks_of, host_of, id_on_host, shown_node_id
 from quorate.registry.consul.wanted import filter_of
 from quorate.registry.probes import OUTPUT_MAX
 from quorate.registry.records import CRITICAL, OWN_NODE, PASSING, TTL, WARNING, Check, Instance, Node
@@ -55,21 +55,22 @@ class CheckFamily:
         if found is None:
             raise Missing(500, f'ServiceID "{service}" does not exist')
         request.rights.need_to_write("service", found.service)
+        replaced = self._backend.claim_checks(request.rights, [check], host_of(found))
         key = found.key
 
         def edit(before: Instance | None) -> Instance | None:
             return None if before is None else before.with_check(_continued(check, before.check(check.id)))
 
-        return self._backend.write(lambda done: registry.change(key, edit, done))
+        return self._backend.write_replacing(replaced, lambda done: registry.change(key, edit, done))
 
     def deregister(self, request: Request, rest: str) -> Pending:
         """One that is not there is gone already. Raises Refusal."""
         if not rest:
             raise Refusal(500, "CheckID missing")
-        place = self._backend.check_place(rest, self._backend.host_of(request))
+        place = self._backend.check_place(rest, self._backend.host_of(request), request.rights)
         if place is None:
             raise Missing(*NOTHING_TO_DO)
-        _need_to_write(request, place)
+        request.rights.need_to_write(*place.owner)
         key, id_ = place
         registry = self._backend.registry
 
@@ -105,9 +106,9 @@ class CheckFamily:
         return self._heartbeat(request, rest, status, given.text("Output"))
 
     def _heartbeat(self, request: Request, id_: str, status: str, output: str) -> Pending:
-        place = self._backend.check_place(id_, self._backend.host_of(request))
+        place = self._backend.check_place(id_, self._backend.host_of(request), request.rights)
         if place is not None:
-            _need_to_write(request, place)
+            request.rights.need_to_write(*place.owner)
         check = None if place is None else self._check(place)
         if place is None or check is None or check.kind != TTL:
             raise Missing(500, f'CheckID "{id_}" does not have associated TTL')
@@ -127,11 +128,6 @@ class CheckFamily:
         catalogue = self._backend.catalogue
         holder = catalogue.nodes()[OWN_NODE] if place.key is None else catalogue.instance(place.key)
         return None if holder is None else holder.check(place.id)
-
-
-def _need_to_write(request: Request, place: CheckPlace) -> None:
-    """Raises Refusal."""
-    request.rights.need_to_write(*(("node", OWN_NODE) if place.key is None else ("service", place.key.service)))
 
 
 def _continued(check: Check, before: Check | None) -> Check:
