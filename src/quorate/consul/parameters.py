@@ -20,9 +20,8 @@ def duration(text: str) -> int:
     if unsigned == "0":
         return 0
     total, at = 0.0, 0
-    for part in _PART.finditer(unsigned):
-        if part.start() != at:
-            break
+    # a search, unlike a match, would go through a long number again from each of its digits
+    while part := _PART.match(unsigned, at):
         total += float(part[1]) * _UNITS[part[2]]
         at = part.end()
     if at == 0 or at != len(unsigned) or total >= 1 << 63:
@@ -53,8 +52,9 @@ def number(request: Request, name: str) -> int | None:
     if text is None:
         return None
     digits = text.isascii() and text.isdigit()
-    if digits and len(text.lstrip("0")) <= 20 and int(text) < 1 << 64:
-        return int(text)
+    short = text.lstrip("0") or "0"
+    if digits and len(short) <= 20 and int(short) < 1 << 64:
+        return int(short)
     why = "value out of range" if digits else "invalid syntax"
     raise Refusal(500, f'strconv.ParseUint: parsing "{text}": {why}')
 

@@ -156,7 +156,7 @@ class DescribingApis:
 
 def check_node(node: int, name: str, alternative: str, kind: str = "Broker") -> None:
     """Raises KafkaError unless ``name`` is our number: settings of one broker are its own business."""
-    if not name.removeprefix("-").isdigit():
+    if not name.removeprefix("-").isdecimal() or len(name) > 20:
         raise KafkaError(ErrorCode.INVALID_REQUEST, f"{kind} id must be an integer, but it is: {name}")
     if int(name) != node:
         raise KafkaError(

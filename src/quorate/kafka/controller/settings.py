@@ -136,7 +136,7 @@ def _alter_one(draft: Draft, type_: int, name: str, changes: _Changes) -> None:
 
 def _check_broker(draft: Draft, name: str, changes: _Changes) -> None:
     if name:
-        if not name.removeprefix("-").isdigit():
+        if not name.removeprefix("-").isdecimal() or len(name) > 20:
             raise KafkaError(ErrorCode.INVALID_REQUEST, "Unable to parse broker name as a base 10 number.")
         if int(name) < 0:
             raise KafkaError(ErrorCode.INVALID_REQUEST, "Invalid negative broker ID.")

@@ -1,5 +1,6 @@
 """``/v1/query``: queries for services that are kept under a name. All are in one record of the ensemble, so that no two get one name."""
 
+import re
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
@@ -264,7 +265,7 @@ def _meta(request: Request) -> Shape:
 def _limit(request: Request) -> int:
     """0 for none. Raises Refusal."""
     text = request.argument("limit") or "0"
-    if not text.lstrip("+-").isascii() or not text.lstrip("+-").isdigit() or len(text) > 18:
+    if not re.fullmatch("[+-]?[0-9]{1,18}", text):
         raise Refusal(500, f'Bad limit: strconv.Atoi: parsing "{text}": invalid syntax')
     return max(int(text), 0)
 
@@ -339,6 +340,9 @@ def _check(query: Shape) -> None:
     if size > _TEMPLATE_MAX:
         raise Refusal(500, f"failed compiling template: Service has {size} bytes, expected at most {_TEMPLATE_MAX}")
     if kind:
+        length = len(query["Name"])
+        if length > _NAME_MAX:
+            raise Refusal(500, f"failed compiling template: Name has {length} characters, expected at most {_NAME_MAX}")
         try:
             rendered(query, query["Name"])
         except BadTemplate as error:

@@ -143,6 +143,7 @@ def test_a_broker_s_settings() -> None:
         (TOPIC, "nope", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ""),
         (BROKER, "2", ErrorCode.INVALID_REQUEST, "Unexpected broker id, expected 1 or empty string, but received 2"),
         (BROKER_LOGGER, "", ErrorCode.INVALID_REQUEST, "Broker id must not be empty"),
+        (BROKER, "²", ErrorCode.INVALID_REQUEST, "Broker id must be an integer, but it is: ²"),
         (CLIENT_METRICS, "", ErrorCode.INVALID_REQUEST, "Client metrics subscription name must not be empty"),
     ],
 )
