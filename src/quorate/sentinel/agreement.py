@@ -95,6 +95,8 @@ class Agreement:
         down, leader, leader_epoch = answer
         if not isinstance(down, int) or not isinstance(leader, bytes) or not isinstance(leader_epoch, int):
             return
+        if not self._monitor.epochs.check(leader_epoch, "answer", str(sentinel.address)):
+            leader, leader_epoch = b"*", 0
         sentinel.master_down_reply_at = self._monitor.env.now()
         if down:
             sentinel.flags |= MASTER_DOWN

@@ -204,6 +204,9 @@ class Elections:
     def request(self, master: Master, epoch: int, runid: str, answer: Callable[[str, int], None]) -> None:
         """Another sentinel wants our vote; ``answer`` gets the vote we last gave, and its epoch, once they are durable."""
         monitor = self._monitor
+        if not monitor.epochs.check(epoch, "vote request", runid):
+            answer("*", 0)
+            return
         if epoch > monitor.config.current_epoch:
             monitor.adopt_epoch(epoch, master)
         free = master.leader_epoch < epoch and monitor.config.current_epoch <= epoch

@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 
 AGAIN = 200 * MILLISECOND
 """After a server refused one, for example because it still loads its data."""
-EPOCH_MAX = 1 << 62
 SEEN_MAX = 20_000
 
 
@@ -92,6 +91,9 @@ class Hellos:
             or not _is_runid(runid)
             or not (is_address(host) or is_name(host))
         ):
+            return
+        epoch = max(epoch, config_epoch)  # the next election must outrank this configuration
+        if not self._monitor.epochs.check(epoch, "hello", f"{host}:{port}"):
             return
         sentinel = self._sender(master, runid, host, port)
         if epoch > self._monitor.config.current_epoch:
@@ -164,7 +166,7 @@ class Hellos:
 
 def _number(text: str) -> int:
     """-1 for what is no number that the protocol allows."""
-    return int(text) if text.isascii() and text.isdigit() and len(text) < 20 and int(text) < EPOCH_MAX else -1
+    return int(text) if text.isascii() and text.isdigit() and len(text) <= 20 else -1
 
 
 def _is_runid(text: str) -> bool:

@@ -16,6 +16,7 @@ from quorate.sentinel.config import MasterConfig, SentinelConfig
 from quorate.sentinel.detection import Detection
 from quorate.sentinel.durability import State
 from quorate.sentinel.elections import Elections
+from quorate.sentinel.epochs import Epochs
 from quorate.sentinel.events import WARNING, Events
 from quorate.sentinel.failovers import Failovers
 from quorate.sentinel.heartbeat import Heartbeat
@@ -103,6 +104,7 @@ class Monitor:
         self.simulate_failure_flags = 0
         """1 crash after election, 2 crash after promotion (INFO sentinel shows the sum)."""
         self.parameters = Parameters()
+        self.epochs = Epochs(env)
         self.events = Events(self)
         self.state = State(self)
         self.names = Names(self)
@@ -125,6 +127,8 @@ class Monitor:
 
     def start(self) -> None:
         """Connect to everything that the configuration knows."""
+        # only a warning: the clock may be wrong, and a lower epoch could lead to a second vote
+        self.epochs.check(self.config.current_epoch, "saved state", self.config.my_id)
         self.tilt.start()
         self.ageing.start()
         delay = 0
@@ -281,7 +285,7 @@ class Monitor:
     # ---- for the parts
 
     def adopt_epoch(self, epoch: int, master: Master) -> None:
-        """Somebody knows a newer epoch."""
+        """Another sentinel knows a newer epoch, which has passed ``epochs.check``."""
         self.config.current_epoch = epoch
         self.state.changed()
         self.events.plain(WARNING, "+new-epoch", str(epoch), master)

@@ -5,9 +5,11 @@ from typing import Any
 
 from quorate.sentinel.instances import Master
 from quorate.sentinel.monitor import Monitor
+from quorate.sentinel.resp import Value
 from quorate.simulation import trace as kinds
 from quorate.simulation.scheduler import MICROSECOND, MILLISECOND, SECOND
 from quorate.simulation.sentinel import options
+from quorate.simulation.sentinel.redis import Server
 from quorate.simulation.sentinel.world import FIRST_SERVER, MASTER, World
 
 CALM = {
@@ -71,6 +73,19 @@ class Scenario:
 
     def master(self, sid: int) -> Master:
         return self.monitor(sid).masters[MASTER]
+
+    def server(self, sid: int) -> Server:
+        server = self.world.server(sid)
+        assert server is not None
+        return server
+
+    def ask(self, sid: int, *words: str | int) -> Value:
+        """Send a command to a sentinel over another sentinel's connection, and wait for the reply."""
+        others = self.master(2 if sid == 1 else 1).sentinels
+        replies: list[Value] = []
+        assert others[self.monitor(sid).config.my_id].link.send(replies.append, *words)
+        self.until(lambda: replies)
+        return replies[0]
 
     def go_on(self, duration: int) -> None:
         """For ``duration`` nanoseconds."""

@@ -1,0 +1,104 @@
+"""An epoch beyond the bound is refused, logged and never saved. After an epoch at the bound, failovers go on."""
+
+import pytest
+from tests.unit.sentinel.scenario import FIRST, Scenario
+
+from quorate.sentinel.elections import FORCED_ROUND, LEAP
+from quorate.sentinel.epochs import highest_epoch
+from quorate.simulation.scheduler import MILLISECOND, SECOND
+
+ALL = (1, 2, 3)
+FIELDS = ("vote", "current", "config")
+
+
+def bound(scenario: Scenario) -> int:
+    return highest_epoch(scenario.monitor(1).env.wall_ms())
+
+
+def claim(scenario: Scenario, field: str, epoch: int) -> None:
+    """Sentinel 1 hears of ``epoch`` in the name of sentinel 2."""
+    monitor, sender = scenario.monitor(1), scenario.monitor(2).config.my_id
+    if field == "vote":
+        monitor.is_master_down(f"10.0.0.{FIRST}", 6379, epoch, sender, lambda *_answer: None)
+    else:
+        current, config = (epoch, 0) if field == "current" else (0, epoch)
+        monitor.hello(f"10.0.0.2,26379,{sender},{current},mymaster,10.0.0.{FIRST},6379,{config}".encode())
+
+
+def saved(scenario: Scenario, sid: int) -> set[int]:
+    lines = scenario.world.disks[sid].disks[0].read("sentinel.conf").splitlines()
+    return {int(line.split()[-1]) for line in lines if b"-epoch " in line}
+
+
+@pytest.mark.parametrize("field", FIELDS)
+@pytest.mark.parametrize("excess", [1, 1 << 61])
+def test_an_epoch_beyond_the_bound_is_refused(field: str, excess: int, caplog: pytest.LogCaptureFixture) -> None:
+    scenario = Scenario(writers=0)
+    epoch = bound(scenario) + excess
+    claim(scenario, field, epoch)
+    claim(scenario, field, epoch)
+    scenario.go_on(3 * SECOND)
+    assert [saved(scenario, sid) for sid in ALL] == [{0}] * 3
+    assert caplog.text.count(f"invalid epoch {epoch} ") == 1
+    scenario.kill(FIRST)
+    scenario.until_switched(FIRST)
+
+
+def test_a_refused_candidate_gets_an_answer_without_a_vote() -> None:
+    scenario = Scenario(writers=0)
+    request = ("SENTINEL", "is-master-down-by-addr", f"10.0.0.{FIRST}", 6379, 2 * bound(scenario), "a" * 40)
+    assert scenario.ask(1, *request) == [0, b"*", 0]
+
+
+@pytest.mark.parametrize("field", FIELDS)
+@pytest.mark.parametrize("behind_ms", [0, 10_000])
+def test_failovers_go_on_after_an_epoch_at_the_bound(field: str, behind_ms: int) -> None:
+    scenario = Scenario(writers=0)
+    scenario.world.machines[3].wall_offset_ms = -behind_ms
+    epoch = bound(scenario)
+    claim(scenario, field, epoch)
+    scenario.go_on(3 * SECOND)
+    scenario.kill(FIRST)
+    scenario.until_switched(FIRST)
+    assert all(scenario.master(sid).config_epoch > epoch for sid in ALL)
+
+
+def test_a_forced_failover_without_a_majority_may_leap_from_the_bound() -> None:
+    scenario = Scenario(writers=0)
+    epoch = bound(scenario)
+    claim(scenario, "current", epoch)
+    scenario.kill(2)
+    scenario.kill(3)
+    assert scenario.monitor(1).failover(scenario.master(1)) == ""
+    scenario.until(lambda: scenario.world.leader() != FIRST)
+    assert epoch + LEAP[0] <= scenario.master(1).config_epoch <= bound(scenario)
+    scenario.world.start(2)
+    scenario.world.start(3)
+    scenario.until(lambda: not scenario.world.astray())
+
+
+@pytest.mark.parametrize("wall_ms", [0, 1_800_000_000_000])
+def test_the_bound_outgrows_the_longest_leap(wall_ms: int) -> None:
+    assert highest_epoch(wall_ms + FORCED_ROUND // MILLISECOND) > highest_epoch(wall_ms) + 1 + LEAP[1]
+
+
+def test_an_answer_beyond_the_bound_does_not_hold_up_the_election(caplog: pytest.LogCaptureFixture) -> None:
+    scenario = Scenario(writers=0)
+    # sentinel 3 is broken: it answers for ever that it leads a failover
+    broken = scenario.master(3)
+    broken.failover_state, broken.asking_votes, broken.failover_epoch = "select_slave", True, 2 * bound(scenario)
+    scenario.kill(FIRST)
+    scenario.until(lambda: scenario.world.leader() != FIRST, 10 * SECOND)
+    assert "in the answer of '10.0.0.3:26379'" in caplog.text
+
+
+def test_a_saved_epoch_beyond_the_bound_is_logged_at_the_start(caplog: pytest.LogCaptureFixture) -> None:
+    scenario = Scenario(writers=0)
+    epoch = 2 * bound(scenario)
+    scenario.monitor(1).adopt_epoch(epoch, scenario.master(1))
+    scenario.go_on(3 * SECOND)
+    scenario.kill(1)
+    scenario.world.start(1)
+    scenario.go_on(3 * SECOND)
+    assert f"invalid epoch {epoch} in the saved state" in caplog.text
+    assert saved(scenario, 2) == {0}
