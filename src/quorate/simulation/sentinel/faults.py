@@ -76,7 +76,7 @@ class Nemesis(nemesis.Nemesis):
         id_ = next(id_ for id_, of in world.ids.items() if of == pretended)
         words: tuple[Any, ...] = (
             ("PUBLISH", _CHANNEL, "nothing,of,this"),
-            ("PUBLISH", _CHANNEL, f"10.0.1.99,26379,{'5' * 40},{epoch},another,{master},6379,{epoch + 100}"),
+            ("PUBLISH", _CHANNEL, f"10.0.1.99,26379,{'5' * 40},{epoch},another,10.0.1.98,6379,{epoch + 100}"),
             ("PUBLISH", _CHANNEL, f"10.0.1.99,26379,{id_},0,{MASTER},10.0.1.98,6379,0"),
             ("SENTINEL", "IS-MASTER-DOWN-BY-ADDR", master, redis.PORT, epoch + 1, "5" * 40),
             ("SENTINEL", "IS-MASTER-DOWN-BY-ADDR", master, redis.PORT, "x" * 30, "*"),
