@@ -29,6 +29,7 @@ from quorate.sentinel.instances import (
     Master,
     Replica,
 )
+from quorate.sentinel.resp import Value
 from quorate.sentinel.strict import NOWHERE
 
 if TYPE_CHECKING:
@@ -144,15 +145,26 @@ class Reports:
         wait = CONVERT_AFTER * self._monitor.parameters.publish_period * MILLISECOND
         patient = now - replica.role_reported_at > wait and _up_for(replica, now) > wait
         if patient or self._returned(replica, now):
-            orders.follow(self._monitor, replica, master.address, lambda problem: self._converted(replica, problem))
+            self._convert(replica)
             self._monitor.heartbeat.ask_info_in(replica, 100)
         elif self._is_former(replica):
             self._monitor.heartbeat.ask_info_in(replica, 100)
 
-    def _converted(self, replica: Replica, problem: str) -> None:
-        if not problem:
+    def _convert(self, replica: Replica) -> None:
+        """INFO goes out in one write with the order, because clients have written more since the last one."""
+        last: list[Value] = []
+
+        def done(problem: str) -> None:
+            if problem:
+                return
             self._monitor.events.about(NOTICE, "+convert-to-slave", replica)
-            _tell_diverged(replica.master, replica)
+            if isinstance(last[0], bytes):
+                _tell_diverged(replica, Report(last[0].decode("utf-8", "surrogateescape")))
+
+        replica.link.hold()
+        replica.link.send(last.append, "INFO")
+        orders.follow(self._monitor, replica, replica.master.address, done)
+        replica.link.flush()
 
     def _follows(self, replica: Replica, now: int) -> None:
         master = replica.master
@@ -213,15 +225,16 @@ class Reports:
         )
 
 
-def _tell_diverged(master: Master, replica: Replica) -> None:
+def _tell_diverged(replica: Replica, last: Report) -> None:
     """Say which part of the stream an old master had alone, and loses now."""
-    if replica.replid and replica.replid == master.branched_from and replica.offset >= master.branched_at > 0:
+    master = replica.master
+    if last.replid and last.replid == master.branched_from and last.offset >= master.branched_at > 0:
         log.warning(
             "%s had gone on by itself as the master of %s: its writes from offset %d to %d are lost",
             replica.address,
             master.name,
             master.branched_at,
-            replica.offset,
+            last.offset,
         )
 
 

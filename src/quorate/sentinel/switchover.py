@@ -4,9 +4,11 @@ The original promotes a replica and leaves the old master alone until it has cla
 Here the old master stops taking writes before the new one begins:
 
 * **Paused**, where the rights of our user allow CLIENT PAUSE (Redis 6.2): writes wait, the replica reaches the old master's offset, and is promoted; the old master
-  becomes its replica, closes its clients, and ends the pause in one transaction.
-* **Demoted first** else, with nothing but the rights that every sentinel has: the old master becomes a replica and closes its clients in one transaction. What it had
-  acknowledged is on the way to the replica; that is promoted once it has reached the old master's offset, or has read its connection to the end.
+  becomes its replica, closes its clients, and ends the pause.
+* **Demoted first** else, with nothing but SLAVEOF: the old master is fenced as in ``strict``, and refuses writes. It follows the replica only after the promotion,
+  because a copy of a replica that lags would replace its own data.
+
+If the replica does not catch up in time, the old master takes writes again.
 
 Both take some ten milliseconds. Redis's own FAILOVER, which Valkey 9 uses for ``COORDINATED``, takes up to a second with writes paused (it waits for an acknowledgement that
 replicas send once a second), and needs rights that minimal access lists lack; so ``COORDINATED`` is the same here. The rest, and all events, are those of any failover.
@@ -21,7 +23,8 @@ from quorate.sentinel.events import NOTICE
 from quorate.sentinel.instances import FORCE_FAILOVER, S_DOWN, SLAVE, WAIT_PROMOTION, Master, Replica
 from quorate.sentinel.links import LOST, Link
 from quorate.sentinel.resp import ReplyError, Value
-from quorate.sentinel.versions import can_copy
+from quorate.sentinel.strict import NOWHERE
+from quorate.sentinel.versions import can_copy, drops_replicas
 
 if TYPE_CHECKING:
     from quorate.sentinel.monitor import Monitor
@@ -49,11 +52,11 @@ class Switchover:
         return bool(master.flags & FORCE_FAILOVER) and not master.flags & S_DOWN and master.link.usable
 
     def prefer(self, master: Master, found: list[Replica]) -> Replica | None:
-        """The best candidate that is connected to the master; of those with its priority one that all others can copy, if there is one. The offset does not matter:
+        """The best candidate that is connected to the master; of those with its priority the one that most others can copy. The offset does not matter:
         the new master will have everything."""
         connected = [replica for replica in found if replica.master_link_up]
         alike = [replica for replica in connected if replica.priority == connected[0].priority]
-        return next((replica for replica in alike if not self._left_out(master, replica)), alike[0] if alike else None)
+        return min(alike, key=lambda replica: len(self._left_out(master, replica)), default=None)
 
     def _left_out(self, master: Master, chosen: Replica) -> list[str]:
         others = (master, *[replica for replica in master.replicas.values() if replica is not chosen])
@@ -86,7 +89,7 @@ class Switchover:
                 self._monitor.failovers.abort(master, "-failover-abort-slave-timeout")
             elif isinstance(answer, ReplyError):
                 log.info("%s cannot pause its writes (%s): it becomes a replica first", master.address, answer)
-                self._demote(master, replica)
+                self._demote(master)
             else:
                 master.handover = PAUSED
                 self._monitor.heartbeat.ask_info(master, lambda _heard: self._catch_up(master))
@@ -97,37 +100,42 @@ class Switchover:
     def _patience(self, master: Master) -> int:
         return min(PAUSE_MOST_MS, master.down_after_ms // 2, master.config.failover_timeout_ms)
 
-    def _demote(self, master: Master, replica: Replica) -> None:
+    def _demote(self, master: Master) -> None:
+        epoch = master.failover_epoch
+
+        def answered(answer: Value) -> None:
+            if master.failover_epoch != epoch or master.failover_state != WAIT_PROMOTION:
+                return
+            if isinstance(answer, ReplyError) and answer is not LOST:
+                master.handover = ""
+                self._give_up(master, f"it refuses to become a replica ({answer})")
+            else:
+                self._catch_up(master)
+
         master.handover = DEMOTED
-        link = master.link
-        link.muted = False
-        link.hold()
-        orders.follow(self._monitor, master, replica.address)
-        self._monitor.heartbeat.ask_info(master, lambda _heard: self._catch_up(master))
-        link.flush()
+        master.link.muted = False
+        if not master.link.send(answered, "SLAVEOF", NOWHERE.host, NOWHERE.port):
+            self._give_up(master, "its connection is lost")
 
     def _catch_up(self, master: Master) -> None:
-        """The old master takes no more writes, and has told its last offset: promote the replica when it has everything."""
+        """The old master takes no more writes: promote the replica when it has everything."""
         replica = master.promoted
         if replica is None or master.failover_state != WAIT_PROMOTION:
             return
         demoted = master.handover == DEMOTED
-        if demoted and master.link.usable and master.role_reported != SLAVE:
-            self._give_up(master, "it refuses to become a replica")
-            return
+        final = not demoted or master.role_reported == SLAVE  # whether its offset is the last one
         now = self._monitor.env.now()
         late = now - master.failover_state_changed_at > self._patience(master) * MILLISECOND
-        fresh = replica.info_at > master.info_at
-        if fresh and demoted and (replica.offset >= master.offset or not replica.master_link_up):
+        fresh = final and replica.info_at > master.info_at
+        drained = not replica.master_link_up and drops_replicas(master.version)
+        if fresh and demoted and (replica.offset >= master.offset or drained):
             self._monitor.failovers.promote(master)
         elif fresh and not demoted and replica.offset >= master.offset:
             self._confirm(master, master.offset)
-        elif late and not demoted:
-            self._give_up(master, f"{replica.address} lags too far behind")
         elif late:
-            self._monitor.failovers.promote(master)  # there is no way back
+            self._give_up(master, f"{replica.address} lags too far behind" if final else "it did not become a replica")
         else:
-            self._monitor.heartbeat.ask_info(replica)
+            self._monitor.heartbeat.ask_info(replica if final else master)
             self._monitor.failovers.step_at(master, now + LOOK_EVERY, self._catch_up)
 
     def _confirm(self, master: Master, offset: int) -> None:
@@ -153,14 +161,20 @@ class Switchover:
         master.link.muted = False
         if master.handover == PAUSED:
             master.link.send(None, "CLIENT", "UNPAUSE")
+        elif master.handover == DEMOTED:
+            orders.follow(self._monitor, master, None, lambda _problem: self._look_at(master))
+
+    def _look_at(self, master: Master) -> None:
+        """The next attempt must not start from the role and the offset that this one saw."""
+        self._monitor.heartbeat.ask_info(master)
 
     def release(self, master: Master, replica: Replica) -> None:
         """The replica is a master: make the old one follow it, and send the clients there as soon as the other sentinels know."""
         log.info("%s handed %s over to %s %s", master.address, master.name, replica.address, master.handover)
         link, paused = master.link, master.handover == PAUSED
-        if paused:
-            role = ("SLAVEOF", self._monitor.shown(replica.address), replica.address.port)
-            link.send_all(None, ("MULTI",), role, ("CONFIG", "REWRITE"), ("EXEC",))
+        # no transaction: the server would refuse all of it if our user may not rewrite the file
+        role = ("SLAVEOF", self._monitor.shown(replica.address), replica.address.port)
+        link.send_all(None, role, ("CONFIG", "REWRITE"))
         # hellos leave when the new configuration is on disk
         self._monitor.state.when_durable(lambda _problem: self._close_clients(link, paused, RELEASE_TRIES))
 

@@ -109,7 +109,10 @@ class Server:
         self.master = disk.master
         self.link: MasterLink | None = None
         self.sessions: dict[Session, None] = {}
-        self._priority = priority
+        self.version = "7.0.15"
+        self.denied: set[bytes] = set()
+        """Commands that the access list forbids, such as ``CONFIG`` or ``CLIENT|PAUSE``."""
+        self.priority = priority
         self._published = published
         self._run_id = self.history.id[::-1]
         self._loaded_at = env.now() + options["loading"]
@@ -234,6 +237,9 @@ class Server:
 
     def answer(self, session: Session, request: list[bytes]) -> Value:
         name = request[0] = request[0].upper()
+        if self.denied and self.denied & {name, b"|".join(request[:2]).upper()}:
+            session.refused = session.transaction is not None
+            return ReplyError("NOPERM this user has no permissions to run this command")
         if self.env.now() < self._loaded_at and name not in _WHILE_LOADING:
             session.refused = session.transaction is not None
             return ReplyError("LOADING Redis is loading the dataset in memory")
@@ -412,7 +418,7 @@ class Server:
 
     def _on_info(self, session: Session, *sections: bytes) -> Value:
         history, offset = self.history, self.history.offset
-        lines = ["redis_version:7.0.15", f"run_id:{self._run_id}"]
+        lines = [f"redis_version:{self.version}", f"run_id:{self._run_id}"]
         if self.master is None:
             lines.append("role:master")
         else:
@@ -424,7 +430,7 @@ class Server:
                 f"slave_repl_offset:{offset if self.resumable else 1}",
             ]
             lines += [] if up else [f"master_link_down_since_seconds:{down_for}"]
-            lines += [f"slave_priority:{self._priority}", "replica_announced:1"]
+            lines += [f"slave_priority:{self.priority}", "replica_announced:1"]
         peers = [(other, other.connection.peer[0]) for other in self.sessions if other.online and other.connection]
         lines.append(f"connected_slaves:{len(peers)}")
         for number, (other, ip) in enumerate(peers):

@@ -1,0 +1,66 @@
+"""Planned failovers of real servers whose access list forbids CLIENT PAUSE. tests/unit/sentinel has the same on simulated servers."""
+
+import re
+import threading
+from pathlib import Path
+
+import pytest
+from tests.support.processes import wait_until
+from tests.support.redis import MASTER_NAME, OURS, PATIENCE, REDIS, VALKEY, Fleet, why_no
+
+pytestmark = [pytest.mark.soak, pytest.mark.parametrize("kind", [REDIS, VALKEY])]
+
+
+def watched(folder: Path, kind: str, rights: str) -> Fleet:
+    if reason := why_no(kind):
+        pytest.skip(reason)
+    lines = [f"sentinel auth-user {MASTER_NAME} watcher", f"sentinel auth-pass {MASTER_NAME} secret"]
+    settings = {"user": f"watcher on >secret &* +@all {rights}"}
+    return Fleet(folder, [OURS], 1, kind, down_after_ms=6000, settings=settings, lines=lambda _kind: lines)
+
+
+@pytest.mark.parametrize("rights", ["-client|pause", "-client -config"])
+def test_no_write_is_lost_and_no_data_is_copied(kind: str, rights: str, tmp_path: Path) -> None:
+    with watched(tmp_path, kind, rights) as fleet:
+        old, counts = fleet.ready(), []
+
+        def write() -> None:
+            while count := old.try_to_ask("INCR", "count"):
+                counts.append(count)
+
+        writer = threading.Thread(target=write, daemon=True)
+        writer.start()
+        wait_until(lambda: bool(fleet.servers[1].ask("GET", "count")), PATIENCE, "writes reach the replica")
+        assert fleet.sentinels[0].ask("SENTINEL", "FAILOVER", MASTER_NAME, "COORDINATED") == "OK"
+        new = fleet.switched(old)
+        fleet.ready()
+        writer.join(PATIENCE)
+        assert int(new.ask("GET", "count")) >= counts[-1]
+        assert new.info("stats")["sync_full"] == 0
+
+
+def test_the_master_stays_if_the_replica_stalls(kind: str, tmp_path: Path) -> None:
+    with watched(tmp_path, kind, "-client|pause") as fleet, fleet.sentinels[0].events() as events:
+        old = fleet.ready()
+        fleet.servers[1].freeze()
+        assert old.ask("INCR", "count") == 1
+        assert fleet.sentinels[0].ask("SENTINEL", "FAILOVER", MASTER_NAME) == "OK"
+        events.wait_for("-failover-abort-slave-timeout")
+        fleet.servers[1].thaw()
+        wait_until(lambda: old.info().get("role") == "master", PATIENCE, "the old master takes writes again")
+        assert fleet.ready().ask("GET", "count") == "1"
+
+
+def test_lost_offsets_are_logged(kind: str, tmp_path: Path) -> None:
+    with watched(tmp_path, kind, "") as fleet:
+        old, sentinel = fleet.ready(), fleet.sentinels[0]
+        old.ask("ACL", "SETUSER", "watcher", "off")
+        old.ask("CLIENT", "KILL", "USER", "watcher")
+        old.ask("ACL", "SETUSER", "default", "-ping", "-info")
+        new = fleet.switched(old)
+        old.ask("SET", "lost", "x" * 10_000)
+        old.ask("ACL", "SETUSER", "default", "+@all")
+        wait_until(lambda: "are lost" in sentinel.log(), PATIENCE, "the sentinel reports the loss")
+        first, last = map(int, re.findall(r"from offset (\d+) to (\d+)", sentinel.log())[0])
+        assert first == new.info()["second_repl_offset"]
+        assert last - first > 10_000

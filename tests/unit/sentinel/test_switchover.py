@@ -1,0 +1,140 @@
+"""Planned failovers with few rights and with mixed versions, and the report of the writes that an old master loses."""
+
+import re
+
+import pytest
+from tests.unit.sentinel.scenario import FIRST, Scenario
+
+from quorate.sentinel.versions import can_copy
+from quorate.simulation.scheduler import MILLISECOND, SECOND
+
+REPLICAS = (FIRST + 1, FIRST + 2)
+
+
+def without(rights: str) -> Scenario:
+    scenario = Scenario(writers=2)
+    for sid in scenario.world.servers:
+        scenario.server(sid).denied = set(rights.encode().split())
+    return scenario
+
+
+def switch(scenario: Scenario, *words: str) -> int:
+    assert scenario.ask(1, "SENTINEL", "FAILOVER", "mymaster", *words) == "OK"
+    scenario.until(lambda: scenario.world.leader() != FIRST and not scenario.world.astray(), 3 * SECOND)
+    return scenario.world.leader()
+
+
+def check_writes(scenario: Scenario) -> None:
+    """Writes go on, and the master has every acknowledged one."""
+    writers = scenario.world.writers
+    before = len(writers[0].acknowledged)
+    scenario.until(lambda: len(writers[0].acknowledged) > before + 10, 5 * SECOND)
+    kept = scenario.world.kept[scenario.world.leader()].data
+    assert [key for writer in writers for key in writer.acknowledged if key not in kept] == []
+
+
+@pytest.mark.parametrize("rights", ["CLIENT|PAUSE", "CLIENT", "CLIENT|PAUSE CONFIG", "CONFIG", "CLIENT|KILL"])
+def test_missing_rights_lose_no_write(rights: str) -> None:
+    scenario = without(rights)
+    new = switch(scenario)
+    check_writes(scenario)
+    assert not any("+convert-to-slave" in scenario.told(sid) for sid in (1, 2, 3)), "the old master needed a repair"
+    if "CONFIG" not in rights:
+        assert scenario.world.kept[FIRST].master == scenario.world.address(new)
+
+
+@pytest.mark.parametrize("rights", ["", "CLIENT|PAUSE"])
+@pytest.mark.parametrize("trouble", ["lags", "dies"])
+def test_the_master_stays_if_the_replica_does_not_catch_up(rights: str, trouble: str) -> None:
+    scenario = without(rights)
+    old = scenario.server(FIRST)
+    if trouble == "lags":
+        for session in old.sessions:
+            session.online = False  # the connection stays, and the stream stalls
+        scenario.go_on(200 * MILLISECOND)
+    master = scenario.master(1)
+    assert scenario.monitor(1).failover(master) == ""
+    scenario.until(lambda: master.handover)
+    if trouble == "dies":
+        for sid in REPLICAS:
+            scenario.kill(sid)
+    scenario.until(lambda: "-failover-abort-slave-timeout" in scenario.told(1), SECOND)
+    old.drop_replicas()
+    check_writes(scenario)
+    assert scenario.world.leader() == FIRST
+
+
+@pytest.mark.parametrize(("version", "stays"), [("7.0.15", True), ("6.2.14", False)])
+def test_a_closed_stream_counts_as_complete_only_before_redis_7(version: str, stays: bool) -> None:
+    scenario = without("CLIENT|PAUSE")
+    old, master = scenario.server(FIRST), scenario.master(1)
+    old.version = version
+    assert scenario.monitor(1).failover(master) == ""
+    scenario.until(lambda: master.promoted)
+    old.drop_replicas()
+    old.replicated([b"SET", b"last", b"1"])
+    scenario.until(lambda: not scenario.world.astray(), 5 * SECOND)
+    assert (scenario.world.leader() == FIRST) == stays
+
+
+def test_the_master_stays_if_it_can_neither_pause_nor_follow(caplog: pytest.LogCaptureFixture) -> None:
+    scenario = without("CLIENT|PAUSE SLAVEOF")
+    assert scenario.monitor(1).failover(scenario.master(1)) == ""
+    scenario.until(lambda: not scenario.world.astray(), SECOND)
+    assert "stays the master of mymaster: it refuses to become a replica" in caplog.text
+    check_writes(scenario)
+
+
+@pytest.mark.parametrize(("word", "rights"), [("COORDINATED", ""), ("coordinated", "CLIENT|PAUSE FAILOVER")])
+def test_coordinated_is_a_planned_failover(word: str, rights: str) -> None:
+    scenario = without(rights)
+    for wrong in (("mymaster", "soon"), ("mymaster", word, word), ("unknown", word)):
+        assert str(scenario.ask(1, "SENTINEL", "FAILOVER", *wrong)).startswith("ERR ")
+    assert "+try-failover" not in scenario.told(1)
+    switch(scenario, word)
+    check_writes(scenario)
+
+
+@pytest.mark.parametrize("older", REPLICAS)
+@pytest.mark.parametrize("version", ["7.0.15", "7.2.4"])
+def test_the_replica_that_most_servers_can_copy_is_chosen(
+    older: int, version: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    scenario = Scenario(writers=0)
+    for sid in REPLICAS:
+        scenario.server(sid).version = version if sid == older else "8.2.0"
+    assert switch(scenario) == older
+    assert (f"10.0.0.{FIRST}:6379 (redis 7.0.15) cannot load" in caplog.text) == (version != "7.0.15")
+
+
+def test_the_priority_counts_before_the_version(caplog: pytest.LogCaptureFixture) -> None:
+    scenario = Scenario(writers=0)
+    preferred = scenario.server(FIRST + 2)
+    preferred.version, preferred.priority = "8.2.0", 1
+    assert switch(scenario) == FIRST + 2
+    assert "cannot load its snapshots" in caplog.text
+
+
+@pytest.mark.parametrize("number", ["", "7.\N{SUPERSCRIPT TWO}", "7." + "1" * 5000], ids=["empty", "sign", "long"])
+def test_an_unreadable_version_excludes_no_replica(number: str) -> None:
+    assert can_copy("redis 6.2.14", f"redis {number}")
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_the_offsets_that_a_returning_master_had_alone_are_logged(seed: int, caplog: pytest.LogCaptureFixture) -> None:
+    scenario = Scenario(seed, writers=0)
+    old = scenario.server(FIRST)
+    shared = old.history.offset
+    scenario.world.machines[FIRST].pause(scenario.now + 3 * SECOND)
+    scenario.until_switched(FIRST)
+
+    def write_until_demoted() -> bool:
+        if old.master is None:
+            old.history.feed(b"a write")
+        return old.master is not None
+
+    scenario.until(write_until_demoted)
+    last = old.history.offset
+    scenario.until(lambda: not scenario.world.astray())
+    scenario.go_on(SECOND)
+    assert set(re.findall(r"from offset (\d+) to (\d+) are lost", caplog.text)) == {(str(shared + 1), str(last))}
