@@ -1,7 +1,7 @@
 """All instances and nodes in this member's memory, for reads that cost the ensemble nothing.
 
 Every member has the same index for the same state, for it comes from the ensemble's zxids: that of the last change of the whole catalogue, and of each
-service. It never goes back. A service that does not exist has the index of the catalogue, as in Consul.
+service. It never goes back, even if the zxids do (see ``offset``). A service that does not exist has the index of the catalogue, as in Consul.
 
 Changes that are found late have the index after the last one that was shown, so that no blocking read misses them.
 
@@ -67,6 +67,10 @@ class Catalogue:
     def __init__(self) -> None:
         self.index = 1
         """Never 0: that means "do not wait" in a blocking read."""
+        self.offset = 0
+        """An index is a zxid plus this."""
+        self._floor = 1
+        """The index at which the offset last changed. No service or node has a lower one."""
         self.changes = 0
         """How often instances or nodes changed: answers made from them are good until it grows."""
         self.listeners: list[Listener] = []
@@ -75,6 +79,7 @@ class Catalogue:
         """The index before the present batch of changes."""
         self._services: dict[str, Service] = {}
         self._nodes: dict[str, Node] = {OWN_NODE: Node(OWN_NODE)}
+        self._node_indexes: dict[str, int] = {}
         self._by_node: dict[str, dict[Key, Instance]] = {}
         self._by_id: dict[str, dict[Key, Instance]] = {}
         self._all: dict[Key, Instance] = {}
@@ -94,6 +99,10 @@ class Catalogue:
         """For a blocking read of the service, or of its instances' nodes and checks."""
         found = self._services.get(service)
         return found.index if found is not None else self.index
+
+    def index_of_node(self, name: str) -> int:
+        """For a blocking read of the node's own record."""
+        return max(self._node_indexes.get(name, 1), self._floor)
 
     def instance(self, key: Key) -> Instance | None:
         return self._all.get(key)
@@ -138,10 +147,16 @@ class Catalogue:
         """What follows is seen by readers together."""
         self._shown = self.index
 
+    def shift(self, offset: int, zxid: int) -> None:
+        """The offset was written at ``zxid``. A new one counts as a change of everything, so that all members have the same indexes again."""
+        if offset != self.offset:
+            self.offset = offset
+            self._floor = self._changed(list(self._services.values()), zxid)
+
     def put(self, instance: Instance) -> None:
-        """Older news than what is known is ignored."""
+        """The record may be older than the known one: the ensemble may have been restored from a copy."""
         before = self._all.get(instance.key)
-        if before is None or instance.modified > before.modified:
+        if instance != before:
             self._replace(instance.key, before, instance, instance.modified)
 
     def remove(self, key: Key, index: int) -> None:
@@ -151,7 +166,7 @@ class Catalogue:
 
     def put_node(self, node: Node) -> None:
         before = self._nodes.get(node.name)
-        if before is None or node.modified > before.modified:
+        if node != before:
             self._nodes[node.name] = node
             self._node_changed(node.name, before, node, node.modified)
 
@@ -164,6 +179,7 @@ class Catalogue:
 
     def reached(self, index: int, service: str) -> None:
         """There was a change of that index which left nothing else to be seen: something was removed, perhaps all of ``service``."""
+        index += self.offset
         known = self._services.get(service)
         if known is not None:
             known.index = max(known.index, index)
@@ -191,18 +207,22 @@ class Catalogue:
 
     def _node_changed(self, name: str, before: Node | None, after: Node | None, index: int) -> None:
         touched = {key.service: None for key in self._by_node.get(name, ())}
-        self._changed([self._services[service] for service in touched], index)
+        self._node_indexes[name] = self._changed([self._services[service] for service in touched], index)
+        if after is None:
+            del self._node_indexes[name]
         for listener in self.node_listeners:
             listener(name, before, after)
 
-    def _changed(self, services: list[Service], index: int) -> None:
+    def _changed(self, services: list[Service], zxid: int) -> int:
+        """Returns the index of the change."""
         self.changes += 1
-        index = max(index, self._shown + 1)
+        index = max(zxid + self.offset, self._shown + 1, self._floor)
         self.index = max(self.index, index)
         for service in services:
             service.changed(index)
             self._wake(service.name)
         self._wake(None)
+        return index
 
     def _wake(self, service: str | None) -> None:
         for watch in self._watches.pop(service, {}):

@@ -48,6 +48,10 @@ class Ensemble:
         self.connected = False
         self.loaded = False
         """Everything was read once."""
+        self.rereading = False
+        """The findings are still those of an earlier connection. The ensemble may have lost them since."""
+        self.gave_up = False
+        """This member has given up a session, so it may have seen higher zxids than the ensemble has."""
         self._env = env
         self._opened = opened
         self._read = read
@@ -171,6 +175,7 @@ class Ensemble:
         elif event.state == KeeperState.SYNC_CONNECTED:
             log.info("connected to the ensemble")
             self.connected = True
+            self.rereading = self.loaded
             for mirror in self._mirrors:
                 mirror.open()
             self._opened()
@@ -192,9 +197,11 @@ class Ensemble:
             log.warning(
                 "the ensemble has not answered for %d s: a new session is tried", _GIVE_UP // (1000 * MILLISECOND)
             )
+            self.gave_up = True
             self.client.session.forget()
 
     def _all_read(self, seen: bool) -> None:
+        self.rereading = False
         if seen:
             self.loaded = True
             self._read()

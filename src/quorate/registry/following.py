@@ -6,6 +6,7 @@ from typing import Final
 from quorate.registry.catalogue import Catalogue
 from quorate.registry.members import Members
 from quorate.registry.mirror import Found
+from quorate.registry.offset import Offset
 from quorate.registry.records import (
     BadRecord,
     Key,
@@ -21,7 +22,8 @@ _COMPLAINTS_MAX: Final = 1000
 
 
 class Following:
-    def __init__(self, catalogue: Catalogue, members: Members) -> None:
+    def __init__(self, catalogue: Catalogue, members: Members, offset: Offset) -> None:
+        self._offset = offset
         self._catalogue = catalogue
         self._members = members
         self._bad: set[str] = set()
@@ -30,6 +32,7 @@ class Following:
         """As ``Mirror`` tells it."""
         catalogue = self._catalogue
         catalogue.begin()
+        self._offset.found(found, whole)
         parents = []
         instances: set[Key] = set()
         nodes: set[str] = set()

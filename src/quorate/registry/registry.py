@@ -6,6 +6,7 @@ empty text when the change is committed and in this member's catalogue, else wit
     /quorate/registry/services/<service>/<id>     an instance
                      /nodes/<name>                a node
                      /members/<name>              a member that lives, as an ephemeral node
+                     /offset                      added to zxids, after the ensemble went back to an older state
 """
 
 from collections.abc import Callable, Sequence
@@ -19,6 +20,7 @@ from quorate.registry.following import Following
 from quorate.registry.forwarding import Ages, Beat, Forwarding
 from quorate.registry.health import Health, Record, node_key
 from quorate.registry.members import Members
+from quorate.registry.offset import Offset
 from quorate.registry.probes import Probes, RunScript, Secured
 from quorate.registry.records import (
     CRITICAL,
@@ -77,7 +79,8 @@ class Registry:
         self._ensemble = Ensemble(env, servers, self._opened, self._read, ROOT, credentials)
         self._writer = Writer(env, self._ensemble)
         self.members = Members(env, self._ensemble, f"{ROOT}/members", member, address, self._members_changed)
-        self._ensemble.follow(ROOT, Following(self.catalogue, self.members).found)
+        self._offset = Offset(self._ensemble, self.catalogue, ROOT)
+        self._ensemble.follow(ROOT, Following(self.catalogue, self.members, self._offset).found)
         self.forwarding = Forwarding(
             members_env or env, self.members.alive.get, self._heard, self._take_over, self._ages, token
         )
@@ -324,6 +327,7 @@ class Registry:
         self.members.announce()
 
     def _read(self) -> None:
+        self._offset.settle()
         self.health.members_changed()
         if self._curator is not None:
             self._curator.settle()

@@ -120,7 +120,8 @@ class _Change(Generic[Record]):
         if self._tries > _TRIES:
             self._end(f"others changed the record {_TRIES} times meanwhile")
             return
-        if not self._writer.ensemble.connected:
+        if not self._writer.ensemble.connected or self._writer.ensemble.rereading:
+            # in a restored ensemble, the version that this member knows may belong to another record
             self._hold()
             return
         before = self._look()

@@ -61,7 +61,7 @@ class EventFamily:
         def look() -> tuple[int, Callable[[], bytes]]:
             place = self._backend.catalogue.nodes().get(EVENTS)
             found = [] if place is None else _events(place)
-            index = 1 if place is None else max(place.modified, 1)
+            index = self._backend.catalogue.index_of_node(EVENTS)
             return index, lambda: packed([event for event in found if not name or event.get("Name") == name])
 
         return self._backend.read(request, None, look, visible.events)

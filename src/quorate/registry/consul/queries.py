@@ -49,11 +49,10 @@ class QueryFamily:
         """Raises Refusal."""
         if request.method == "POST":
             return self._create(request)
-        place = self._backend.catalogue.nodes().get(QUERIES)
 
         def look() -> tuple[int, Callable[[], bytes]]:
             found = self._known()
-            return 1 if place is None else max(place.modified, 1), lambda: packed([found[id_] for id_ in sorted(found)])
+            return self._backend.catalogue.index_of_node(QUERIES), lambda: packed([found[id_] for id_ in sorted(found)])
 
         return self._backend.read(request, None, look, _readable)
 

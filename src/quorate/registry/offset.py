@@ -1,0 +1,61 @@
+"""The number that all members add to zxids to get indexes. It is 0 until the ensemble is emptied, or restored from an older copy.
+
+The zxids go back then, but clients still wait for an index above the last one that they saw, at any member. So a member that has shown higher indexes writes the
+difference to a znode, in decimal digits.
+"""
+
+import logging
+from typing import Final
+
+from quorate.registry.catalogue import Catalogue
+from quorate.registry.ensemble import Ensemble
+from quorate.registry.mirror import Found
+from quorate.zookeeper.client import Reply, Unsent, requests
+from quorate.zookeeper.constants import Code
+
+log = logging.getLogger(__name__)
+
+_NAME: Final = "offset"
+_DIGITS_MAX: Final = 18
+
+
+class Offset:
+    def __init__(self, ensemble: Ensemble, catalogue: Catalogue, root: str) -> None:
+        self._ensemble = ensemble
+        self._catalogue = catalogue
+        self._path = f"{root}/{_NAME}"
+        self._version: int | None = None
+        """Of the znode; None while there is none."""
+
+    def found(self, found: list[Found], whole: bool) -> None:
+        """As ``Mirror`` tells it, before the catalogue gets the records."""
+        node = next((node for node in found if node.path == _NAME), None)
+        if node is not None and node.stat is not None:
+            self._version = node.stat.version
+            valid = node.data.isdigit() and len(node.data) <= _DIGITS_MAX
+            self._catalogue.shift(int(node.data) if valid else 0, node.zxid)
+        elif node is not None or whole:
+            self._version = None
+            self._catalogue.shift(0, 0)
+
+    def settle(self) -> None:
+        """Raise the offset if this member's index is ahead of the ensemble."""
+        ensemble = self._ensemble
+        needed = self._catalogue.index - ensemble.client.session.last_zxid
+        if not ensemble.gave_up or ensemble.rereading or needed <= self._catalogue.offset:
+            return
+        data = b"%d" % needed
+        try:
+            if self._version is None:
+                ensemble.ask(ensemble.create(self._path, data), self._written)
+            else:
+                ensemble.ask(requests.set_data(self._path, data, self._version), self._written)
+        except Unsent:
+            return  # the next connection begins anew
+
+    def _written(self, reply: Reply) -> None:
+        """If the parent is missing, ``settle`` is called again when this member has announced itself."""
+        if reply.code in (Code.NODE_EXISTS, Code.BAD_VERSION):
+            self._ensemble.after(lambda seen: self.settle() if seen else None)
+        elif reply.code not in (0, Code.NO_NODE) and not reply.unknown:
+            log.warning("%s cannot be written: error %d", self._path, reply.code)
