@@ -52,6 +52,11 @@ class Rights:
         self._rules = other._rules
 
     @property
+    def rules(self) -> Rules | None:
+        """The present ones. ``become`` replaces the object."""
+        return self._rules
+
+    @property
     def limited(self) -> bool:
         return self._rules is not None
 

@@ -54,8 +54,8 @@ class Tokens:
         self.policies: Shapes = {}
         self.tokens: Shapes = {}
         """All, also those of the files."""
-        self._rights: dict[str, Rights] = {}
-        """By the tokens' ids."""
+        self._rights: dict[tuple[str, str], Rights] = {}
+        """By id and digest. A token keeps one object for life, because requests that wait hold it."""
         self._by_digest: dict[str, Rights] = {}
         access.made = self._find
         backend.catalogue.node_listeners.append(self._changed)
@@ -86,12 +86,14 @@ class Tokens:
         tokens = _part(place, "tokens")
         self.policies = policies = {**self.fixed, **_part(place, "policies")}
         self.tokens = {**self.tokens_of_files, **tokens}
-        rights = {id_: Rights(id_, rules=self._rules(token, policies)) for id_, token in tokens.items()}
-        for id_, old in self._rights.items():
-            # clients that wait for an answer have the old ones
-            old.become(rights.get(id_) or Rights(rules=Rules([], False)))
-        self._rights = rights
-        self._by_digest = {token["Digest"]: rights[id_] for id_, token in tokens.items()}
+        before, self._rights = self._rights, {}
+        for id_, token in tokens.items():
+            key, now = (id_, token["Digest"]), Rights(id_, rules=self._rules(token, policies))
+            self._rights[key] = before.pop(key, now)
+            self._rights[key].become(now)
+        for deleted in before.values():
+            deleted.become(Rights(rules=Rules([], False)))
+        self._by_digest = {hashed: rights for (_, hashed), rights in self._rights.items()}
 
     def _rules(self, token: Shape, policies: Mapping[str, Shape]) -> Rules | None:
         """None for everything."""

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorate.consul.access import Rights
+from quorate.consul.rules import Rules
 
 See = Callable[[Rights, Any], Any]
 """Gives the part of an answer, as JSON has it, that a client may see."""
@@ -65,12 +66,12 @@ class Visible:
     """Makes the answer for a client with fewer rights from the whole one. A thousand clients with one token get the same bytes."""
 
     def __init__(self) -> None:
-        self._kept: OrderedDict[tuple[Rights, See, int], tuple[bytes, bytes]] = OrderedDict()
-        """By the identity of the whole answer, which is kept too: no other one can have it meanwhile."""
+        self._kept: OrderedDict[tuple[Rules | None, See, int], tuple[bytes, bytes]] = OrderedDict()
+        """By the rules, for a token may get new ones. And by the identity of the whole answer, which is kept too: no other one can have it meanwhile."""
         self._bytes = 0
 
     def part(self, rights: Rights, see: See, body: bytes) -> bytes:
-        key = rights, see, id(body)
+        key = rights.rules, see, id(body)
         known = self._kept.get(key)
         if known is None:
             shown = json.dumps(see(rights, json.loads(body)), separators=(",", ":"), ensure_ascii=False)

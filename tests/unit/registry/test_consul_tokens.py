@@ -1,0 +1,51 @@
+"""A client that waits for an answer is held to what its token may do when the answer comes."""
+
+import json
+from pathlib import Path
+
+from tests.support.ensembles import OURS, Ensemble
+from tests.support.registry import call, run
+
+from quorate.consul.access import Access, Rights
+from quorate.registry.consul import visible
+from quorate.registry.consul.backend import Backend
+from quorate.registry.consul.tokens import Shapes, Tokens, digest
+from quorate.registry.registry import Registry
+from quorate.runtime.backlog import Backlog
+
+SERVICES = b'{"db":[],"web":[]}'
+
+
+def test_the_rights_of_a_request_follow_every_change_of_its_token(tmp_path: Path) -> None:
+    async def main(registry: Registry, _: Registry) -> None:
+        backend = Backend(registry.env, registry, "10.0.0.1:8500", Backlog(registry.env))
+        access = Access({})
+        made = Tokens(backend, access)
+
+        async def allow(secret: str, service: str) -> None:
+            def edit(policies: Shapes, tokens: Shapes, index: int) -> None:
+                rules = f'service "{service}" {{ policy = "read" }}'
+                policies["p"] = {"Rules": rules, "Datacenters": None, "ModifyIndex": index}
+                tokens["t"] = {"Digest": digest(secret), "Policies": ["p"], "ModifyIndex": index}
+
+            assert await call(made.change, edit) == ""
+
+        def seen(rights: Rights) -> list[str]:
+            return list(json.loads(backend.visible.part(rights, visible.services, SERVICES)))
+
+        await allow("first", "web")
+        first = access.of("first")
+        for service in ("web", "db", "web"):
+            await allow("first", service)
+            assert first.may("service", service)
+            assert seen(first) == [service]
+        # a member may learn in one step that a token was deleted and that a new one has its id
+        await allow("second", "web")
+        second = access.of("second")
+        assert (seen(first), seen(second)) == ([], ["web"])
+        await allow("second", "db")
+        assert await call(made.change, lambda policies, tokens, index: tokens.clear()) == ""
+        assert (seen(first), seen(second)) == ([], [])
+
+    with Ensemble([OURS], tmp_path) as ensemble:
+        run(ensemble, main)
