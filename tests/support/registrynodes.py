@@ -31,14 +31,25 @@ ensemble = "{ensemble}"
 class RegistryNode:
     """One node without a store."""
 
-    def __init__(self, folder: Path, sid: int, ensemble: Ensemble, extra: str = "") -> None:
+    def __init__(
+        self,
+        folder: Path,
+        sid: int,
+        ensemble: Ensemble,
+        extra: str = "",
+        host: str = "127.0.0.1",
+        prefix: list[str] | None = None,
+    ) -> None:
+        """``host`` and ``prefix`` put the node into a network namespace."""
         (port,) = free_ports(1)
-        self.address = f"127.0.0.1:{port}"
+        self.address = f"{host}:{port}"
         file = folder / f"node{sid}.toml"
         file.write_text(
             f'[node]\nid = {sid}\nhosts = ["registry.example"]\n[registry]\nensemble = "{ensemble.addresses}"\nhttp = "{self.address}"\n{extra}'
         )
-        self.process = ServerProcess([sys.executable, "-m", "quorate", "serve", str(file)], folder / f"node{sid}.log")
+        self.process = ServerProcess(
+            [sys.executable, "-m", "quorate", "serve", str(file)], folder / f"node{sid}.log", prefix
+        )
 
     def ask(self, method: str, path: str, body: object = None, timeout: float = 30) -> Any:
         """The JSON of an answer, None for an empty one. Raises OSError."""
