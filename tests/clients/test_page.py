@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from tests.support.browser import CHROMIUM, Page
 from tests.support.registrynodes import RegistryNode, RegistryNodes
+from tests.unit.cli.test_up import Up
 
 pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
 
@@ -56,3 +57,15 @@ def test_members_are_shown_with_their_roles(node: RegistryNode, tmp_path: Path) 
         )
     assert "Members of zookeeper" in text
     assert "Members of kv" in text
+
+
+def test_every_part_of_a_platform_has_a_role_an_epoch_and_a_lag(tmp_path: Path) -> None:
+    up = Up("--data-dir", str(tmp_path / "data"), "--nodes", "1", lines=7)
+    rows = "[...document.querySelectorAll('#members tbody tr')]"
+    try:
+        with Page(f"http://{up.services()['consul'][0]}/", tmp_path / "profile", NARROW) as page:
+            page.until(rf"{rows}.filter(row => /^\S+\t[a-z]+\t\d[^\t]*\t0\t/.test(row.innerText)).length == 5")
+            assert page.run("byId('members').innerText").count("role\tepoch\tlag (") == 5
+            assert page.run("document.documentElement.scrollWidth <= innerWidth"), "wider than a phone"
+    finally:
+        up.end()

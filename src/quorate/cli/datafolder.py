@@ -131,6 +131,7 @@ class DataFolder:
 
     def write(self, started: Iterable[str] = tuple(SERVICES)) -> None:
         """Write the marker and every member's configuration."""
+        started = tuple(started)
         self.mark(started)
         try:
             key = os.path.join(os.path.abspath(self.path), KEY)
@@ -143,11 +144,13 @@ class DataFolder:
                 for number in range(1, self.nodes + 1):
                     folder = self.member(name, number)
                     os.makedirs(folder, exist_ok=True)
-                    place = Place(number, os.path.abspath(folder), self.ports[name], self.ports, moved, key)
+                    place = Place(number, os.path.abspath(folder), self.ports[name], self.ports, moved, key, started)
                     for file, text in service.files(place).items():
                         texts[os.path.join(folder, file)] = text
             for path, text in texts.items():
                 _replace(path, text)
+            # the files have the new ports now, and a second call must not move them again
+            self._before = {name: [dict(member) for member in members] for name, members in self.ports.items()}
         except OSError as error:
             raise UsageError(f"the data folder {self.path} cannot be written: {_reason(error)}") from None
 

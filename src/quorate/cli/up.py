@@ -74,7 +74,7 @@ def run(arguments: argparse.Namespace) -> int:
             except UsageError as error:
                 sys.stderr.write(f"{error}\n")
                 wanted.remove(service.name)
-                folder.mark(wanted)
+                folder.write(wanted)
                 continue
         first: Child | None = None
         for number in range(1, folder.nodes + 1):

@@ -180,7 +180,11 @@ class KvProcess:
     def _describe(self) -> dict[str, Any]:
         assert self.host is not None
         members = self.host.groups[1].peer.members
-        return {"id": self._config.sid, "members": [{"id": member.sid, **member.addresses} for member in members]}
+        return {
+            "id": self._config.sid,
+            "members": [{"id": member.sid, **member.addresses} for member in members],
+            "ballots": [group.peer.acceptor.promised for group in self.host.groups.values()],
+        }
 
     def _client_addresses(self) -> dict[int, str]:
         assert self.host is not None

@@ -5,6 +5,7 @@ import os
 import socket
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -179,6 +180,14 @@ def test_services_that_were_not_started_have_no_members_to_ask(tmp_path: Path) -
     closed(folder)
     assert [name for name, members in recorded_ports(str(tmp_path)).items() if members] == ["zookeeper"]
     assert written(tmp_path) == folder.ports, "their ports are kept"
+
+
+def test_the_page_lists_only_services_that_were_started(tmp_path: Path) -> None:
+    folder = opened(tmp_path)
+    folder.choose_ports(1, None)
+    folder.write(["zookeeper", "kv"])
+    closed(folder)
+    assert list(tomllib.loads((tmp_path / "kv/1/node.toml").read_text())["page"]) == ["zookeeper", "kv"]
 
 
 def test_the_configuration_of_the_store_is_one(tmp_path: Path) -> None:

@@ -2,6 +2,8 @@
 
 ``members``
     asks all members how they do, with the questions of the service table;
+``progress``
+    finds each member's epoch and lag in the answers;
 ``services``
     the registry's catalogue, in short, for a reader that waits for changes;
 ``page.html``

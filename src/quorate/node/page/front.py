@@ -6,7 +6,8 @@ from importlib import resources
 from typing import Final
 
 from quorate.consul.answers import Refusal
-from quorate.node.page.members import Address, Members
+from quorate.node.page.members import Members
+from quorate.node.page.progress import Address
 from quorate.node.page.services import Services
 from quorate.registry.consul.backend import Backend
 from quorate.runtime.environment import Environment

@@ -1,4 +1,4 @@
-"""How all members of the platform do, by what each of them tells: the same questions as ``quorate status`` asks.
+"""How all members of the platform do, by what each of them tells: the same questions as ``quorate status`` asks, and those of ``progress``.
 
 However many browsers look, the members are asked once for each ``FRESH``.
 """
@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
+from quorate.node.page.progress import MEASURES, Address, epoch, lag, progress_of
 from quorate.node.services import SERVICES, Question, Service
 from quorate.runtime.environment import MILLISECOND, Connection, Environment
 from quorate.runtime.http import Pending, Response
@@ -17,8 +18,6 @@ PATIENCE_MS: Final = 2000
 """For a connection, and again for the answer."""
 ANSWER_MAX: Final = 1 << 20
 JSON: Final = "application/json"
-
-Address = tuple[str, int]
 
 
 class _Asked:
@@ -86,10 +85,10 @@ class Members:
         return pending
 
     def _ask(self) -> None:
-        self._answers = [[b""] * len(service.questions) for service, _ in self._members]
+        self._answers = [[b""] * len(_questions(service)) for service, _ in self._members]
         self._left = 1 + sum(len(answers) for answers in self._answers)
         for place, (service, (host, port)) in enumerate(self._members):
-            for number, question in enumerate(service.questions):
+            for number, question in enumerate(_questions(service)):
                 asked = _Asked(self._env, question, partial(self._answered, place, number))
                 self._env.connect(host, port, asked, PATIENCE_MS)
         self._one_less()
@@ -109,15 +108,26 @@ class Members:
             pending.respond(Response(200, self._body, JSON))
 
     def _described(self) -> list[dict[str, Any]]:
+        asked = [(*member, answers) for member, answers in zip(self._members, self._answers, strict=True)]
+        everyone = [progress_of(service.name, address, answers) for service, address, answers in asked]
         found: dict[str, dict[str, Any]] = {}
-        for (service, (host, port)), answers in zip(self._members, self._answers, strict=True):
-            described = found.setdefault(service.name, {"service": service.name, "heads": service.heads, "members": []})
-            described["members"].append({"address": f"{host}:{port}", **_state(service, answers)})
+        for (service, (host, port), answers), own in zip(asked, everyone, strict=True):
+            peers = [one for (other, _), one in zip(self._members, everyone, strict=True) if other is service]
+            first = {"epoch": epoch(own, everyone), f"lag ({MEASURES[service.name].unit})": lag(own, peers)}
+            heads = list(dict.fromkeys((*first, *service.heads)))
+            described = found.setdefault(service.name, {"service": service.name, "heads": heads, "members": []})
+            described["members"].append({"address": f"{host}:{port}", **_state(service, answers, first)})
         return list(found.values())
 
 
-def _state(service: Service, answers: list[bytes]) -> dict[str, Any]:
-    status = service.status(answers)
+def _questions(service: Service) -> tuple[Question, ...]:
+    return service.questions + MEASURES[service.name].questions
+
+
+def _state(service: Service, answers: list[bytes], first: dict[str, str]) -> dict[str, Any]:
+    """``first``: the values of the first columns, by their heads."""
+    status = service.status(answers[: len(service.questions)])
     if status is None or not status[0]:
         return {"role": "", "state": "unreachable" if status is None else "not serving", "values": []}
-    return {"role": status[0], "state": "serving", "values": status[1:]}
+    values = first | dict(zip(service.heads, status[1:], strict=True))
+    return {"role": status[0], "state": "serving", "values": list(values.values())}

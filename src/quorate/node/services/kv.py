@@ -40,6 +40,8 @@ def _files(place: Place) -> dict[str, str]:
         servers = ",".join(f"{HOST}:{ports['client']}" for ports in ensemble)
         lines += ["", "[registry]", f'ensemble = "{servers}"', "", "[page]"]
         for name, members in place.platform.items():
+            if name not in place.started:
+                continue
             shown = ",".join(f"{HOST}:{next(iter(ports.values()))}" for ports in members)
             lines.append(f'{name} = "{shown}"')
     return {_FILE: "\n".join(lines) + "\n"}
@@ -53,11 +55,15 @@ def _whole(answer: bytes) -> bool:
     return len(answer) >= _HEAD and len(answer) >= _LENGTH.size + _LENGTH.unpack_from(answer)[0]
 
 
-def _status(answers: Sequence[bytes]) -> tuple[str, ...] | None:
-    """By what the store's own port tells, or Consul's."""
+def status_text(answers: Sequence[bytes]) -> bytes:
+    """The JSON that the store's own port tells, or Consul's."""
     own, http = answers
+    return own[_HEAD:] if _whole(own) else http.partition(b"\r\n\r\n")[2]
+
+
+def _status(answers: Sequence[bytes]) -> tuple[str, ...] | None:
     try:
-        found = json.loads(own[_HEAD:] if _whole(own) else http.partition(b"\r\n\r\n")[2])
+        found = json.loads(status_text(answers))
         groups = found["shards"] if "shards" in found else found["groups"]
         leads = sum(bool(group["leading"]) for group in groups)
         role = "" if not all(group["leader"] for group in groups) else "leader" if leads else "follower"

@@ -22,6 +22,8 @@ class Place(NamedTuple):
     """Ports that changed since the last start: the new one by the old one."""
     key: str = ""
     """The file with the cluster's key, as an absolute path."""
+    started: Sequence[str] = ()
+    """The names of the services that run."""
 
     @property
     def ports(self) -> Mapping[str, int]:
