@@ -13,15 +13,16 @@ from pathlib import Path
 import consul
 import pytest
 from tests.clients.test_consul import CONSUL_TEMPLATE, built
+from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.processes import ROOT, wait_until
 from tests.support.registrynodes import RegistryNodes, node_with_store
 
 PYTHON_CONSUL = ROOT / ".deps" / "python-consul"
 
 
-@pytest.fixture(scope="module")
-def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
-    with RegistryNodes(tmp_path_factory.mktemp("registry"), 2) as running:
+@pytest.fixture(scope="module", params=THEIRS_IN_SOAK)
+def nodes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
+    with RegistryNodes(tmp_path_factory.mktemp("registry"), 2, kind=request.param) as running:
         yield running
 
 

@@ -11,6 +11,7 @@ from types import TracebackType
 
 import consul
 import pytest
+from tests.support.ensembles import THEIRS, THEIRS_IN_SOAK
 from tests.support.eureka import FOLDER, why_no_eureka
 from tests.support.processes import wait_until
 from tests.support.registrynodes import RegistryNodes
@@ -20,9 +21,9 @@ WORKER = Path(__file__).with_name("eurekaclient.py")
 PROGRAM = Path(__file__).parent / "eurekajava" / "Discovery.java"
 
 
-@pytest.fixture(scope="module")
-def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
-    with RegistryNodes(tmp_path_factory.mktemp("registry"), 2) as running:
+@pytest.fixture(scope="module", params=THEIRS_IN_SOAK)
+def nodes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
+    with RegistryNodes(tmp_path_factory.mktemp("registry"), 2, kind=request.param) as running:
         yield running
 
 
@@ -199,6 +200,12 @@ def register(address: str, id: str, seconds: int, status: str = "UP") -> None:
     url, headers = f"http://{address}/eureka/apps/DYING", {"Content-Type": "application/json"}
     with urllib.request.urlopen(urllib.request.Request(url, json.dumps(body).encode(), headers)) as answer:
         assert answer.status == 204
+
+
+def test_both_front_ends_on_an_ensemble_of_apache(tmp_path: Path) -> None:
+    """`make soak` runs the other tests on it."""
+    with RegistryNodes(tmp_path, 2, kind=THEIRS) as nodes:
+        test_a_service_of_consuls_client(nodes)
 
 
 def test_an_instance_that_dies_without_goodbye(nodes: RegistryNodes) -> None:

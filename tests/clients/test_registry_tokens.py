@@ -13,6 +13,7 @@ from pathlib import Path
 import consul
 import pytest
 from tests.clients.test_consul import built
+from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.processes import wait_until
 from tests.support.registrynodes import RegistryNodes
 
@@ -34,9 +35,9 @@ rules = 'service_prefix "web" { policy = "write" } node_prefix "" { policy = "re
 """
 
 
-@pytest.fixture(scope="module")
-def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
-    with RegistryNodes(tmp_path_factory.mktemp("tokens"), 2, extra=ACL) as running:
+@pytest.fixture(scope="module", params=THEIRS_IN_SOAK)
+def nodes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
+    with RegistryNodes(tmp_path_factory.mktemp("tokens"), 2, extra=ACL, kind=request.param) as running:
         yield running
 
 

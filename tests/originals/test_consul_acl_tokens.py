@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from tests.support import consul
+from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.processes import wait_until
 from tests.support.registrynodes import RegistryNodes, node_with_store
 
@@ -129,9 +130,9 @@ def comparable(text: str, created: bool) -> object:
     return {name: ID.sub("id", json.dumps(value)) for name, value in found.items() if name not in left_out}
 
 
-@pytest.fixture(scope="module")
-def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
-    with RegistryNodes(tmp_path_factory.mktemp("tokens"), 2, extra=OURS) as running:
+@pytest.fixture(scope="module", params=THEIRS_IN_SOAK)
+def nodes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
+    with RegistryNodes(tmp_path_factory.mktemp("tokens"), 2, extra=OURS, kind=request.param) as running:
         yield running
 
 

@@ -13,6 +13,7 @@ from urllib.parse import quote
 
 import pytest
 from tests.support.consul import Consul, why_no_consul
+from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.registrynodes import RegistryNodes
 
 Request = tuple[str, str, str]
@@ -612,12 +613,12 @@ SCRIPTS: dict[str, list[Request]] = {
 """By what they are about."""
 
 
-@pytest.fixture(scope="module")
-def addresses(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str]]:
+@pytest.fixture(scope="module", params=THEIRS_IN_SOAK)
+def addresses(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str]]:
     if reason := why_no_consul():
         pytest.skip(reason)
     with (
-        RegistryNodes(tmp_path_factory.mktemp("ours")) as nodes,
+        RegistryNodes(tmp_path_factory.mktemp("ours"), kind=request.param) as nodes,
         Consul(tmp_path_factory.mktemp("theirs") / "consul") as consul,
     ):
         yield nodes.http[0], consul.http

@@ -27,6 +27,8 @@ from tests.support.raw import OF_APACHES
 
 OURS = "quorate"
 THEIRS = "apache"
+THEIRS_IN_SOAK = [OURS, pytest.param(THEIRS, marks=pytest.mark.soak)]
+"""Parameters of a fixture whose tests are too slow to run twice in `make test`."""
 
 START_SECONDS = 60.0
 
