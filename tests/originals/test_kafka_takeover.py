@@ -102,6 +102,7 @@ def test_a_cluster_of_ours_goes_on_with_apache_kafka_and_comes_back(tmp_path: Pa
         first = read(before.bootstrap, "readers", READ)
         for node in before.nodes:
             assert node.stop() == 0
+        snapshots = []
         for node in before.nodes:
             exported = subprocess.run(
                 [sys.executable, "-m", "quorate", "kafka", "--export", str(node.config)],
@@ -109,7 +110,13 @@ def test_a_cluster_of_ours_goes_on_with_apache_kafka_and_comes_back(tmp_path: Pa
                 text=True,
                 check=True,
             )
-            assert exported.stdout.rstrip().endswith(".checkpoint")
+            assert "must start from the same snapshot" in exported.stderr
+            snapshots.append(Path(exported.stdout.rstrip()))
+    # step 3 of docs/kafka.md
+    *others, newest = sorted(snapshots, key=lambda path: path.stem.split("-")[::-1])
+    for other in others:
+        other.unlink()
+        other.with_name(newest.name).write_bytes(newest.read_bytes())
 
     def judge(cluster: Cluster) -> None:
         admin = AdminClient({"bootstrap.servers": cluster.bootstrap})

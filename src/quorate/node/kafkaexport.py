@@ -3,7 +3,8 @@
 Apache's log of the metadata and ours lie in the same folder, ``__cluster_metadata-0``, ours below ``quorate``. An export puts a snapshot in Apache's place, and then takes ours away. Both kinds of node start on what is left.
 If it is cut short, our log is still there, and the next export begins anew.
 
-Every controller exports its own log, as far as it goes. Apache's controllers then agree on the log that ours would have agreed on (``checkpoint.epoch_of``).
+Every controller exports its own log, as far as it goes. Its end may not be committed, but a snapshot counts as committed. So the operator gives all controllers the
+same one: that of the log that ours would have agreed on (``checkpoint.epoch_of``).
 """
 
 import asyncio

@@ -25,7 +25,7 @@ def name_of(end: int, epoch: int) -> str:
 
 
 def epoch_of(ballot: int, sids: Sequence[int]) -> int:
-    """The leader epoch that stands for a ballot. Kafka's controllers elect the one whose log has the greatest epoch and then the greatest offset: so it is the one whose log ours would have adopted."""
+    """The leader epoch that stands for a ballot. The snapshot with the greatest epoch, and then the greatest offset, is of the log that ours would have adopted."""
     leader = proposer_of(ballot)
     rank = sids.index(leader) if leader in sids else _RANKS - 1
     return round_of(ballot) * _RANKS + min(rank, _RANKS - 1)
