@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 from tests.support.deliberate import Search, noticed
-from tests.support.simulating import fresh, passed
+from tests.support.simulating import found_again, fresh, passed
 
 from quorate.simulation.sentinel.run import SIMULATION
 
@@ -36,6 +36,10 @@ def test_fixed_seeds_keep_every_promise_and_come_across_everything() -> None:
 
 def test_fresh_seeds() -> None:
     fresh("sentinel", FRESH_SECONDS)
+
+
+def test_runs_that_once_failed() -> None:
+    found_again("sentinel")
 
 
 def test_one_seed_gives_one_run() -> None:

@@ -153,6 +153,10 @@ class World(Cluster[SentinelLife | ServerLife, Volumes]):
         ]
         if options["strict"]:
             lines.append(f"sentinel consistency strict {MASTER}")
+        if options["quorum"] <= len(self.sentinels) // 2:
+            # as docs/sentinel.md asks: a sentinel that has heard of no other one is a majority by itself
+            others = [(id_, of) for id_, of in self.ids.items() if of != sid]
+            lines += [f"sentinel known-sentinel {MASTER} {address_of(of)} {PORT} {id_}" for id_, of in others]
         return "\n".join(lines) + "\n"
 
     def start_writers(self) -> None:
