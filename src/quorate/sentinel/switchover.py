@@ -54,7 +54,14 @@ class Switchover:
     def prefer(self, master: Master, found: list[Replica]) -> Replica | None:
         """The best candidate that is connected to the master; of those with its priority the one that most others can copy. The offset does not matter:
         the new master will have everything."""
-        connected = [replica for replica in found if replica.master_link_up]
+        connected = [
+            replica
+            for replica in found
+            # a server that has become a master keeps the link's last state, and another one's replica has other data
+            if replica.role_reported == SLAVE
+            and replica.master_link_up
+            and self._monitor.follows(replica, master.address)
+        ]
         alike = [replica for replica in connected if replica.priority == connected[0].priority]
         return min(alike, key=lambda replica: len(self._left_out(master, replica)), default=None)
 

@@ -43,6 +43,18 @@ def test_missing_rights_lose_no_write(rights: str) -> None:
         assert scenario.world.kept[FIRST].master == scenario.world.address(new)
 
 
+@pytest.mark.parametrize("second", [("NO", "ONE"), (f"10.0.0.{REPLICAS[0]}", "6379")])
+def test_servers_that_have_left_the_master_are_not_chosen(second: tuple[str, str]) -> None:
+    scenario = without("")
+    for sid, whom in zip(REPLICAS, (("NO", "ONE"), second), strict=True):
+        assert scenario.master(1).replicas[f"10.0.0.{sid}:6379"].link.send(None, "REPLICAOF", *whom)
+    scenario.go_on(2 * SECOND)
+    assert scenario.ask(1, "SENTINEL", "FAILOVER", "mymaster") == "OK"
+    scenario.go_on(SECOND)
+    check_writes(scenario)
+    assert "-failover-abort-no-good-slave" in scenario.told(1)
+
+
 @pytest.mark.parametrize("rights", ["", "CLIENT|PAUSE"])
 @pytest.mark.parametrize("trouble", ["lags", "dies"])
 def test_the_master_stays_if_the_replica_does_not_catch_up(rights: str, trouble: str) -> None:
