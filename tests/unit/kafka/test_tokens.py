@@ -248,3 +248,12 @@ def test_what_is_no_login(first: str, why: str) -> None:
     _, answer = log_in(first)
     assert answer["error_code"] == ErrorCode.SASL_AUTHENTICATION_FAILED
     assert why in answer["error_message"]
+
+
+def test_a_smaller_limit_for_all_requests_holds_before_the_login_too() -> None:
+    nodes = Guarded(socket_request_max_bytes=100_000)
+    nodes.serve()
+    stranger = Client(nodes, 1)
+    stranger.begin(Api.SASL_AUTHENTICATE, 2, auth_bytes=bytes(100_001))
+    nodes.until(lambda: bool(stranger.closed_because or stranger.answers))
+    assert not stranger.answers

@@ -49,7 +49,8 @@ class Sasl:
             if listener.protocol.startswith("SASL")
         }
         """Of those that ask who a client is: the mechanisms, and the passwords for PLAIN."""
-        self.max_bytes = {name: config.security.login_max_bytes(name) for name in self._listeners}
+        most: int = config.get("socket.request.max.bytes")
+        self.max_bytes = {name: min(config.security.login_max_bytes(name), most) for name in self._listeners}
         """Of a request before the login, by listener."""
         self._tokens = {
             name: config.security.tokens(name)
