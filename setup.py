@@ -88,6 +88,9 @@ COMPILED = {
     """,
 }
 
+# Else each call between compiled functions goes through the dynamic linker's table, and none is inlined.
+DIRECT_CALLS = ["-fvisibility=hidden", "-fno-plt"]
+
 
 def extensions() -> list[Extension]:
     from mypyc.build import mypycify
@@ -98,6 +101,8 @@ def extensions() -> list[Extension]:
     for name, modules in COMPILED.items():
         paths = [f"src/quorate/{module}.py" for module in modules.split()]
         found += mypycify([*options, *paths], group_name=f"quorate.{name}", opt_level="2", debug_level="0")
+    for extension in found:
+        extension.extra_compile_args = [*extension.extra_compile_args, *DIRECT_CALLS]
     return found
 
 
