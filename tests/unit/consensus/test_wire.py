@@ -199,3 +199,12 @@ def test_a_run_is_its_single_packets(first: int, count: int) -> None:
     assert wire.PacketDecoder(None, 100).feed(packets) == [Commits(first, last)]
     apart = Commits(8 << 32, 8 << 32)
     assert wire.PacketDecoder(None, 100).feed(packets + wire.encode(apart)) == [Commits(first, last), apart]
+
+
+def test_a_run_ends_at_the_first_other_packet() -> None:
+    first = (7 << 32) + 200
+    for last in range(first, first + 600):
+        messages = [Commits(first, last), Acks(last + 1, last + 300), Acks(last + 302, last + 302)]
+        decoder = wire.PacketDecoder(None, 100)
+        assert decoder.feed(b"".join(map(wire.encode, messages))) == messages
+        assert decoder.packets == sum(map(wire.packet_count, messages))

@@ -5,6 +5,7 @@ Sources: FastLeaderElection.buildMsg, QuorumCnxManager (greeting), zookeeper.jut
 """
 
 from collections.abc import Callable
+from functools import lru_cache
 from struct import Struct
 from typing import Final, Protocol
 
@@ -139,9 +140,9 @@ _HEAD: Final = Struct(">iqi")
 """type, zxid, length of data (-1: none)."""
 _BARE: Final = Struct(">iqii")
 """A packet with neither data nor authinfo."""
+_BARE_SIZE: Final = 20
 _LOW_BYTE_AT: Final = 11
 """Of the zxid in a packet."""
-_ALL_BYTES: Final = bytes(range(0x100))
 _NULL: Final = INT.pack(-1)
 _LEARNER_INFO: Final = Struct(">qiq")
 """sid, protocol version, configuration version."""
@@ -198,18 +199,22 @@ def packet_count(message: Message) -> int:
 
 
 def _encode_run(type_: int, first: int, last: int) -> bytes:
-    """Packets without data for the zxids from ``first`` to ``last``. Up to 256 of them differ in one byte alone."""
-    if first == last:
-        return _BARE.pack(type_, first, -1, -1)
-    parts: list[bytearray] = []
+    """Packets without data for the zxids from ``first`` to ``last``."""
+    parts: list[bytes] = []
     while first <= last:
         low = first & 0xFF
         count = min(last - first + 1, 0x100 - low)
-        part = bytearray(_BARE.pack(type_, first, -1, -1) * count)
-        part[_LOW_BYTE_AT :: _BARE.size] = _ALL_BYTES[low : low + count]
-        parts.append(part)
+        parts.append(_block(type_, first - low)[low * _BARE_SIZE : (low + count) * _BARE_SIZE])
         first += count
     return b"".join(parts)
+
+
+@lru_cache(8)
+def _block(type_: int, first: int) -> bytes:
+    """The same for the 256 zxids that differ from ``first`` in the lowest byte alone."""
+    block = bytearray(_BARE.pack(type_, first, -1, -1) * 0x100)
+    block[_LOW_BYTE_AT::_BARE_SIZE] = bytes(range(0x100))
+    return bytes(block)
 
 
 def _encode_proposals(message: Proposals) -> bytes:
@@ -407,16 +412,18 @@ class PacketDecoder:
 
     def _add_run(self, out: list[Packet], type_: int, zxid: int, data: bytes, offset: int) -> int:
         """An ACK or COMMIT that ends at ``offset``, and those right behind it for the zxids that follow; where they end."""
-        pack = _BARE.pack
         first = zxid
-        # mostly the run is all that has come
-        more = min((len(data) - offset) // _BARE.size, LAST_COUNTER - (zxid & LAST_COUNTER), 0x100)
-        if more and data.startswith(_encode_run(type_, zxid + 1, zxid + more), offset):
-            zxid += more
-            offset += more * _BARE.size
-        while zxid & LAST_COUNTER != LAST_COUNTER and data.startswith(pack(type_, zxid + 1, -1, -1), offset):
-            zxid += 1
-            offset += _BARE.size
+        # mostly the run is all that has come; else its end is found by halving
+        step = 0x100
+        while more := min(step, min((len(data) - offset) // _BARE_SIZE, LAST_COUNTER - (zxid & LAST_COUNTER))):
+            end = offset + more * _BARE_SIZE
+            if read_i32_be(data, offset) != type_ or read_i64_be(data, offset + 4) != zxid + 1:
+                break
+            if data[offset:end] == _encode_run(type_, zxid + 1, zxid + more):
+                zxid += more
+                offset = end
+            else:
+                step = more // 2
         self.packets += zxid - first + 1
         out.append(Acks(first, zxid) if type_ == ACK else Commits(first, zxid))
         return offset
