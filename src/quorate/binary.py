@@ -19,7 +19,8 @@ LONG: Final = Struct(">q")
 BOOL: Final = Struct(">?")
 INT_INT: Final = Struct(">ii")
 
-NULL = INT.pack(-1)
+NULL: Final = INT.pack(-1)
+_pack_int: Final = INT.pack
 
 
 class Reader:
@@ -92,14 +93,14 @@ class Reader:
 
 
 def pack_buffer(data: bytes | None) -> bytes:
-    return NULL if data is None else INT.pack(len(data)) + data
+    return NULL if data is None else _pack_int(len(data)) + data
 
 
 def pack_string(text: str | None) -> bytes:
     if text is None:
         return NULL
     raw = text.encode()
-    return INT.pack(len(raw)) + raw
+    return _pack_int(len(raw)) + raw
 
 
 def write_buffer(out: BytesWriter, data: bytes | None) -> None:

@@ -48,7 +48,8 @@ class FileOperations:
                 self._run_path = operation.path
                 self._run_offset = self._run_end = operation.offset
             self._run += pieces
-            self._run_end += sum(map(len, pieces))
+            for piece in pieces:
+                self._run_end += len(piece)
         elif kind is Sync:
             assert isinstance(operation, Sync)
             self._to_sync[operation.path] = None

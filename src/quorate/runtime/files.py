@@ -31,6 +31,7 @@ import os
 import shutil
 import time
 from collections.abc import Callable, Sequence
+from typing import Final
 
 from quorate.compiling import mypyc_attr
 from quorate.errors import StorageError, UnavailableError, UsageError
@@ -46,7 +47,7 @@ from quorate.storage.disk import Allocate, Done, Operation, ReadDone, Remove, Re
 _log = logging.getLogger(__name__)
 
 LOCK_FILE = "quorate.lock"
-_INLINE_BYTES = 1 << 20
+_INLINE_BYTES: Final = 1 << 20
 """More than this is not written on the loop's thread."""
 
 
@@ -98,7 +99,8 @@ def _size_inline(operations: Sequence[Operation]) -> int:
             pieces = operation.data
             if len(pieces) > FEW:
                 operation.data = pieces = [b"".join(pieces)]
-            size += sum(map(len, pieces))
+            for piece in pieces:
+                size += len(piece)
         elif kind is not Sync and kind is not Allocate:
             return _INLINE_BYTES + 1
     return size

@@ -95,7 +95,7 @@ def read_data(body: bytes, offset: int) -> tuple[bytes | None, int]:
 
 def read_entries(body: bytes, offset: int) -> tuple[Acl, int]:
     """``vector<ACL>`` of a request. Not interned yet: most lists that are refused should leave nothing behind."""
-    if body.startswith(PACKED_OPEN_ACL, offset):
+    if body[offset : offset + _OPEN_ACL_SIZE] == PACKED_OPEN_ACL:
         return OPEN_ACL, offset + _OPEN_ACL_SIZE
     reader = Reader(body, offset)
     count = reader.count(12)

@@ -1,9 +1,11 @@
 """A node as it will be once all proposed transactions are applied (ZooKeeperServer.ChangeRecord)."""
 
+from quorate.compiling import mypyc_attr
 from quorate.zookeeper.acl import Acl
 from quorate.zookeeper.node import Node
 
 
+@mypyc_attr(acyclic=True)
 class Change:
     """A node as it will be once the transactions up to ``zxid`` are applied; ``alive`` is False if it is gone then."""
 

@@ -10,7 +10,6 @@ requests outstanding, and until its session is established. Everything it queues
 Sources: NIOServerCnxn.java, ZooKeeperServer.processPacket, FinalRequestProcessor.java, CommitProcessor.java.
 """
 
-from collections import deque
 from logging import getLogger
 from struct import Struct
 from typing import TYPE_CHECKING, Final
@@ -18,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from librt.strings import BytesWriter, read_i32_be, write_i32_be, write_i64_be
 
 from quorate.binary import INT
+from quorate.compiling import mypyc_attr
 from quorate.errors import RemoteProtocolError
 from quorate.runtime.digestmd5 import Acceptor
 from quorate.runtime.environment import MILLISECOND, Connection, Timer
@@ -55,7 +55,7 @@ _NO_NODE: Final = int(Code.NO_NODE)
 
 _REQUEST: Final = Struct(">iii")
 """frame length, xid, type"""
-_REPLY: Final = Struct(">iiqi")
+_pack_reply: Final = Struct(">iiqi").pack
 """frame length, xid, zxid, error"""
 
 FLUSH_BYTES: Final = 256 * 1024
@@ -71,7 +71,8 @@ HANDSHAKE_TIMEOUT = 10_000 * MILLISECOND
 _CXID_MASK: Final = 0x7FFFFFFF
 
 _WRITES: Final = frozenset(
-    (
+    int(op)
+    for op in (
         Op.CREATE,
         Op.CREATE2,
         Op.CREATE_CONTAINER,
@@ -99,6 +100,7 @@ _CLOSED: Final = 5
 CLAIMING: a client that came back to its session has logged in, and the leader is asked for the session."""
 
 
+@mypyc_attr(acyclic=True)
 class Pending:
     """A request that waits: a write for its commit, anything else for the writes before it.
 
@@ -180,7 +182,7 @@ class ClientConnection:
         self.identities: tuple[Id, ...] = ()
         self.identity_bytes = 0
         """Their packed size, as of the last login."""
-        self.pending: deque[Pending] = deque()
+        self.pending: list[Pending] = []
         self.read_only_aware: bool | None = None
         """Whether the client's handshake had the readOnly byte (and what it said); its answer has it too."""
         self.acceptor: Acceptor | None = None
@@ -422,7 +424,6 @@ class ClientConnection:
         reads = QUICK
         pending = self.pending
         out = self._out
-        pack = _REPLY.pack
         limit = server.max_buffer
         offset, end = 0, len(data)
         answered = count = 0
@@ -455,11 +456,11 @@ class ClientConnection:
                 except RequestError as error:
                     reply, code = None, error.code
                 if reply is None:
-                    out.append(pack(16, xid, tree.last_zxid, code))
+                    out.append(_pack_reply(16, xid, tree.last_zxid, code))
                     self._out_bytes += 20
                 else:
                     size = 16 + len(reply)
-                    out.append(pack(size, xid, tree.last_zxid, 0))
+                    out.append(_pack_reply(size, xid, tree.last_zxid, 0))
                     out.append(reply)
                     self._out_bytes += 4 + size
                     if size != last:
@@ -472,7 +473,7 @@ class ClientConnection:
                     if self._paused or self._yields():
                         break
             elif op == _PING and not pending:
-                out.append(pack(16, xid, tree.last_zxid, 0))
+                out.append(_pack_reply(16, xid, tree.last_zxid, 0))
                 self._out_bytes += 20
                 answered += 1
             elif op in LISTS and not pending:
@@ -560,7 +561,7 @@ class ClientConnection:
         waiting = pending[0]
         if waiting.cxid != txn.cxid or not waiting.write:
             return
-        pending.popleft()
+        pending.pop(0)
         self.server.outstanding -= 1
         code = result.code
         op = waiting.op
@@ -582,7 +583,7 @@ class ClientConnection:
         pending = self.pending
         if not pending or pending[0].cxid != cxid or pending[0].op != _SYNC:
             return
-        waiting = pending.popleft()
+        waiting = pending.pop(0)
         self.server.outstanding -= 1
         try:
             self._reply(waiting.xid, 0, sync_body(waiting.body))
@@ -597,7 +598,7 @@ class ClientConnection:
         """Answer the reads up to the next write."""
         pending = self.pending
         while pending and not pending[0].write:
-            waiting = pending.popleft()
+            waiting = pending.pop(0)
             if waiting.op == _PING:
                 self._reply(waiting.xid, 0, b"")
             else:

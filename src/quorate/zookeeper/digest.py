@@ -1,13 +1,13 @@
 """The digest of a tree, version 2, by which members notice that their trees differ (DigestCalculator, AdHash).
 
-A node's digest is the CRC-32 of its path, data and persisted Stat; a tree's is the sum of its nodes' modulo 2**64, so
-that a change costs the nodes it touches and the order of changes does not matter. The leader puts the digest that the
+A node's digest is the CRC-32 of its path, data and persisted Stat; a tree's is the sum of its nodes', so that a change costs
+the nodes it touches and the order of changes does not matter. Apache's sum goes round at 2**64, which takes 2**32 nodes. The leader puts the digest that the
 tree will have into every transaction. Nodes below ``/zookeeper/`` count nothing, because members keep quota statistics
 each for itself; the access list is not part of it either.
 """
 
+import zlib
 from typing import Final
-from zlib import crc32
 
 from librt.strings import BytesWriter, write_i32_be, write_i64_be
 
@@ -15,7 +15,8 @@ from quorate.zookeeper.changes import Change
 from quorate.zookeeper.node import Node
 
 DIGEST_VERSION: Final = 2
-DIGEST_MASK: Final = (1 << 64) - 1
+crc32: Final = zlib.crc32
+"""Compiled code looks up an imported name at each call, but not a Final one."""
 
 _COPIED: Final = 4096
 """Data up to here is copied to one piece, for a second call costs more."""

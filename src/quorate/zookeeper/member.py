@@ -6,7 +6,7 @@ their connections. So a whole batch costs one sync, and one socket write per con
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from logging import getLogger
 from typing import NamedTuple
 
@@ -226,7 +226,7 @@ class ZooKeeperMember(Driver):
             self._dial(drained.dial)
         server.flush()
 
-    def _take(self, events: Sequence[ZabEntry | ServiceEvent]) -> None:
+    def _take(self, events: list[ServiceEvent]) -> None:
         server = self.server
         serving, proposed, began = server.serving, server.stats.proposal_count, server.batch_time
         commits = 0

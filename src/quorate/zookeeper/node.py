@@ -4,12 +4,14 @@ from typing import Final
 
 from librt.strings import BytesWriter, write_i32_be, write_i64_be
 
+from quorate.compiling import mypyc_attr
 from quorate.zookeeper.acl import OPEN_ACL, Acl
 from quorate.zookeeper.constants import CONTAINER_OWNER, TTL_OWNER_MASK
 
 _INT_MAX: Final = 0x7FFFFFFF
 
 
+@mypyc_attr(acyclic=True)
 class Node:
     """A znode. Times are milliseconds since the epoch; versions are signed 32-bit and wrap as Java's do."""
 

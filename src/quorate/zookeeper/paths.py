@@ -41,5 +41,5 @@ def split_path(path: str) -> tuple[str, str]:
 
 
 def parent_path(path: str) -> str:
-    """The parent's path; the path must hold a slash."""
+    """The parent's path; of no meaning if the path holds no slash."""
     return path[: path.rfind("/")] or "/"

@@ -87,7 +87,6 @@ _GROWTH = 128
 _PART_GROWTH = 16
 """The same for a part of a multi."""
 
-_DIGEST_MASK: Final = (1 << 64) - 1
 _INT_MAX: Final = 0x7FFFFFFF
 
 
@@ -329,7 +328,8 @@ class Preparer:
         return record
 
     def _delete(self, request: Request, zxid: int, path: str, expected: int) -> Delete:
-        parent = self._parent_of_deleted(path)
+        above = parent_path(path)
+        parent = self._parent_of_deleted(path, above)
         if parent.acl is not OPEN_ACL:
             self._require(parent.acl, DELETE, request)
         change = self._find(path)
@@ -339,14 +339,15 @@ class Preparer:
             raise RequestError(Code.BAD_VERSION)
         if change.children > 0:
             raise RequestError(Code.NOT_EMPTY)
-        self._gone(path, change, parent_path(path), parent, zxid)
-        return Delete(Op.DELETE, path)
+        self._gone(path, change, above, parent, zxid)
+        return Delete(_OP_DELETE, path)
 
     def _delete_container(self, request: Request, zxid: int, path: str) -> Delete:
         if request.session != 0:
             # the server's own request: no access list is asked
             raise RequestError(Code.BAD_ARGUMENTS)
-        parent = self._parent_of_deleted(path)
+        above = parent_path(path)
+        parent = self._parent_of_deleted(path, above)
         change = self._find(path)
         if change is None:
             raise RequestError(Code.NO_NODE)
@@ -355,7 +356,7 @@ class Preparer:
         if change.owner == 0 or self._is_session(change.owner):
             # made anew as another kind of node since the server looked
             raise RequestError(Code.BAD_VERSION)
-        self._gone(path, change, parent_path(path), parent, zxid)
+        self._gone(path, change, above, parent, zxid)
         return Delete(Op.DELETE_CONTAINER, path)
 
     def _set_acl(self, request: Request, zxid: int, path: str, given_acl: Acl, expected: int) -> SetAcl:
@@ -479,7 +480,7 @@ class Preparer:
     def _changed(self, path: str, change: Change, zxid: int) -> None:
         if self._digests:
             new = node_digest(path, change)
-            self._digest = (self._digest - change.digest + new) & _DIGEST_MASK
+            self._digest += new - change.digest
             change.digest = new
         change.zxid = zxid
         self._changes[path] = change
@@ -492,7 +493,7 @@ class Preparer:
         parent.children -= 1
         parent.pzxid = zxid
         self._changed(above, parent, zxid)
-        self._digest = (self._digest - change.digest) & _DIGEST_MASK
+        self._digest -= change.digest
         change.digest = 0
         change.alive = False
         change.zxid = zxid
@@ -508,10 +509,10 @@ class Preparer:
 
     # ---- checks
 
-    def _parent_of_deleted(self, path: str) -> Change:
+    def _parent_of_deleted(self, path: str, above: str) -> Change:
         if "/" not in path or "\0" in path or path in SYSTEM_NODES:
             raise RequestError(Code.BAD_ARGUMENTS)
-        parent = self._find(parent_path(path))
+        parent = self._find(above)
         if parent is None:
             raise RequestError(Code.NO_NODE)
         return parent

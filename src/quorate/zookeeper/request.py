@@ -1,5 +1,6 @@
 """A client's request on its way to the leader, and the error that refuses it."""
 
+from quorate.compiling import mypyc_attr
 from quorate.zookeeper.acl import Id
 
 
@@ -11,6 +12,7 @@ class RequestError(Exception):
         self.code = code
 
 
+@mypyc_attr(acyclic=True)
 class Request:
     """One write (or sync): what a learner forwards to the leader and the leader prepares.
 

@@ -20,7 +20,7 @@ from quorate.binary import INT, LONG
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.zookeeper.acl import OPEN_ACL, Acl, AclEntry, intern_acl, pack_acl
 from quorate.zookeeper.compression import PLAIN, decompress
-from quorate.zookeeper.digest import DIGEST_MASK, DIGEST_VERSION
+from quorate.zookeeper.digest import DIGEST_VERSION
 from quorate.zookeeper.node import Node
 from quorate.zookeeper.quota import limited_by
 from quorate.zookeeper.tree import DataTree
@@ -434,7 +434,7 @@ class SnapshotParser:
                 )
                 digest += share
             position = next_position
-        tree.digest = digest & DIGEST_MASK
+        tree.digest = digest
         tree.data_size = data_size
         return position
 

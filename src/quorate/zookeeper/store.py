@@ -167,7 +167,7 @@ class Store:
 
     # ---- what the member must not forget
 
-    def append(self, entries: Sequence[ZabEntry], done: Done) -> None:
+    def append(self, entries: list[ZabEntry], done: Done) -> None:
         """Log ``entries``, which follow all before them."""
         if self._exclusive or self._jobs or self._error is not None:
             self._run(lambda finished: self._txn_log.append(entries, finished), done, exclusive=False)
@@ -216,7 +216,7 @@ class Store:
 
         self._run(start, done)
 
-    def install(self, tree: DataTree, zxid: int, entries: Sequence[ZabEntry], done: Done) -> None:
+    def install(self, tree: DataTree, zxid: int, entries: list[ZabEntry], done: Done) -> None:
         """Make ``tree``, the leader's state as of ``zxid``, and ``entries`` after it the whole history, in place of the present
         one: a crash leaves all of either (installation.py)."""
         last = entries[-1].zxid if entries else zxid

@@ -5,7 +5,7 @@ transaction's time, which is the leader's wall clock, so they include the differ
 is dropped, as in Apache.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import StorageError
@@ -43,7 +43,7 @@ class Timings:
             stats.learner_commit_received_count += commits
             self._since(created, commits, stats.commit_propagation_latency)
 
-    def logging(self, began: int, entries: Sequence[ZabEntry], leading: bool, done: Done) -> Done:
+    def logging(self, began: int, entries: list[ZabEntry], leading: bool, done: Done) -> Done:
         """``entries`` are handed to the log at ``began``; what it must call when they are durable, which calls ``done``."""
         stats = self._stats
         count = len(entries)

@@ -18,6 +18,7 @@ Watches fire while a transaction is applied, before :meth:`DataTree.apply` retur
 from collections import deque
 from typing import Final
 
+from quorate.compiling import mypyc_attr
 from quorate.zookeeper.acl import OPEN_ACL, READ_ACL, Acl
 from quorate.zookeeper.constants import (
     CONFIG_NODE,
@@ -29,7 +30,7 @@ from quorate.zookeeper.constants import (
     Event,
     Op,
 )
-from quorate.zookeeper.digest import DIGEST_MASK, node_digest
+from quorate.zookeeper.digest import node_digest
 from quorate.zookeeper.node import Node, new_root
 from quorate.zookeeper.quota import covering, format_stats, limited_by, measure, measured_by, parse_stats, stats_path
 from quorate.zookeeper.txns import (
@@ -67,6 +68,7 @@ DIGEST_LOG_INTERVAL: Final = 128
 DIGEST_LOG_LIMIT: Final = 1024
 
 
+@mypyc_attr(acyclic=True)
 class TxnResult:
     """What became of a transaction, for the reply to its client.
 
@@ -160,7 +162,7 @@ class DataTree:
     def _put(self, path: str, node: Node) -> None:
         self.nodes[path] = node
         node.digest = node_digest(path, node)
-        self.digest = (self.digest + node.digest) & DIGEST_MASK
+        self.digest += node.digest
         self.data_size += len(path) + (0 if node.data is None else len(node.data))
 
     # ---- applying
@@ -236,7 +238,7 @@ class DataTree:
         node.version = record.version
         node.packed_stat = None
         digest = node_digest(path, node)
-        self.digest = (self.digest - node.digest + digest) & DIGEST_MASK
+        self.digest += digest - node.digest
         node.digest = digest
         grown = (0 if data is None else len(data)) - (0 if old is None else len(old))
         self.data_size += grown
@@ -284,7 +286,7 @@ class DataTree:
         parent.packed_stat = None
         node.digest = node_digest(path, node)
         parent_digest = node_digest(parent_path, parent)
-        self.digest = (self.digest - parent.digest + parent_digest + node.digest) & DIGEST_MASK
+        self.digest += parent_digest + node.digest - parent.digest
         parent.digest = parent_digest
         size = 0 if data is None else len(data)
         self.data_size += len(path) + size
@@ -339,9 +341,9 @@ class DataTree:
         digest = self.digest - parent.digest + parent_digest
         parent.digest = parent_digest
         if node is None:
-            self.digest = digest & DIGEST_MASK
+            self.digest = digest
             return _NO_NODE
-        self.digest = (digest - node.digest) & DIGEST_MASK
+        self.digest = digest - node.digest
         acl = node.acl
         if acl is not OPEN_ACL:
             self._release(acl)
@@ -421,7 +423,7 @@ class DataTree:
         """The Stat has changed."""
         node.packed_stat = None
         digest = node_digest(path, node)
-        self.digest = (self.digest - node.digest + digest) & DIGEST_MASK
+        self.digest += digest - node.digest
         node.digest = digest
 
     def _change_acl(self, node: Node, acl: Acl) -> None:

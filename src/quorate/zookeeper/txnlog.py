@@ -21,18 +21,20 @@ file decides: it must go on with the very next zxid, or with a new epoch if the 
 that lost its unacknowledged tail may rejoin under a new leader.
 """
 
+import zlib
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from struct import Struct
 from typing import Final
-from zlib import adler32
 
 from librt.strings import BytesWriter, write_i32_be, write_i64_be
 
 from quorate.consensus.zab.messages import ZabEntry, epoch_of
 from quorate.errors import CorruptionError, LocalProtocolError, StorageError, UsageError
 from quorate.storage.disk import Allocate, Disk, Done, Operation, Remove, Sync, Truncate, Write
+
+adler32: Final = zlib.adler32
 
 FOLDER: Final = "version-2"
 LOG_PREFIX: Final = "log"
@@ -46,6 +48,7 @@ _FILE_HEADER: Final = HEADER.pack(MAGIC, FORMAT_VERSION, 0)
 RECORD: Final = Struct(">qi")
 """Adler-32 and length; the payload and END follow."""
 END: Final = b"B"
+_END_BYTE: Final = END[0]
 _OVERHEAD: Final = RECORD.size + 1
 _ZXID: Final = Struct(">q")
 ZXID_OFFSET: Final = 12
@@ -152,7 +155,7 @@ class TxnLog:
         self.appended_txns = 0
         self.appended_bytes = 0
 
-    def append(self, entries: Sequence[ZabEntry], done: Done) -> None:
+    def append(self, entries: list[ZabEntry], done: Done) -> None:
         """Log ``entries``, in the order of their zxids; ``done`` when they are durable."""
         start = 0
         total = len(entries)
@@ -166,7 +169,7 @@ class TxnLog:
                 return
             self._submit(operations, size, _fails_later)
 
-    def _pack(self, entries: Sequence[ZabEntry], start: int) -> tuple[list[Operation], int, int]:
+    def _pack(self, entries: list[ZabEntry], start: int) -> tuple[list[Operation], int, int]:
         """Operations that log the entries from ``start``, their bytes, and where to go on (the limit bounds them)."""
         first = entries[start].zxid
         if first <= self.last_zxid:
@@ -180,7 +183,7 @@ class TxnLog:
             write_i64_be(out, adler32(payload))
             write_i32_be(out, length)
             out.write(payload)
-            out.write(END)
+            out.append(_END_BYTE)
             size += length
             if size >= UNSYNCED_LIMIT:
                 break
@@ -304,7 +307,7 @@ class LogReader:
             index = self._have(offset, length + _OVERHEAD) + RECORD.size
             window = self._window
             payload = window[index : index + length]
-            if window[index + length] != END[0]:
+            if window[index + length] != _END_BYTE:
                 self._ended(offset, length, "record without its end mark")
                 return
             if adler32(payload) != checksum:

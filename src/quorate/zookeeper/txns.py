@@ -10,6 +10,7 @@ from typing import Final
 from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
 
 from quorate.binary import Reader, write_buffer
+from quorate.compiling import mypyc_attr
 from quorate.errors import RemoteProtocolError
 from quorate.zookeeper.acl import OPEN_ACL, PACKED_OPEN_ACL, Acl, pack_acl, read_acl
 from quorate.zookeeper.constants import Op
@@ -36,6 +37,7 @@ _OPEN_CREATE_END: Final = len(PACKED_OPEN_ACL) + 5
 """Bytes behind the data of a create whose access list is the open one: that list, the flag of ephemerals, the parent's cversion."""
 
 
+@mypyc_attr(acyclic=True)
 class Create:
     """A node is made: CREATE and CREATE2 (owner 0 or a session), CREATE_CONTAINER, CREATE_TTL by ``op``."""
 
@@ -63,6 +65,7 @@ class Create:
             write_i64_be(out, self.ttl)
 
 
+@mypyc_attr(acyclic=True)
 class Delete:
     """DELETE or DELETE_CONTAINER by ``op``."""
 
@@ -76,12 +79,13 @@ class Delete:
         write_buffer(out, self.path.encode())
 
 
+@mypyc_attr(acyclic=True)
 class SetData:
     """``version`` is the new version. ``op`` is SET_DATA, or RECONFIG, which sets the configuration node."""
 
     __slots__ = ("data", "op", "path", "version")
 
-    def __init__(self, path: str, data: bytes | None, version: int, op: int = Op.SET_DATA) -> None:
+    def __init__(self, path: str, data: bytes | None, version: int, op: int = _SET_DATA) -> None:
         self.op = op
         self.path = path
         self.data = data
@@ -193,6 +197,7 @@ def pack_record(record: Record) -> bytes:
     return out.getvalue()
 
 
+@mypyc_attr(acyclic=True)
 class Txn:
     """One transaction. ``digest`` is the tree's digest after it, or None if the transaction has none."""
 
@@ -299,7 +304,7 @@ def _unpack_usual(data: bytes, op: int) -> tuple[Record, int] | None:
         if end + 4 != record_end:
             return None
         return SetData(path, data[start:end], read_i32_be(data, end)), digest
-    if end + _OPEN_CREATE_END != record_end or not data.startswith(PACKED_OPEN_ACL, end):
+    if end + _OPEN_CREATE_END != record_end or data[end : record_end - 5] != PACKED_OPEN_ACL:
         return None
     ephemeral, cversion = data[record_end - 5] != 0, read_i32_be(data, record_end - 4)
     return Create(op, path, data[start:end], OPEN_ACL, ephemeral, cversion), digest

@@ -1,6 +1,6 @@
 """Bugs in what a member keeps on disk: log, epochs, snapshots, recovery, purge, and what the driver makes of a failing disk."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final
 from zlib import adler32
@@ -35,14 +35,12 @@ _steps = Installation.steps
 # ---- the log
 
 
-def _pack_without_sync(self: TxnLog, entries: Sequence[ZabEntry], start: int) -> tuple[list[Operation], int, int]:
+def _pack_without_sync(self: TxnLog, entries: list[ZabEntry], start: int) -> tuple[list[Operation], int, int]:
     operations, size, index = _pack(self, entries, start)
     return operations[:-1], size, index
 
 
-def _pack_without_folder_sync(
-    self: TxnLog, entries: Sequence[ZabEntry], start: int
-) -> tuple[list[Operation], int, int]:
+def _pack_without_folder_sync(self: TxnLog, entries: list[ZabEntry], start: int) -> tuple[list[Operation], int, int]:
     operations, size, index = _pack(self, entries, start)
     kept = [operation for operation in operations if not (isinstance(operation, Sync) and operation.path == FOLDER)]
     return kept, size, index
@@ -89,7 +87,7 @@ def _over_the_living_tree(nodes: dict[str, Node], paths: list[str], *more: Any) 
     return _stream(nodes, nodes, *more)  # type: ignore[arg-type]  # that is the bug
 
 
-def _install_in_memory(self: Store, tree: DataTree, zxid: int, entries: Sequence[ZabEntry], done: Done) -> None:
+def _install_in_memory(self: Store, tree: DataTree, zxid: int, entries: list[ZabEntry], done: Done) -> None:
     self._txn_log.restart(entries[-1].zxid if entries else zxid)
     self._env.call_soon(lambda: done(None))
 

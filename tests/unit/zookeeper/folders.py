@@ -114,7 +114,7 @@ class Session:
             assert error is None, error
 
     def append(self, *entries: ZabEntry) -> None:
-        self.do(lambda done: self.store.append(entries, done))
+        self.do(lambda done: self.store.append(list(entries), done))
 
     def settle(self) -> None:
         """Let everything that still can happen happen: until the disks are idle and say nothing new."""

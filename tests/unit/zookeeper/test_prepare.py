@@ -23,7 +23,7 @@ from quorate.zookeeper.acl import (
 )
 from quorate.zookeeper.auth import SUPER, digest_id
 from quorate.zookeeper.constants import CONTAINER_OWNER, MAX_TTL, TTL_OWNER_MASK, Code, Op
-from quorate.zookeeper.digest import DIGEST_MASK, node_digest
+from quorate.zookeeper.digest import node_digest
 from quorate.zookeeper.prepare import RECORD_SLACK, Preparer
 from quorate.zookeeper.request import Request
 from quorate.zookeeper.server import Server
@@ -768,7 +768,7 @@ def test_what_is_decided_does_not_depend_on_how_much_is_applied(
         ahead.apply(count)
     ahead.apply()
     assert ahead.preparer.outstanding == 0
-    total = sum([node_digest(path, node) for path, node in ahead.tree.nodes.items()]) & DIGEST_MASK
+    total = sum([node_digest(path, node) for path, node in ahead.tree.nodes.items()])
     assert ahead.tree.digest == at_once.tree.digest == total
     for session, paths in ahead.tree.ephemerals.items():
         assert session in ahead.tree.sessions, f"ephemerals {paths} outlive their session"

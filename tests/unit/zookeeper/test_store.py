@@ -583,7 +583,7 @@ class TestPowerCuts:
         def work(store: Store, done: Callable[[str], Done]) -> None:
             store.store_accepted_epoch(1, done("accepted"))
             store.truncate(4, done("truncated"))
-            store.append(theirs[4:], done("appended"))
+            store.append(list(theirs[4:]), done("appended"))
             store.store_current_epoch(1, done("current"))
             store.append([later], done("new epoch"))
 

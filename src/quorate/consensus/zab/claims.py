@@ -5,6 +5,8 @@ on disk. So no epoch is believed that an ensemble cannot have by now: one a seco
 ensemble that was lied to up to the bound goes on from there. The same holds for rounds of elections, one a millisecond.
 """
 
+from typing import Final
+
 from quorate.consensus.zab.messages import (
     AckEpoch,
     Diff,
@@ -19,12 +21,12 @@ from quorate.consensus.zab.messages import (
 )
 from quorate.errors import RemoteProtocolError
 
-_BEGINNING_MS = 1_193_875_200_000
+_BEGINNING_MS: Final = 1_193_875_200_000
 """2007-11-01, in milliseconds since 1970."""
-_LEAST = 1 << 38
+_LEAST: Final = 1 << 38
 """Milliseconds that have passed at least, for clocks that were never set."""
 
-_NUMBERED = frozenset((Proposals, Notification, FollowerInfo, LeaderInfo, AckEpoch, Diff, Trunc, Snap))
+_NUMBERED: Final = frozenset((Proposals, Notification, FollowerInfo, LeaderInfo, AckEpoch, Diff, Trunc, Snap))
 
 
 def check(message: Notification | Packet, wall_ms: int) -> None:

@@ -32,7 +32,7 @@ class History:
         self.last = tail[-1].zxid if tail else base
         self._limit = limit
         self._window: deque[ZabEntry] = deque(maxlen=limit)
-        self._tail: deque[ZabEntry] = deque(tail)
+        self._tail = list(tail)
 
     def append(self, entry: ZabEntry) -> None:
         zxid = entry.zxid
@@ -49,12 +49,13 @@ class History:
         assert zxid <= self.last, f"commit of {zxid:#x} beyond the last entry {self.last:#x}"
         tail, window = self._tail, self._window
         if zxid == self.last:
-            committed = list(tail)
-            tail.clear()
+            committed, self._tail = tail, []
         else:
-            committed = []
-            while tail[0].zxid <= zxid:
-                committed.append(tail.popleft())
+            count = 0
+            while tail[count].zxid <= zxid:
+                count += 1
+            committed = tail[:count]
+            del tail[:count]
         self.committed = zxid
         # the last entry that falls out of the window
         index = len(committed) - self._limit - 1

@@ -10,6 +10,8 @@ A zxid is ``epoch << 32 | counter``.
 from collections.abc import Hashable
 from typing import Final
 
+from quorate.compiling import mypyc_attr
+
 LAST_COUNTER: Final = 0xFFFFFFFF
 """The last counter of an epoch, and the bits of a zxid that count."""
 
@@ -23,6 +25,7 @@ def first_zxid(epoch: int) -> int:
     return epoch << 32
 
 
+@mypyc_attr(acyclic=True)
 class ZabEntry:
     """One replicated entry. ``payload`` is opaque to Zab; ``decoded`` is whatever the service keeps with it."""
 

@@ -262,7 +262,8 @@ class QuorumLink:
     def send(self, messages: list[Message]) -> None:
         connection = self._connection
         assert connection is not None
-        self.packets_sent += sum(map(packet_count, messages))
+        for message in messages:
+            self.packets_sent += packet_count(message)
         if len(messages) == 1 and type(messages[0]) is not Snap:
             self._write(encode(messages[0]))
             return
