@@ -29,6 +29,8 @@ class State:
         self._monitor = monitor
         self._changed: dict[str, Master] = {}
         """Masters whose part of the configuration is out of date."""
+        self._recorded: dict[Master, int] = {}
+        """The ``config_epoch`` of each master that is in the configuration, and not yet on disk."""
         self._changes = 0
         self._saved = 0
         self._saving = False
@@ -72,6 +74,7 @@ class State:
         self.stop()
         for master in self._changed.values():
             record(master)
+            self._recorded[master] = master.config_epoch
         self._changed.clear()
         self._saving = True
         covered = self._changes
@@ -89,6 +92,9 @@ class State:
             log.warning("the configuration could not be saved: %s", problem)
         else:
             self._saved = covered
+            for master, epoch in self._recorded.items():
+                master.saved_epoch = epoch
+            self._recorded.clear()
         ready = []
         while self._waiting and self._waiting[0][0] <= covered:
             ready.append(self._waiting.popleft()[1])

@@ -199,6 +199,12 @@ class Failovers:
             monitor.switchover.release(master, replica)
         monitor.hellos.send_all(master)
         self.proceed(master)
+        monitor.state.when_durable(lambda _problem: self.recount(master))
+
+    def recount(self, master: Master) -> None:
+        """One more sentinel may have saved the new master. A strict failover waits for a majority of them."""
+        if master.config.strict and not self._monitor.tilt.active:
+            self.proceed(master)
 
     # ---- reconf_slaves
 

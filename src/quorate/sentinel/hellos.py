@@ -4,6 +4,9 @@
 one on ``__sentinel__:hello`` at the master and its replicas every two seconds, and sends it to the other sentinels directly (which take PUBLISH for it).
 The configuration with the highest epoch wins, everywhere.
 
+In strict mode a sentinel that has not saved the configuration sends 0 as its ``current_epoch``. A hello whose ``current_epoch`` is below its
+``master_config_epoch`` spreads the configuration, but does not confirm it.
+
 A hello may come from anybody who can publish at a Redis server or log in here. What it says is checked before it is kept; it is written to the configuration file.
 """
 
@@ -47,8 +50,9 @@ class Hellos:
         ip = config.announce_ip or link.local_address
         port = config.announce_port or (config.tls.port if config.tls.replication and config.tls.port else config.port)
         current = master.current
+        epoch = config.current_epoch if master.we_confirm else 0
         text = (
-            f"{ip},{port},{config.my_id},{config.current_epoch},"
+            f"{ip},{port},{config.my_id},{epoch},"
             f"{master.name},{self._monitor.shown(current)},{current.port},{master.config_epoch}"
         )
 
@@ -92,6 +96,7 @@ class Hellos:
             or not (is_address(host) or is_name(host))
         ):
             return
+        confirms = epoch >= config_epoch
         epoch = max(epoch, config_epoch)  # the next election must outrank this configuration
         if not self._monitor.epochs.check(epoch, "hello", f"{host}:{port}"):
             return
@@ -103,15 +108,14 @@ class Hellos:
         sentinel.hello_at = self._monitor.env.now()
         if config_epoch > master.config_epoch:
             self._newer(master, sentinel, master_host, master_port, config_epoch)
-        if not self._monitor.names.same(master.current, master_host, master_port):
+        if not confirms or not self._monitor.names.same(master.current, master_host, master_port):
             return
         sentinel.config_epoch = max(sentinel.config_epoch, config_epoch)  # hellos overtake one another
         if config_epoch == master.config_epoch:
             if len(self._seen) >= SEEN_MAX:
                 self._seen.clear()
             self._seen[payload] = sentinel
-            if master.config.strict and not self._monitor.tilt.active:
-                self._monitor.failovers.proceed(master)  # it may have waited for this one
+            self._monitor.failovers.recount(master)
 
     def forget_seen(self) -> None:
         """The records of masters or sentinels have changed."""

@@ -258,7 +258,7 @@ class Sentinel(Instance):
         self.leading_epoch = 0
         """The epoch of the failover that it says to lead or to stand for; 0 if it says of none. Only ours do."""
         self.config_epoch = 0
-        """The highest of its hellos that named the same address for the master as we do."""
+        """The highest of its hellos that confirmed the same address for the master as we have."""
 
 
 class Master(Instance):
@@ -285,6 +285,7 @@ class Master(Instance):
         "reboot_at",
         "replicas",
         "retry_at",
+        "saved_epoch",
         "sentinels",
         "start_timer",
         "step_timer",
@@ -303,6 +304,8 @@ class Master(Instance):
         """The others, by run id; num-other-sentinels is their number."""
         self.config_epoch = config.config_epoch
         """The epoch of the election that made this address the master."""
+        self.saved_epoch = config.config_epoch
+        """The ``config_epoch`` that our file has."""
         self.leader = ""
         """The run id we voted for in ``leader_epoch``; empty if not known."""
         self.leader_epoch = config.leader_epoch
@@ -352,11 +355,16 @@ class Master(Instance):
             return self.promoted.address
         return self.address
 
+    @property
+    def we_confirm(self) -> bool:
+        """Whether this sentinel counts for the configuration's majority. In strict mode it must have saved the configuration."""
+        return not self.config.strict or self.saved_epoch == self.config_epoch
+
     def confirmed(self, since: int = 0) -> bool:
         """Whether a majority of the sentinels has this configuration, by hellos that came at ``since`` or later."""
         others = self.sentinels.values()
-        agree = 1 + sum([1 for one in others if one.hello_at >= since and one.config_epoch == self.config_epoch])
-        return agree > (len(others) + 1) // 2
+        agree = sum([1 for one in others if one.hello_at >= since and one.config_epoch == self.config_epoch])
+        return agree + int(self.we_confirm) > (len(others) + 1) // 2
 
 
 def master_config(instance: Instance) -> MasterConfig:

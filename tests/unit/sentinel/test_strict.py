@@ -3,6 +3,7 @@
 import pytest
 from tests.unit.sentinel.scenario import FIRST, Scenario
 
+from quorate.sentinel.strict import NOWHERE
 from quorate.sentinel.switchover import FENCED
 from quorate.simulation.scheduler import MILLISECOND, SECOND
 
@@ -184,3 +185,46 @@ def test_of_two_branches_the_one_with_a_follower_wins(seed: int) -> None:
     scenario.kill(FIRST)
     scenario.until(lambda: scenario.world.leader() != FIRST)
     assert lost(scenario) == []
+
+
+def fail_over_with_full_disks(scenario: Scenario, patch: pytest.MonkeyPatch, leader: bool, others: int) -> None:
+    """The master dies. After the election, the saves of the ``leader`` and of so many ``others`` fail."""
+    world = scenario.world
+
+    def fill(elected: int) -> None:
+        for sid in [elected] * leader + [sid for sid in world.sentinels if sid != elected][:others]:
+            patch.setattr(scenario.monitor(sid), "save", lambda done: world.scheduler.after(0, done, "disk full"))
+
+    world.ambushes["+selected-slave"] = fill
+    scenario.kill(FIRST)
+    scenario.until(lambda: all(scenario.master(sid).config_epoch for sid in world.sentinels), 2 * SECOND)
+
+
+@pytest.mark.parametrize(("sentinels", "leader", "others"), [(3, False, 2), (3, True, 1), (1, True, 0)])
+def test_the_new_master_gets_no_replica_until_a_majority_has_saved_it(
+    sentinels: int, leader: bool, others: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    scenario = Scenario(strict=True, sentinels=sentinels, quorum=sentinels // 2 + 1)
+    fail_over_with_full_disks(scenario, monkeypatch, leader, others)
+    scenario.go_on(20 * SECOND)  # beyond the failover-timeout, when every sentinel repairs replicas
+    assert {scenario.server(sid).master for sid in (FIRST + 1, FIRST + 2)} == {None, (NOWHERE.host, NOWHERE.port)}
+    monkeypatch.undo()
+    goes_on(scenario)
+    assert lost(scenario) == []
+
+
+def test_a_leader_that_cannot_save_still_tells_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    scenario = Scenario(strict=True)
+    fail_over_with_full_disks(scenario, monkeypatch, leader=True, others=0)
+    goes_on(scenario, 3 * SECOND)
+    assert lost(scenario) == []
+
+
+def test_a_single_sentinel_points_the_replicas_right_after_its_save() -> None:
+    scenario = Scenario(strict=True, sentinels=1, quorum=1, disk_latency=30 * MILLISECOND)
+    scenario.kill(FIRST)
+    scenario.until(lambda: "+slave-reconf-sent" in scenario.told(1))
+    promoted_at = next(at for at, _, text in scenario.events if text.startswith("+promoted-slave"))
+    assert scenario.now - promoted_at < 900 * MILLISECOND
+    saved = scenario.world.disks[1].disks[0].read("sentinel.conf").decode()
+    assert f"sentinel monitor mymaster 10.0.0.{scenario.world.leader()} " in saved
