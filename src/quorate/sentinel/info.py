@@ -9,6 +9,7 @@ class Report:
     __slots__ = (
         "announced",
         "branched_at",
+        "fileless",
         "link_down_ms",
         "link_up",
         "loading",
@@ -40,6 +41,8 @@ class Report:
                 fields[name] = value
         get = fields.get
         self.runid = get("run_id", "")[:40]
+        self.fileless = get("config_file") == ""
+        """It was started without a config file."""
         self.role = ROLES.get(get("role", ""), "")
         """``master``, ``slave``, or empty if it does not say."""
         self.link_down_ms = max(number(get("master_link_down_since_seconds", "0")), 0) * 1000

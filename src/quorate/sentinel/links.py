@@ -154,6 +154,7 @@ class Link:
         "timer",
         "timer_at",
         "users",
+        "warned_fileless",
     )
 
     def __init__(self, monitor: "Monitor", owner: Owner) -> None:
@@ -190,6 +191,8 @@ class Link:
         """The other end is a sentinel of this package, which says when it leads a failover."""
         self.reconsidered = False
         """The timer fired late, and judges the second time."""
+        self.warned_fileless = False
+        """The log has said that this server has no config file."""
 
     # ---- what the replies show
 

@@ -28,6 +28,7 @@ from quorate.sentinel.instances import (
     Instance,
     Master,
     RedisReplica,
+    master_config,
 )
 from quorate.sentinel.resp import Value
 from quorate.sentinel.strict import FENCED_MOST, NOWHERE
@@ -61,6 +62,9 @@ class Reports:
         instance.version = report.version
         histories.note(instance, report)
         self._identity(instance, report, now)
+        if report.fileless and not instance.link.warned_fileless and master_config(instance).strict:
+            instance.link.warned_fileless = True
+            orders.warn_unsaved(instance, "it has no config file")
         if isinstance(instance, Master):
             self._add_unknown(instance, report)
         elif isinstance(instance, RedisReplica):

@@ -6,7 +6,7 @@ old master collects acknowledgements from any replica that still follows it. One
 1. It **fences** every replica: each is told to follow an address where nothing answers, and to write that into its file. The replicas keep their data and their place in
    the stream, so that they continue without a full copy later. The order closes their other connections, and with them all orders of earlier leaders.
 2. It reads their offsets after that, and promotes the highest one, whatever its priority (``histories``).
-3. It gives up if a replica is not fenced, or has another history and may hold more. Then it undoes its own fences, and no others.
+3. It gives up if a replica is not fenced, has a write error at its file, or has another history and may hold more. Then it undoes its own fences, and no others.
 4. It points the others to the new master once a majority of the sentinels has saved that. Before, the new master gets no acknowledgement.
 
 ``may_follow`` keeps any other sentinel from undoing the fences of a failover that it has not heard of. docs/sentinel.md has the limits of the promise.
@@ -37,7 +37,7 @@ WARN_EVERY = 60_000 * MILLISECOND
 class Fencing:
     """One attempt to fence all replicas of a master."""
 
-    __slots__ = ("answered", "began", "epoch", "followed", "master", "waiting")
+    __slots__ = ("answered", "began", "epoch", "followed", "master", "unsaved", "waiting")
 
     def __init__(self, master: Master, now: int, waiting: int) -> None:
         self.master = master
@@ -49,6 +49,8 @@ class Fencing:
         """Those that followed the master until this attempt."""
         self.answered: list[RedisReplica] = []
         """Those that have reported since their order."""
+        self.unsaved: list[str] = []
+        """The write error of each replica that has its fence in memory only."""
 
     @property
     def under_way(self) -> bool:
@@ -88,9 +90,12 @@ class Strict:
             if problem or not monitor.heartbeat.ask_info(replica, after):
                 after(False)
 
+        def unsaved(problem: str) -> None:
+            fencing.unsaved.append(f"{replica.address} cannot save its fence ({problem})")
+
         replica.link.hold()
         monitor.heartbeat.ask_info(replica, before)
-        orders.follow(monitor, replica, NOWHERE, ordered)
+        orders.follow(monitor, replica, NOWHERE, ordered, unsaved)
         replica.link.flush()
 
     def _answered(self, fencing: Fencing, replica: RedisReplica, heard: bool) -> None:
@@ -115,8 +120,8 @@ class Strict:
             return
         master = fencing.master
         missing = self._missing(master, [one for one in master.replicas.values() if self._holds(fencing, one)])
-        if missing:
-            self._refuse(fencing, missing)
+        if missing or fencing.unsaved:
+            self._refuse(fencing, missing or ", ".join(fencing.unsaved))
             return
         heirs = histories.heirs(master)
         best = next((heir for heir in heirs if histories.ahead_of(heir, master) is None), None)

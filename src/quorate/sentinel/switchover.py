@@ -108,8 +108,11 @@ class Switchover:
     def _patience(self, master: Master) -> int:
         return min(PAUSE_MOST_MS, master.down_after_ms // 2, master.config.failover_timeout_ms)
 
+    def _late(self, master: Master) -> bool:
+        return self._monitor.env.now() - master.failover_state_changed_at > self._patience(master) * MILLISECOND
+
     def _demote(self, master: Master, handover: str) -> None:
-        epoch = master.failover_epoch
+        epoch, strict = master.failover_epoch, master.config.strict
 
         def answered(answer: Value) -> None:
             if master.failover_epoch != epoch or master.failover_state != WAIT_PROMOTION:
@@ -117,15 +120,35 @@ class Switchover:
             if isinstance(answer, ReplyError) and answer is not LOST:
                 master.handover = PAUSED if handover == FENCED else ""
                 self._give_up(master, f"it refuses to become a replica ({answer})")
-            elif not self._monitor.heartbeat.ask_info(master, lambda _heard: self._catch_up(master)):
+            elif not strict and not self._monitor.heartbeat.ask_info(master, lambda _heard: self._catch_up(master)):
                 self._catch_up(master)
 
         master.handover = handover
         master.link.muted = handover == FENCED
         if not master.link.send(answered, "SLAVEOF", NOWHERE.host, NOWHERE.port):
             self._give_up(master, "its connection is lost")
-        elif master.config.strict:
-            master.link.send(None, "CONFIG", "REWRITE")
+        elif strict:
+            self._save_fence(master)
+
+    def _save_fence(self, master: Master) -> None:
+        """Without the fence in its file, the old master would restart as a master."""
+        epoch = master.failover_epoch
+
+        def answered(answer: Value) -> None:
+            if master.failover_epoch != epoch or master.failover_state != WAIT_PROMOTION:
+                return
+            if answer is LOST and not self._late(master):
+                self._monitor.failovers.step_at(master, self._monitor.env.now() + LOOK_EVERY, self._save_fence)
+            elif problem := orders.write_error(master, answer):
+                self._give_up(master, f"it cannot save its fence ({problem})")
+            elif master.role_reported != SLAVE:
+                self._give_up(master, "it did not become a replica")
+            else:
+                self._catch_up(master)
+
+        self._monitor.heartbeat.ask_info(master)  # shows the role that the file gets
+        if not master.link.send(answered, *orders.REWRITE):
+            answered(LOST)
 
     def _catch_up(self, master: Master) -> None:
         """The old master takes no more writes: promote the replica when it has everything."""
@@ -134,8 +157,6 @@ class Switchover:
             return
         demoted = master.handover != PAUSED
         final = not demoted or master.role_reported == SLAVE  # whether its offset is the last one
-        now = self._monitor.env.now()
-        late = now - master.failover_state_changed_at > self._patience(master) * MILLISECOND
         # a master that has started anew counts from the beginning, under another id
         comparable = final and replica.replid == master.replid and not master.restarted
         fresh = comparable and (master.handover == FENCED or replica.info_at > master.info_at)
@@ -147,11 +168,11 @@ class Switchover:
                 self._demote(master, FENCED)
             else:
                 self._confirm(master, master.replid, master.offset)
-        elif late:
+        elif self._late(master):
             self._give_up(master, f"{replica.address} lags too far behind" if final else "it did not become a replica")
         else:
             self._monitor.heartbeat.ask_info(replica if final else master)
-            self._monitor.failovers.step_at(master, now + LOOK_EVERY, self._catch_up)
+            self._monitor.failovers.step_at(master, self._monitor.env.now() + LOOK_EVERY, self._catch_up)
 
     def _confirm(self, master: Master, replid: str, offset: int) -> None:
         """Anybody can end a pause: make sure that nothing was written since."""
@@ -189,7 +210,7 @@ class Switchover:
         link, paused = master.link, master.handover != DEMOTED
         # no transaction: the server would refuse all of it if our user may not rewrite the file
         role = ("SLAVEOF", self._monitor.shown(replica.address), replica.address.port)
-        link.send_all(None, role, ("CONFIG", "REWRITE"))
+        link.send_all(None, role, orders.REWRITE)
         # hellos leave when the new configuration is on disk
         self._monitor.state.when_durable(lambda _problem: self._close_clients(link, paused, RELEASE_TRIES))
 

@@ -228,3 +228,73 @@ def test_a_single_sentinel_points_the_replicas_right_after_its_save() -> None:
     assert scenario.now - promoted_at < 900 * MILLISECOND
     saved = scenario.world.disks[1].disks[0].read("sentinel.conf").decode()
     assert f"sentinel monitor mymaster 10.0.0.{scenario.world.leader()} " in saved
+
+
+DISK_FULL = "ERR Rewriting config file: No space left on device"
+
+
+@pytest.mark.parametrize("denied", [set(), {b"CLIENT|KILL"}], ids=["in the transaction", "alone"])
+def test_a_fence_that_could_not_be_written_does_not_count(denied: set[bytes], caplog: pytest.LogCaptureFixture) -> None:
+    scenario = Scenario(strict=True)
+    replica = scenario.server(FIRST + 1)
+    replica.rewrite_error, replica.denied = DISK_FULL, denied
+    scenario.kill(FIRST)
+    scenario.go_on(5 * SECOND)
+    assert scenario.world.leader() == FIRST
+    assert f"writes: 10.0.0.{FIRST + 1}:6379 cannot save its fence ({DISK_FULL})" in caplog.text
+    scenario.until(lambda: replica.master == scenario.world.address(FIRST), SECOND)
+    replica.rewrite_error = ""
+    goes_on(scenario)
+    assert lost(scenario) == []
+
+
+@pytest.mark.parametrize("denied", [set(), {b"CLIENT|PAUSE"}], ids=["paused", "demoted first"])
+def test_a_master_that_could_not_write_its_fence_stays(denied: set[bytes], caplog: pytest.LogCaptureFixture) -> None:
+    scenario = Scenario(strict=True)
+    scenario.server(FIRST).rewrite_error, scenario.server(FIRST).denied = DISK_FULL, denied
+    chosen(scenario, 1)
+    scenario.until(lambda: not scenario.master(1).failover_state)
+    goes_on(scenario, 3 * SECOND)
+    assert (scenario.world.leader(), lost(scenario)) == (FIRST, [])
+    assert f"stays the master of mymaster: it cannot save its fence ({DISK_FULL})" in caplog.text
+
+
+@pytest.mark.parametrize("error", [DISK_FULL, ""])
+def test_a_master_is_asked_again_if_its_answer_about_the_fence_is_lost(error: str) -> None:
+    scenario = Scenario(strict=True)
+    scenario.server(FIRST).rewrite_error = error
+    chosen(scenario, 1)
+    scenario.until(lambda: scenario.server(FIRST).master)
+    scenario.master(1).link.drop()
+    scenario.until(lambda: not scenario.master(1).failover_state)
+    goes_on(scenario, 3 * SECOND)
+    assert (scenario.world.leader() == FIRST) == bool(error)
+
+
+@pytest.mark.parametrize("planned", [False, True])
+@pytest.mark.parametrize(
+    "error",
+    [
+        "ERR The server is running without a config file",
+        "ERR Rewriting config file: Permission denied",
+        "ERR Rewriting config file: Read-only file system",
+        "ERR Rewriting config file: Device or resource busy",
+        "NOPERM",
+    ],
+)
+def test_servers_that_never_save_are_failed_over_with_a_warning(
+    error: str, planned: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    scenario = Scenario(strict=True)
+    for sid in scenario.world.servers:
+        if error == "NOPERM":
+            scenario.server(sid).denied = {b"CONFIG"}
+        else:
+            scenario.server(sid).rewrite_error = error
+    if planned:
+        chosen(scenario, 1)
+    else:
+        scenario.kill(FIRST)
+    scenario.until(lambda: scenario.world.leader() != FIRST, 2 * SECOND)
+    goes_on(scenario)
+    assert f"10.0.0.{FIRST if planned else FIRST + 1}:6379 cannot save its role ({error}" in caplog.text

@@ -107,6 +107,8 @@ class Server:
         self.version = "7.0.15"
         self.denied: set[bytes] = set()
         """Commands that the access list forbids, such as ``CONFIG`` or ``CLIENT|PAUSE``."""
+        self.rewrite_error = ""
+        """The answer to CONFIG REWRITE, if that fails."""
         self.priority = priority
         self._published = published
         self._run_id = self.history.id[::-1]
@@ -299,6 +301,8 @@ class Server:
 
     def _on_config(self, session: Session, what: bytes, *arguments: bytes) -> Value:
         if what.upper() == b"REWRITE":
+            if self.rewrite_error:
+                return ReplyError(self.rewrite_error)
             self.disk.master = self.master
         return "OK"
 
