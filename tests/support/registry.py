@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
+from itertools import count
 from typing import Any
 
 from tests.support.ensembles import Ensemble
@@ -11,6 +12,8 @@ from tests.support.processes import free_ports
 from quorate.registry.registry import Registry
 from quorate.runtime.httpserver import HttpServer
 from quorate.runtime.network import AsyncioEnvironment
+from quorate.zookeeper.client.requests import Request
+from quorate.zookeeper.client.session import Done
 
 PATIENCE = 60
 
@@ -26,6 +29,21 @@ async def fresh(registry: Registry) -> None:
     """Wait until the member's catalogue has all that was written before."""
     while not await call(registry.freshen):  # noqa: ASYNC110
         await asyncio.sleep(0.01)
+
+
+def hold_write(registry: Registry, after: int = 0) -> asyncio.Future[Callable[[], None]]:
+    """Hold back the next request of the member's changes, once ``after`` others have passed. The future gets the call that sends it."""
+    held: asyncio.Future[Callable[[], None]] = asyncio.get_running_loop().create_future()
+    ask, numbers = registry._ensemble.ask, count()
+
+    def holding(request: Request, done: Done) -> None:
+        if next(numbers) == after:
+            held.set_result(partial(ask, request, done))
+        else:
+            ask(request, done)
+
+    registry._ensemble.ask = holding  # type: ignore[method-assign]
+    return held
 
 
 async def stop(registry: Registry) -> None:

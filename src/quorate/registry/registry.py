@@ -6,6 +6,7 @@ empty text when the change is committed and in this member's catalogue, else wit
     /quorate/registry/services/<service>/<id>     an instance
                      /nodes/<name>                a node
                      /members/<name>              a member that lives, as an ephemeral node
+                     /guards/<number>             its version counts removals of records
                      /offset                      added to zxids, after the ensemble went back to an older state
 """
 
@@ -17,9 +18,11 @@ from quorate.registry.curator import CURATOR, Curator
 from quorate.registry.deadlines import Deadlines
 from quorate.registry.ensemble import TRUST, Ensemble
 from quorate.registry.following import Following
+from quorate.registry.guards import Guards
 from quorate.registry.health import Health, Record, expires, node_key, renews, stamped
 from quorate.registry.links import Question
 from quorate.registry.members import Members
+from quorate.registry.mirror import Found
 from quorate.registry.offset import Offset
 from quorate.registry.probes import Probes, RunScript, Secured
 from quorate.registry.records import (
@@ -76,10 +79,11 @@ class Registry:
         self.member = member
         self.catalogue = Catalogue()
         self._ensemble = Ensemble(env, servers, self._opened, self._read, ROOT, credentials)
-        self._writer = Writer(env, self._ensemble)
+        self._writer = Writer(env, self._ensemble, Guards(self._ensemble, ROOT))
         self.members = Members(env, self._ensemble, f"{ROOT}/members", member, address, self._members_changed)
         self._offset = Offset(self._ensemble, self.catalogue, ROOT)
-        self._ensemble.follow(ROOT, Following(self.catalogue, self.members, self._offset).found)
+        self._following = Following(self.catalogue, self.members, self._offset)
+        self._ensemble.follow(ROOT, self._found)
         self.runs_scripts = script is not None
         probes = Probes(env, secured or (lambda _: env), self._probed, script)
         self.health = Health(
@@ -313,6 +317,11 @@ class Registry:
 
     def _opened(self) -> None:
         self.members.announce()
+
+    def _found(self, found: list[Found], whole: bool) -> None:
+        self._following.found(found, whole)
+        # last, because a listener of the catalogue may write while other records are still old
+        self._writer.guards.found(found, whole)
 
     def _read(self) -> None:
         self._offset.settle()

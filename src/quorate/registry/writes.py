@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Final, Generic, TypeVar
 
 from quorate.registry.ensemble import Ensemble
+from quorate.registry.guards import Guards
 from quorate.registry.records import Instance, Node, pack
 from quorate.runtime.environment import MILLISECOND, Environment, Timer
 from quorate.zookeeper.client import Reply, Unsent, requests
@@ -39,9 +40,10 @@ class Refused(Exception):
 class Writer:
     """Carries changes out, a bounded number at once."""
 
-    def __init__(self, env: Environment, ensemble: Ensemble) -> None:
+    def __init__(self, env: Environment, ensemble: Ensemble, guards: Guards) -> None:
         self.env = env
         self.ensemble = ensemble
+        self.guards = guards
         self._open = 0
         self._queue: deque[Callable[[], None]] = deque()
         self._held: dict[Callable[[], None], None] = {}
@@ -101,7 +103,7 @@ class _Change(Generic[Record]):
         self._edit: Callable[[Record | None], Record | None] = edit
         self._done = done
         self._occupied = False
-        """There is a node at the path."""
+        """The last write found a node at the path, or at that of its guard."""
         self._fresh = False
         """The catalogue was made new for this change."""
         self._tries = 0
@@ -126,7 +128,7 @@ class _Change(Generic[Record]):
             return
         before = self._look()
         if before is not None and self._writer.ensemble.behind(self._path):
-            # a record that was removed and registered again can have the same version, and would be hit in its place
+            # the guard may have been read after a removal that the catalogue does not show yet
             self._writer.ensemble.after(lambda _: self.attempt())
             return
         try:
@@ -143,14 +145,14 @@ class _Change(Generic[Record]):
             self._end(f"the record is too large: {size} bytes, expected at most {RECORD_MAX}")
         elif after is None:
             assert before is not None
-            self._ask(requests.delete(self._path, before.version), self._answered)
+            self._ask(self._writer.guards.delete(self._path, before.version), self._answered)
         elif before is None and self._occupied:
             # by something that is no record, or the catalogue would have it
             self._ask(requests.get_data(self._path), lambda reply: self._replace(reply, data))
         elif before is None:
             self._ask(self._writer.ensemble.create(self._path, data), self._answered)
         else:
-            self._ask(requests.set_data(self._path, data, before.version), self._answered)
+            self._ask(self._writer.guards.set_data(self._path, data, before.version), self._answered)
 
     def _unless_old(self, problem: str) -> None:
         """End without a write."""
@@ -173,10 +175,10 @@ class _Change(Generic[Record]):
             self._hold()
 
     def _replace(self, reply: Reply, data: bytes) -> None:
-        if reply.code == 0:
-            self._ask(requests.set_data(self._path, data, reply.value[1].version), self._answered)
-        else:
+        if reply.code:
             self._answered(reply)
+        else:
+            self._ask(self._writer.guards.set_data(self._path, data, reply.value[1].version), self._answered)
 
     def _answered(self, reply: Reply) -> None:
         self._occupied = reply.code == Code.NODE_EXISTS

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 from tests.support.ensembles import OURS, Ensemble
-from tests.support.registry import call, fresh, member, run, stop
+from tests.support.registry import call, fresh, hold_write, member, run, stop
 
 from quorate.registry import health
 from quorate.registry.links import Answered, Question
-from quorate.registry.records import CRITICAL, PASSING, TTL, Check, Instance
+from quorate.registry.records import CRITICAL, NEVER, PASSING, TTL, Check, Instance
 from quorate.registry.registry import Registry
 from quorate.runtime.environment import MILLISECOND
 from quorate.runtime.network import AsyncioEnvironment
@@ -150,3 +150,25 @@ def test_skipped_versions_renew_only_the_checks_that_they_renewed(ensemble: Ense
         assert web(one).version == version
 
     silent(ensemble, MANY, main)
+
+
+@pytest.mark.parametrize("remove_after_ms", [NEVER, 0], ids=["check", "lease"])
+def test_an_expiry_on_its_way_spares_a_record_that_is_registered_again(
+    ensemble: Ensemble, remove_after_ms: int
+) -> None:
+    instance = WEB._replace(checks=(CHECK._replace(remove_after_ms=remove_after_ms),))
+
+    async def main(one: Registry, two: Registry, _: Registry) -> None:
+        old, held = web(one), hold_write(one)
+        one.health.age(LONG)
+        release = await held
+        assert await call(two.deregister, WEB.key) == ""
+        assert await call(two.register, instance) == ""
+        new = web(two)
+        assert new.version == old.version
+        release()
+        while one.health._ending:
+            await fresh(one)
+        assert one.catalogue.instances("web") == (new,)
+
+    silent(ensemble, instance, main)

@@ -1,0 +1,147 @@
+"""A write for one record never hits its successor, although both znodes have the same path and version."""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.registry import call, fresh, hold_write, run
+
+from quorate.registry.records import Instance, Node
+from quorate.registry.registry import ROOT, Registry
+from quorate.zookeeper.client import requests
+
+JOB = Instance("job", "j1", port=80)
+PATH = f"{ROOT}/services/job/j1"
+WRITES = pytest.mark.parametrize("written", [None, JOB._replace(port=1)], ids=["removal", "change"])
+
+
+@pytest.fixture(scope="module", params=[OURS, THEIRS])
+def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
+    with Ensemble([request.param], tmp_path_factory.mktemp(request.param)) as members:
+        yield members
+
+
+async def guards(registry: Registry) -> list[str]:
+    reply = await call(registry._ensemble.ask, requests.get_children(f"{ROOT}/guards"))
+    return [] if reply.code else [f"{ROOT}/guards/{name}" for name in reply.value[0]]
+
+
+async def without_guards(registry: Registry) -> None:
+    """Leave the ensemble as an older version of the registry does."""
+    for path in [*await guards(registry), f"{ROOT}/guards"]:
+        await call(registry._ensemble.ask, requests.delete(path))
+    await fresh(registry)
+
+
+async def registered_again(registry: Registry) -> Instance:
+    assert await call(registry.deregister, JOB.key) == ""
+    assert await call(registry.register, JOB) == ""
+    return registry.catalogue.instances("job")[0]
+
+
+@WRITES
+@pytest.mark.parametrize("removals", [0, 1, 2])
+def test_a_write_on_its_way_spares_a_new_record(ensemble: Ensemble, written: Instance | None, removals: int) -> None:
+    async def main(one: Registry, two: Registry) -> None:
+        await without_guards(one)
+        assert await call(one.register, JOB) == ""
+        for _ in range(removals):
+            await registered_again(one)
+        (old,) = one.catalogue.instances("job")
+        held = hold_write(one)
+        change = asyncio.create_task(call(one.change, JOB.key, lambda before: written if before == old else before))
+        release = await held
+        new = await registered_again(two)
+        assert new.version == old.version
+        release()
+        assert await change == ""
+        assert one.catalogue.instances("job") == (new,)
+
+    run(ensemble, main)
+
+
+def test_a_write_on_its_way_spares_a_new_node(ensemble: Ensemble) -> None:
+    async def main(one: Registry, two: Registry) -> None:
+        assert await call(one.change_node, "host", lambda _: Node("host")) == ""
+        old, held = one.catalogue.nodes()["host"], hold_write(one)
+        change = asyncio.create_task(call(one.change_node, "host", lambda before: None if before == old else before))
+        release = await held
+        assert await call(two.change_node, "host", lambda _: None) == ""
+        assert await call(two.change_node, "host", lambda _: Node("host")) == ""
+        release()
+        assert await change == ""
+        assert one.catalogue.nodes().get("host") == two.catalogue.nodes()["host"]
+        assert await call(one.deregister_node, "host") == ""
+
+    run(ensemble, main)
+
+
+@WRITES
+def test_a_guard_that_is_read_before_its_record_lets_no_old_write_pass(
+    ensemble: Ensemble, written: Instance | None
+) -> None:
+    async def main(one: Registry, two: Registry) -> None:
+        await without_guards(one)
+        assert await call(one.register, JOB) == ""
+        old = await registered_again(one)
+        (guard,) = await guards(one)
+        mirror = one._ensemble._mirrors[0]
+        reads: asyncio.Queue[tuple[Any, ...]] = asyncio.Queue()
+        rounds: list[Callable[[], None]] = []
+        with pytest.MonkeyPatch.context() as patch:
+            # a round begins for the guard alone, as after the removal of another record
+            patch.setattr(mirror, "_ask", lambda *arguments: reads.put_nowait(arguments))
+            await call(two._ensemble.ask, requests.set_data(guard, b""))
+            read = await reads.get()
+            new = await registered_again(two)
+            patch.setattr(mirror, "_soon", rounds.append)
+            one._ensemble.ask(*read)
+            await call(one._ensemble.ask, requests.sync("/"))
+
+        def change(done: Callable[[str], None]) -> None:
+            one.change(JOB.key, lambda before: written if before == old else before, done)
+            rounds.pop()()
+
+        assert await call(change) == ""
+        assert one.catalogue.instances("job") == (new,)
+
+    run(ensemble, main)
+
+
+@pytest.mark.parametrize("after", [2], ids=["after it is read"])
+def test_a_write_over_what_is_no_record_spares_a_new_record(ensemble: Ensemble, after: int) -> None:
+    async def main(one: Registry, two: Registry) -> None:
+        # keeps the service's znode
+        assert await call(one.register, JOB._replace(id="other")) == ""
+        assert (await call(one._ensemble.ask, requests.create(PATH, b"nonsense"))).code == 0
+        held = hold_write(one, after)
+        change = asyncio.create_task(call(one.change, JOB.key, lambda before: before or JOB._replace(port=1)))
+        release = await held
+        assert await call(two.register, JOB) == ""
+        new = await registered_again(two)
+        release()
+        assert await change == ""
+        assert one.catalogue.instance(JOB.key) == new
+
+    run(ensemble, main)
+
+
+def test_many_removals_at_once_repeat_few_writes(ensemble: Ensemble, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main(one: Registry, two: Registry) -> None:
+        await without_guards(one)
+        jobs = [JOB._replace(id=f"j{number}") for number in range(2000)]
+        assert set(await asyncio.gather(*(call(one.register, job) for job in jobs))) == {""}
+        assert await guards(one) == [], "a registration costs no guard"
+        await fresh(two)
+        sent: list[object] = []
+        for way in (one._ensemble, two._ensemble):
+            monkeypatch.setattr(way, "ask", lambda *given, ask=way.ask: sent.append(ask(*given)))
+        removals = [call((one, two)[number % 2].deregister, job.key) for number, job in enumerate(jobs)]
+        assert set(await asyncio.gather(*removals)) == {""}
+        assert len(sent) < 3 * len(jobs)
+        await fresh(one)
+        assert one.catalogue.instances("job") == ()
+
+    run(ensemble, main)
