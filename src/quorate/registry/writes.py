@@ -177,6 +177,9 @@ class _Change(Generic[Record]):
     def _replace(self, reply: Reply, data: bytes) -> None:
         if reply.code:
             self._answered(reply)
+        elif self._look() is not None or self._writer.ensemble.behind(self._path):
+            # the reply may show a record that the edit has not seen
+            self._writer.ensemble.after(lambda _: self.attempt())
         else:
             self._ask(self._writer.guards.set_data(self._path, data, reply.value[1].version), self._answered)
 

@@ -110,7 +110,7 @@ def test_a_guard_that_is_read_before_its_record_lets_no_old_write_pass(
     run(ensemble, main)
 
 
-@pytest.mark.parametrize("after", [2], ids=["after it is read"])
+@pytest.mark.parametrize("after", [1, 2], ids=["before it is read", "after it is read"])
 def test_a_write_over_what_is_no_record_spares_a_new_record(ensemble: Ensemble, after: int) -> None:
     async def main(one: Registry, two: Registry) -> None:
         # keeps the service's znode
