@@ -9,7 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Any, NamedTuple
@@ -38,8 +38,8 @@ AS_SHIPPED = (
 CLIENT_JAVA = ("-Xmx512M", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error")
 FIRST_BYTES = 20_000_000
 """Of the first load of a kind and size, whose speed tells how many records the next ones need."""
-WARM_UP = 5
-"""Times as long as a load is the one before all others: Java's compiler needs it before its code is fast."""
+COMPILERS = ("C1 Compiler", "C2 Compiler")
+"""How the names of the threads begin in which Java compiles."""
 
 
 class Sample(NamedTuple):
@@ -55,6 +55,8 @@ class Options(NamedTuple):
     rounds: int
     seconds: float
     """Of each load."""
+    warm_up: float
+    """Seconds of loads for Apache Kafka that do not count. Java's compiler needs minutes of them on two cores."""
     last_begins: float
     """When no other round begins, by the monotonic clock."""
     sizes: Sequence[int]
@@ -75,6 +77,16 @@ def _cpu(process: int) -> float:
     return time.clock_gettime((~process << 3) | 2)
 
 
+def _compiling(process: int) -> float:
+    """Seconds of CPU time that Java's compilers have used."""
+    used = 0
+    for thread in Path(f"/proc/{process}/task").iterdir():
+        with suppress(OSError):  # it has ended
+            if (thread / "comm").read_text().startswith(COMPILERS):
+                used += int((thread / "schedstat").read_text().split()[0])
+    return used / 1e9
+
+
 def _made(admin: AdminClient, topic: str, partitions: int) -> bool:
     try:
         admin.create_topics([NewTopic(topic, partitions, 3)], operation_timeout=10)[topic].result(PATIENCE)
@@ -82,6 +94,15 @@ def _made(admin: AdminClient, topic: str, partitions: int) -> bool:
         # of an attempt whose answer came too late
         return bool(error.args[0].name() == "TOPIC_ALREADY_EXISTS")
     return True
+
+
+def _records(admin: AdminClient, topic: str, partitions: int) -> int:
+    """How many all replicas have; -1 while a partition has no leader."""
+    latest = {TopicPartition(topic, number): OffsetSpec.latest() for number in range(partitions)}  # type: ignore[no-untyped-call]
+    try:
+        return int(sum(one.result(PATIENCE).offset for one in admin.list_offsets(latest).values()))
+    except KafkaException:
+        return -1
 
 
 class Subject:
@@ -109,8 +130,8 @@ class Subject:
         self._stack.close()
 
     def cpu(self) -> float:
-        """Seconds of all nodes since they began."""
-        return sum(_cpu(node.process.pid) for node in self.cluster.nodes)
+        """Seconds of all nodes since they began, without Java's compilers: those rest in a broker that has run for long."""
+        return sum(_cpu(node.process.pid) - _compiling(node.process.pid) for node in self.cluster.nodes)
 
     def memory(self) -> float:
         """MiB of the largest node."""
@@ -118,10 +139,11 @@ class Subject:
         return float(max(found)) / (1 << 20)
 
     def topic(self, name: str, partitions: int) -> str:
-        """A new topic, as soon as the cluster can make one."""
+        """A new topic, as soon as the cluster can make one and its leaders answer."""
         # not self.admin: it waits between its attempts to reach a cluster that was stopped
         admin = AdminClient(self.settings)
         wait_until(lambda: _made(admin, name, partitions), PATIENCE, f"the topic {name}")
+        wait_until(lambda: _records(admin, name, partitions) == 0, PATIENCE, f"the leaders of {name}")
         return name
 
     def producer(self) -> Producer:
@@ -157,9 +179,8 @@ class Subject:
 
     def _replicated(self, topic: str, partitions: int, count: int) -> None:
         """Followers are behind when the leader alone acknowledges."""
-        latest = {TopicPartition(topic, number): OffsetSpec.latest() for number in range(partitions)}  # type: ignore[no-untyped-call]
         until = time.monotonic() + REPLICATED_WITHIN
-        while (there := sum(one.result(PATIENCE).offset for one in self.admin.list_offsets(latest).values())) < count:
+        while (there := _records(self.admin, topic, partitions)) < count:
             if time.monotonic() > until:
                 raise RuntimeError(f"{topic} has {there} records after {REPLICATED_WITHIN} s, expected {count}")
             time.sleep(0.05)
@@ -204,11 +225,7 @@ def load(subjects: Subjects, options: Options) -> Iterator[Sample]:
     """Rates, latencies, CPU time and memory: Kafka's own tools, then confluent-kafka."""
     for kind, subject in subjects.items():
         yield Sample("load", "", kind, {"memory, idle (MiB, largest node)": subject.memory()})
-        for size in options.sizes:
-            # the first tells the speed for the second
-            for seconds in (0, options.seconds * WARM_UP / len(options.sizes)):
-                for _ in _loads(subject, f"warm-{size}-{seconds}", 3, size, "all", seconds):
-                    pass
+        _warm_up(subject, options, options.warm_up if kind == APACHE else 0)
     cases = [(size, count, acks) for size in options.sizes for count in options.partitions for acks in ("1", "all")]
     for number, kind in turns(subjects, options):
         for size, partitions, acks in cases:
@@ -219,6 +236,18 @@ def load(subjects: Subjects, options: Options) -> Iterator[Sample]:
                 yield Sample("load", f"{case}: {work}", kind, figures, plotted)
     for kind, subject in subjects.items():
         yield Sample("load", "", kind, {"memory, after the load (MiB, largest node)": subject.memory()})
+
+
+def _warm_up(subject: Subject, options: Options, seconds: float) -> None:
+    """At least two loads of each size: the first tells the speed for the second."""
+    until = time.monotonic() + seconds
+    number = 0
+    while number < 2 or time.monotonic() < until:
+        for size in options.sizes:
+            acks = ("all", "1")[number % 2]
+            for _ in _loads(subject, f"warm-{size}-{number}", 3, size, acks, 2 * options.seconds):
+                pass
+        number += 1
 
 
 def _loads(

@@ -1,6 +1,6 @@
 """Our Kafka beside Apache Kafka 4.4.0: three brokers each, every topic with three replicas, on this machine, in one run.
 
-    python -m benchmarks.kafka                                  # everything, at most 25 minutes on a quiet machine
+    python -m benchmarks.kafka                                  # everything, at most 30 minutes on a quiet machine
     python -m benchmarks.kafka --quick                          # a first look, some minutes
     python -m benchmarks.kafka --parts start,failover --write   # put the tables of these parts into docs/benchmarks.md
 
@@ -35,7 +35,8 @@ def main() -> int:
     parser.add_argument("--parts", default=",".join(PARTS), help="any of %(default)s")
     parser.add_argument("--rounds", type=int, default=3, help="of each kind and case")
     parser.add_argument("--seconds", type=float, default=2.0, help="that a load writes for")
-    parser.add_argument("--minutes", type=float, default=15, help="after which no second or third round begins")
+    parser.add_argument("--warm-up", type=float, default=240, help="seconds of loads for Java's compiler")
+    parser.add_argument("--minutes", type=float, default=20, help="after which no second or third round begins")
     parser.add_argument("--sizes", default="100,1024,10240", help="of records, in bytes")
     parser.add_argument("--partitions", default="1,12", help="of a load's topic")
     parser.add_argument("--kinds", default=",".join(KINDS), help="to measure one alone")
@@ -47,14 +48,14 @@ def main() -> int:
     if reason := why_no_apache():
         raise SystemExit(reason)
     if arguments.quick:
-        arguments.rounds, arguments.seconds, arguments.partitions = 1, 0.5, "3"
+        arguments.rounds, arguments.seconds, arguments.partitions, arguments.warm_up = 1, 0.5, "3", 0
     for number in (signal.SIGINT, signal.SIGTERM):  # a shell's background job ignores SIGINT unless told otherwise
         signal.signal(number, signal.default_int_handler)
     sizes, partitions = (_numbers(text) for text in (arguments.sizes, arguments.partitions))
     last_begins = time.monotonic() + 60 * arguments.minutes
-    options = Options(arguments.rounds, arguments.seconds, last_begins, sizes, partitions)
+    options = Options(arguments.rounds, arguments.seconds, arguments.warm_up, last_begins, sizes, partitions)
     machine = report.machine("Apache Kafka 4.4.0 with the Java options of its start script")
-    machine += f"; medians of up to {options.rounds} rounds, {options.seconds:g} s a load."
+    machine += f"; medians of up to {options.rounds} rounds, {options.seconds:g} s a load, after {options.warm_up:g} s of warm-up."
     samples: dict[str, list[Sample]] = {}
     with tempfile.TemporaryDirectory(prefix="quorate-kafka-") as folder, ExitStack() as stack:
         subjects = {kind: stack.enter_context(Subject(kind, Path(folder))) for kind in arguments.kinds.split(",")}

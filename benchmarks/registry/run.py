@@ -25,6 +25,8 @@ from benchmarks.registry.servers import CONSUL, EUREKA, OURS, Server, start
 ROOT: Final = Path(__file__).resolve().parents[2]
 RESULTS: Final = ROOT / "build" / "registry-benchmarks.json"
 SETTLED_SECONDS: Final = 2.0
+WARM_UP_SECONDS: Final = 20.0
+"""Of each kind of request to Eureka, for Java's compiler."""
 WEB: Final = 10
 """Instances of the service that is read."""
 HOST: Final = 200
@@ -115,6 +117,13 @@ def called(server: Server, api: Api, arguments: argparse.Namespace) -> Found:
     found: Found = {}
     register_web(server, api)
     seconds = ("--seconds", arguments.seconds)
+
+    def warm_up(request: tuple[str, ...], *words: object) -> None:
+        if EUREKA in server.pids:
+            calls(server, "", request, *words, "--seconds", WARM_UP_SECONDS)
+
+    warm_up(api.web, "--keys", WEB)
+    warm_up(("GET", api.read))
     found |= calls(server, f"read a service of {WEB}", ("GET", api.read), *seconds)
     if api is OF_CONSUL:
         found |= calls(server, f"read a service of {WEB}, stale", ("GET", f"{api.read}&stale"), *seconds)
@@ -126,6 +135,7 @@ def called(server: Server, api: Api, arguments: argparse.Namespace) -> Found:
     time.sleep(SETTLED_SECONDS)
     found[f"memory of {count:,} instances: MiB"] = (server.memory() - before) / 2**20
     if api is OF_EUREKA:
+        warm_up(api.beat, "--keys", count)
         found |= calls(server, f"heartbeats of {count:,}", api.beat, "--keys", count, *seconds)
         found |= calls(server, f"read all {count:,}", ("GET", "/eureka/apps"), "--clients", 4, *seconds)
     found["memory in the end: MiB"] = server.memory() / 2**20

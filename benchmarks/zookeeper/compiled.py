@@ -17,7 +17,7 @@ from tests.support.ensembles import OURS, THEIRS
 from benchmarks import report
 from benchmarks.zookeeper import generator, parts
 
-WARM_UP_SECONDS = 3.0
+WARM_UP_SECONDS = 10.0
 """Of each workload, for Java's compiler."""
 
 Costs = dict[str, list[float]]
