@@ -42,7 +42,7 @@ from quorate.runtime.kernelsync import MOST, KernelSync, open_kernel_sync
 from quorate.runtime.openfiles import OpenFile, OpenFiles
 from quorate.runtime.private import unusable
 from quorate.runtime.worker import Worker
-from quorate.storage.disk import Allocate, Done, Operation, ReadDone, Remove, Rename, Sync, Write
+from quorate.storage.disk import Allocate, Done, Operation, Piece, ReadDone, Remove, Rename, Sync, Write
 
 _log = logging.getLogger(__name__)
 
@@ -128,6 +128,9 @@ class DiskFile:
             self._loop.call_soon(done, read())
         else:
             self._reader.do(read, done)
+
+    def peek(self, offset: int, length: int) -> Piece | None:
+        return self.file.peek(offset, length)
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)

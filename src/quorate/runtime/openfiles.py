@@ -36,6 +36,14 @@ class OpenFile:
             pieces.append(data)
         return b"".join(pieces)
 
+    def peek(self, offset: int, length: int) -> memoryview | None:
+        """All of these bytes, or None if that would mean a wait for the drive."""
+        data = memoryview(bytearray(length))
+        try:
+            return data if os.preadv(self.fd, [data], offset, os.RWF_NOWAIT) == length else None
+        except OSError:  # also where the file system cannot tell
+            return None
+
     def in_memory(self, offset: int, length: int) -> bool:
         """Whether to read these bytes means no wait for the drive, as far as single ones of them tell."""
         try:

@@ -101,6 +101,9 @@ class File(Protocol):
     def read(self, offset: int, length: int, done: ReadDone) -> None:
         """Call ``done`` on the loop, later and not in the order of the calls, with the bytes or the error. There are less than ``length`` only at the file's end."""
 
+    def peek(self, offset: int, length: int) -> Piece | None:
+        """All of these bytes at once, if the system has them in memory. Else None, also for any error: ``read`` tells more."""
+
 
 class Disk(Protocol):
     def list(self, folder: str) -> list[str]:

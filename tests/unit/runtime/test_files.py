@@ -557,6 +557,15 @@ def test_flushes_end_with_the_disk(bench: Bench) -> None:
     assert "closed" in str(ends[20])
 
 
+def test_a_peek_gives_all_or_nothing(bench: Bench) -> None:
+    bench.run([Write("f", 0, [b"abcdef"])])
+    file = bench.disk.file("f")
+    assert file.peek(4, 3) is None
+    assert file.peek(6, 1) is None
+    # tmpfs, for one, cannot tell what is in memory
+    assert file.peek(1, 5) == (b"bcdef" if file.file.in_memory(1, 5) else None)
+
+
 def test_a_folder_is_renamed_and_discarded(bench: Bench) -> None:
     bench.run([MakeFolder("a"), Write("a/f", 0, [b"old"]), Write("a/g", 0, [b"x"])])
     assert bench.read("a/f") == b"old"

@@ -1,6 +1,6 @@
 """Fetch: how consumers read, and how followers replicate.
 
-A fetch looks at the partitions that may have something to tell, finds their batches in the files, and sends these straight from there. If there is less than the client wants, it
+A fetch looks at the partitions that may have something to tell, finds their batches in the files, and sends many straight from there, or a few in one write with the rest of the answer. If there is less than the client wants, it
 waits until a replica wakes it, or until its time is up.
 """
 
@@ -22,6 +22,7 @@ from quorate.kafka.protocol.claims import check_offset
 from quorate.kafka.protocol.fetch import Fetched, FetchPartition, FetchRequest, FetchResponse, read_fetch, write_fetched
 from quorate.kafka.replication.contract import Diverging
 from quorate.runtime.environment import MILLISECOND, Environment
+from quorate.storage.disk import Piece
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
@@ -33,6 +34,8 @@ _NOT_HERE: Final = (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPI
 """Errors whose answer has an empty list of aborted transactions, not none."""
 _AT_ONCE: Final = 200
 """Partitions that are looked at in one turn of the loop."""
+_COPIED_MAX: Final = 1 << 15
+"""Bytes of records that are copied into an answer. Each part of a file takes two more sends, and each send wakes the client."""
 _BY_RACK: Final = "RackAwareReplicaSelector"
 
 
@@ -379,7 +382,7 @@ class Fetching:
             if index < len(files):
                 parts.append(files[index])
         self._end()
-        self._request.send(parts)
+        self._request.send(_joined(parts) if 0 < self._size <= _COPIED_MAX else parts)
 
     def _has_news(self, interest: Interest, found: Fetched) -> bool:
         return (
@@ -397,3 +400,14 @@ class Fetching:
             session.fetching = None
         if not session.id:
             session.end()
+
+
+def _joined(parts: list[Part]) -> list[Part]:
+    """The answer as one part, if all its records are in memory."""
+    pieces: list[Piece] = []
+    for part in parts:
+        piece = part if isinstance(part, bytes) else part.file.peek(part.position, part.length)
+        if piece is None:
+            return parts
+        pieces.append(piece)
+    return [b"".join(pieces)]

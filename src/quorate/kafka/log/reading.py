@@ -36,6 +36,9 @@ class _NoFile:
     def read(self, offset: int, length: int, done: ReadDone) -> None:
         raise AssertionError("nothing is to be read of an empty slice")
 
+    def peek(self, offset: int, length: int) -> None:
+        return None
+
 
 NOTHING: Final = Slice(_NoFile(), 0, 0)
 

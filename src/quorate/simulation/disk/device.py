@@ -66,6 +66,9 @@ class _OpenFile:
     def read(self, offset: int, length: int, done: ReadDone) -> None:
         self._disk.read_later(self._path, self._file, offset, length, done)
 
+    def peek(self, offset: int, length: int) -> bytes | None:
+        return self._disk.peek(self._file, offset, length)
+
 
 class VirtualDisk:
     """Implements storage.disk.Disk. ``latency``: typical nanoseconds of a sync; ``slowdown`` multiplies it.
@@ -177,6 +180,12 @@ class VirtualDisk:
     def read_later(self, path: str, file: VirtualFile, offset: int, length: int, done: ReadDone) -> None:
         delay = (MICROSECOND + self._stream.around(self.latency // 8)) * self.slowdown
         self._scheduler.after(delay, self._read, self._life, path, file, offset, length, done)
+
+    def peek(self, file: VirtualFile, offset: int, length: int) -> bytes | None:
+        """Half of all data is in memory, but none while reads fail."""
+        if self.files.reads_to_fail or offset + length > file.size or self._stream.chance(0.5):
+            return None
+        return file.read(offset, length)
 
     def _read(self, life: int, path: str, file: VirtualFile, offset: int, length: int, done: ReadDone) -> None:
         if life == self._life:
