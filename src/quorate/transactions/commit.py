@@ -48,14 +48,15 @@ _AGAIN_SECONDS_MAX = 0.5
 
 class Part:
     """A branch, and who has it. ``given``: what its ``begin`` gave. ``guards``: it wrote nothing, and its locks may guard what the others wrote.
-    ``reads``: it was declared read only, and is rolled back when the others are at their end."""
+    ``reads``: it was declared read only, and is rolled back when the others are at their end. ``ended_before``: it was gone when it was told the decision."""
 
-    __slots__ = ("branch", "given", "guards", "participant", "reads")
+    __slots__ = ("branch", "ended_before", "given", "guards", "participant", "reads")
 
     def __init__(self, branch: Branch, participant: Any, given: Any = None) -> None:
         self.given = given
         self.guards = False
         self.reads = False
+        self.ended_before = False
         self.branch = branch
         self.participant = participant
 
@@ -370,5 +371,6 @@ def finish_once(decision: Decision, part: Part) -> Flow[Outcome]:
         outcome: Outcome = yield from ask(f"{part.name}: outcome", part.participant, "outcome", part.branch)
         if outcome in (Outcome.PREPARED, Outcome.UNKNOWN):
             raise
+        part.ended_before = True
         return outcome
     return Outcome.COMMITTED if committing else Outcome.ABORTED

@@ -185,20 +185,12 @@ def _end(
     except Exception as error:
         report.unreachable[part.name] = str(error) or type(error).__name__
         return False
-    yield from _note(record, part.branch, outcome, known, log, report)
+    if outcome is not (Outcome.COMMITTED if record.decision is Decision.COMMIT else Outcome.ABORTED):
+        yield from _against(record, part.name, outcome.value, known, log, report)
+    elif not part.ended_before:
+        # else the list was old: under load, coordinators end branches while a sweep runs
+        (report.committed if outcome is Outcome.COMMITTED else report.aborted).append((gtid.text, part.name))
     return True
-
-
-def _note(
-    record: Record, branch: Branch, outcome: Outcome, known: dict[Gtid, Record], log: DecisionLog, report: SweepReport
-) -> Flow[None]:
-    """Count what was done, and write down what should not be."""
-    expected = Outcome.COMMITTED if record.decision is Decision.COMMIT else Outcome.ABORTED
-    if outcome is not expected:
-        yield from _against(record, branch.participant, outcome.value, known, log, report)
-        return
-    ended = (record.gtid.text, branch.participant)
-    (report.committed if expected is Outcome.COMMITTED else report.aborted).append(ended)
 
 
 def _against(
@@ -260,7 +252,7 @@ def _all_committed(
             continue
         outcome = yield from _outcome(participant, branch)
         if outcome is Outcome.ABORTED:
-            yield from _note(record, branch, outcome, known, log, report)
+            yield from _against(record, branch.participant, outcome.value, known, log, report)
         elif outcome is not Outcome.COMMITTED:
             followed = False
             report.unknown.append((record.gtid.text, branch.participant))
@@ -287,7 +279,7 @@ def _none_committed(
         kept = record.branch(name)
         outcome = yield from _outcome(participant, kept or Branch(record.gtid, name))
         if outcome is Outcome.COMMITTED:
-            yield from _note(record, kept or Branch(record.gtid, name), outcome, known, log, report)
+            yield from _against(record, name, outcome.value, known, log, report)
         elif outcome is not Outcome.ABORTED and kept is not None and kept.token:
             followed = False
             report.unknown.append((record.gtid.text, name))

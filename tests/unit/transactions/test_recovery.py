@@ -89,6 +89,22 @@ def test_the_decided_follow_at_once(scene: Scene, decision: Decision, end: str) 
     assert scene.state(gtid) == f"{end} {end}"
 
 
+@pytest.mark.parametrize(("decision", "end"), [(Decision.COMMIT, "committed"), (Decision.ABORT, "rolled back")])
+def test_what_its_coordinator_ends_during_a_sweep_is_not_told_as_recovered(
+    scene: Scene, decision: Decision, end: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    gtid = scene.world.gtid(3600.0)
+    scene.prepared(gtid)
+    scene.decided(gtid, decision)
+    views = scene.views()
+    # after the list was made, and before recovery ends the branch
+    monkeypatch.setattr(views["a"], "fence", lambda _: scene.stores["a"].branches.update({gtid.text: end}))
+    report = scene.sweep(views)
+    assert scene.state(gtid) == f"{end} {end}"
+    assert report.committed + report.aborted == [(gtid.text, "b")]
+    assert (report.in_doubt, report.heuristic) == ([], [])
+
+
 def test_a_participant_that_was_down_for_an_hour_is_finished_when_it_returns(scene: Scene) -> None:
     gtid = scene.world.gtid()
     scene.prepared(gtid)
