@@ -1,9 +1,9 @@
 """The digest of a tree, version 2, by which members notice that their trees differ (DigestCalculator, AdHash).
 
-A node's digest is the CRC-32 of its path, data and persisted Stat; a tree's is the sum of its nodes', so that a change costs
-the nodes it touches and the order of changes does not matter. Apache's sum goes round at 2**64, which takes 2**32 nodes. The leader puts the digest that the
-tree will have into every transaction. Nodes below ``/zookeeper/`` count nothing, because members keep quota statistics
-each for itself; the access list is not part of it either.
+A node's digest is the CRC-32 of its path, data and persisted Stat. A tree's is the sum of its nodes', so that a change
+costs the nodes it touches and the order of changes does not matter. Apache's sum goes round at 2**64, which no tree of
+fewer than 2**32 nodes reaches. The leader puts the digest that the tree will have into every transaction. Nodes below
+``/zookeeper/`` count nothing, because members keep quota statistics each for itself; the access list is not part of it either.
 """
 
 import zlib
