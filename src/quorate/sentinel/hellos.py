@@ -39,18 +39,23 @@ class Hellos:
 
     def send(self, instance: Instance) -> None:
         """Tell one instance where we are and who the master is, once that is on disk: after a restart we must not say anything older."""
-        self._monitor.state.when_durable(lambda _problem: self._say(instance))
+        epochs = self._monitor.config.current_epoch, master_of(instance).config_epoch
+        self._monitor.state.when_durable(lambda _problem: self._say(instance, *epochs))
 
-    def _say(self, instance: Instance) -> None:
+    def _say(self, instance: Instance, current_epoch: int, config_epoch: int) -> None:
+        """The save covered these epochs. Newer ones may have come while it lasted."""
         config = self._monitor.config
         link = instance.link
         if link.muted:
             return
         master = master_of(instance)
+        if master.config_epoch != config_epoch:
+            self.send(instance)
+            return
         ip = config.announce_ip or link.local_address
         port = config.announce_port or (config.tls.port if config.tls.replication and config.tls.port else config.port)
         current = master.current
-        epoch = config.current_epoch if master.we_confirm else 0
+        epoch = current_epoch if master.we_confirm else 0
         text = (
             f"{ip},{port},{config.my_id},{epoch},"
             f"{master.name},{self._monitor.shown(current)},{current.port},{master.config_epoch}"
