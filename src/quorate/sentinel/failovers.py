@@ -145,6 +145,7 @@ class Failovers:
         replica.flags |= PROMOTED
         replica.polls = 0
         master.promoted = replica
+        master.promotion_ordered = False
         self.enter(master, SEND_SLAVEOF_NOONE)
         monitor.events.about(NOTICE, "+failover-state-send-slaveof-noone", replica)
         if monitor.switchover.possible(master):
@@ -168,6 +169,7 @@ class Failovers:
                 self.step_at(master, self._monitor.env.now() + POLL_FIRST * MILLISECOND, self.promote)
             return
         link.hold()
+        master.promotion_ordered = True
         orders.follow(self._monitor, replica, None)
         self._monitor.heartbeat.ask_info(replica)
         if master.failover_state != WAIT_PROMOTION:

@@ -282,6 +282,7 @@ class Master(Instance):
         "leader_epoch",
         "lost_votes",
         "promoted",
+        "promotion_ordered",
         "reboot_at",
         "replicas",
         "retry_at",
@@ -332,6 +333,8 @@ class Master(Instance):
         """The chosen replica while a failover is under way."""
         self.switched = False
         """In ``reconf_slaves``: the new address is announced already, and only replicas are still to be pointed to it."""
+        self.promotion_ordered = False
+        """We have told the chosen replica to become a master. A planned failover does so after the handover."""
         self.handover = ""
         """In a planned failover: by which command the old master gives up its role."""
         self.switched_at = 0

@@ -127,7 +127,12 @@ class Reports:
     def _claims_to_be_master(self, replica: RedisReplica, now: int) -> None:
         master = replica.master
         if replica.flags & PROMOTED:
-            if master.flags & FAILOVER_IN_PROGRESS and master.failover_state == WAIT_PROMOTION:
+            # if somebody else has promoted it during a handover, the old master may still take writes
+            if (
+                master.flags & FAILOVER_IN_PROGRESS
+                and master.failover_state == WAIT_PROMOTION
+                and master.promotion_ordered
+            ):
                 self._monitor.failovers.promoted(master, replica)
             return
         replica.in_step = False
