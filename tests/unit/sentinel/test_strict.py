@@ -298,3 +298,16 @@ def test_servers_that_never_save_are_failed_over_with_a_warning(
     scenario.until(lambda: scenario.world.leader() != FIRST, 2 * SECOND)
     goes_on(scenario)
     assert f"10.0.0.{FIRST if planned else FIRST + 1}:6379 cannot save its role ({error}" in caplog.text
+
+
+def test_an_operators_promotion_does_not_replace_the_handover() -> None:
+    """The leader cannot reach the old master, which goes on taking writes."""
+    scenario = Scenario(strict=True)
+    cut(scenario, 1, FIRST)
+    chosen(scenario, 1)
+    master = scenario.master(1)
+    assert master.promoted is not None
+    assert master.promoted.link.send(None, "REPLICAOF", "NO", "ONE")
+    scenario.monitor(1).heartbeat.ask_info(master.promoted)
+    scenario.until(lambda: master.config_epoch or not master.failover_state)
+    assert "+promoted-slave" not in scenario.told(1)
