@@ -55,7 +55,9 @@ def main() -> int:
     last_begins = time.monotonic() + 60 * arguments.minutes
     options = Options(arguments.rounds, arguments.seconds, arguments.warm_up, last_begins, sizes, partitions)
     machine = report.machine("Apache Kafka 4.4.0 with the Java options of its start script")
-    machine += f"; medians of up to {options.rounds} rounds, {options.seconds:g} s a load, after {options.warm_up:g} s of warm-up."
+    machine += f"; medians of up to {options.rounds} rounds, {options.seconds:g} s a load"
+    # only the loads warm Apache Kafka up
+    machine += f", after {options.warm_up:g} s of warm-up." if wanted[0] == "load" else ", without a warm-up."
     samples: dict[str, list[Sample]] = {}
     with tempfile.TemporaryDirectory(prefix="quorate-kafka-") as folder, ExitStack() as stack:
         subjects = {kind: stack.enter_context(Subject(kind, Path(folder))) for kind in arguments.kinds.split(",")}
