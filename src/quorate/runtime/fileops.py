@@ -41,8 +41,8 @@ class FileOperations:
         if kind is Write:
             assert isinstance(operation, Write)
             pieces = operation.data
-            if len(pieces) > FEW:
-                pieces = [b"".join(pieces)]
+            if not 0 < len(pieces) <= FEW:
+                pieces = [b"".join(pieces)]  # a write of no pieces still creates the file
             if operation.offset != self._run_end or operation.path != self._run_path or not self._run:
                 self.write_run()
                 self._run_path = operation.path

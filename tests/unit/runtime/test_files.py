@@ -115,6 +115,11 @@ def test_a_file_removed_and_made_anew_is_a_new_file(bench: Bench) -> None:
     assert bench.disk.list("") == ["f"]
 
 
+def test_a_write_of_no_pieces_creates_the_file(bench: Bench) -> None:
+    assert bench.run([Write("f", 0, []), Rename("f", "g")]) == [None]
+    assert bench.disk.size("g") == 0
+
+
 def test_allocated_bytes_are_zeros(bench: Bench) -> None:
     assert bench.run([Write("f", 0, [b"abc"]), Allocate("f", 100_000), Allocate("f", 10)]) == [None]
     assert bench.disk.read("f") == b"abc" + bytes(99_997)
