@@ -7,6 +7,7 @@ from typing import Any
 
 from quorate.errors import StorageError
 from quorate.kafka.log import Identity, LogDirectory, LogSettings, PartitionLog, Slice
+from quorate.kafka.log.schedule import Schedule
 from quorate.kafka.protocol import KafkaError
 from quorate.kafka.protocol.batches import Batch, Record, batches, build, check_crc, records
 from quorate.runtime.environment import Handler, Listener
@@ -71,6 +72,8 @@ class VirtualTime:
 class LogBench:
     """``values``: settings of every topic. ``failures``: why the directory failed."""
 
+    schedule = Schedule()
+
     def __init__(self, seed: int = 1, **values: Any) -> None:
         self.scheduler = Scheduler()
         self.files = VirtualFiles(Stream(seed, "files"), "data")
@@ -86,7 +89,9 @@ class LogBench:
         self.env = VirtualTime(self.scheduler, self._random.getrandbits(32))
         self.disk.open(lambda call: call())
         identity = Identity(1, "cluster", bytes(16))
-        self.directory = LogDirectory(self.env, self.disk, identity, self._settings, self.failures.append)
+        self.directory = LogDirectory(
+            self.env, self.disk, identity, self._settings, self.failures.append, schedule=self.schedule
+        )
         assert self.wait(self.directory.open) is None
         return self.directory
 

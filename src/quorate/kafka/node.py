@@ -36,6 +36,7 @@ from quorate.kafka.controller.observer import Observer
 from quorate.kafka.coordinators import Coordinators
 from quorate.kafka.log import Identity, LogDirectory, read_identity
 from quorate.kafka.log.identity import id_from, id_text
+from quorate.kafka.log.schedule import schedule_of
 from quorate.kafka.worlds import Worlds
 from quorate.runtime.environment import MILLISECOND, Environment, Listener
 from quorate.storage.disk import LogDisk
@@ -136,7 +137,7 @@ class Broker:
                 identity,
                 topics.log,
                 self._directory_failed(identity, folder),
-                retention_ms=config.get("log.retention.check.interval.ms"),
+                schedule=schedule_of(config.get),
                 clean=config.get("log.cleaner.enable"),
             )
             for disk, identity, folder in zip(node._log_disks, node._identities, config.log_dirs, strict=True)

@@ -10,6 +10,7 @@ from tests.support.logs import START_MS, LogBench, all_records, whole_batches
 from quorate.errors import StorageError
 from quorate.kafka.log.cleaner import clean_dirtiest
 from quorate.kafka.log.committed import read_committed
+from quorate.kafka.log.schedule import Schedule
 from quorate.kafka.log.volume import Steps
 from quorate.kafka.protocol.batches import CONTROL, DELETE_HORIZON, TRANSACTIONAL, Record, batches, build, records
 from quorate.storage.disk import Truncate
@@ -191,7 +192,7 @@ class Keys:
 
 @pytest.mark.parametrize("power", [False, True])
 def test_a_crash_in_the_midst_of_a_compaction_loses_nothing(power: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.kafka.log.directory._FIRST_MS", 0)
+    monkeypatch.setattr("tests.support.logs.LogBench.schedule", Schedule(initial_delay=0))
     for seed in range(20):
         keys = Keys(seed)
         if power:
@@ -214,7 +215,7 @@ def test_a_crash_in_the_midst_of_a_compaction_loses_nothing(power: bool, monkeyp
 
 def test_readers_are_not_disturbed(monkeypatch: pytest.MonkeyPatch) -> None:
     """They read while segments are replaced, and get whole batches in order."""
-    monkeypatch.setattr("quorate.kafka.log.directory._FIRST_MS", 0)
+    monkeypatch.setattr("tests.support.logs.LogBench.schedule", Schedule(initial_delay=0))
     for seed in range(20):
         keys = Keys(seed)
         for _ in range(40):
@@ -233,7 +234,7 @@ def test_readers_are_not_disturbed(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_topic_can_be_deleted_in_the_midst(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.kafka.log.directory._FIRST_MS", 0)
+    monkeypatch.setattr("tests.support.logs.LogBench.schedule", Schedule(initial_delay=0))
     for seed in range(20):
         keys = Keys(seed)
         for _ in range(20):

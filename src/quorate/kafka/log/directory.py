@@ -32,6 +32,7 @@ from quorate.kafka.log.names import (
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.producers import ProducerStates
 from quorate.kafka.log.retention import delete_old_segments
+from quorate.kafka.log.schedule import DEFAULT_SCHEDULE, Schedule
 from quorate.kafka.log.segment import Segment
 from quorate.kafka.log.settings import FOREVER, LogSettings
 from quorate.kafka.log.volume import Run, Steps, Volume
@@ -44,21 +45,13 @@ Offsets = dict[tuple[str, int], int]
 
 _METADATA_TOPIC: Final = "__cluster_metadata"
 """Kafka's controllers have their log among the others."""
-_HIGH_WATERMARKS_MS: Final = 5_000
-"""replica.high.watermark.checkpoint.interval.ms"""
-_CHECKPOINTS_MS: Final = 60_000
-"""log.flush.offset.checkpoint.interval.ms, and the same for start offsets"""
-_FIRST_MS: Final = 30_000
-"""Before retention and compaction look for the first time."""
-_CLEANER_MS: Final = 15_000
-"""log.cleaner.backoff.ms"""
 
 
 class LogDirectory:
     """``settings(topic)`` gives a topic's settings when its logs are opened. ``failed(reason)`` is called once, when the directory cannot be used any more: its logs
     then answer KAFKA_STORAGE_ERROR, and nothing more is written. Other directories go on.
 
-    ``retention_ms``: how often segments are looked for that are too old. ``clean``: whether topics are compacted.
+    ``schedule``: when the background jobs run. ``clean``: whether topics are compacted.
     """
 
     def __init__(
@@ -69,7 +62,7 @@ class LogDirectory:
         settings: Callable[[str], LogSettings],
         failed: Callable[[str], None],
         *,
-        retention_ms: int = 300_000,
+        schedule: Schedule = DEFAULT_SCHEDULE,
         clean: bool = True,
     ) -> None:
         """``identity``: written to ``meta.properties`` if the directory has none yet."""
@@ -83,7 +76,8 @@ class LogDirectory:
         self._volume.checkpoint_first = self._checkpoint_first
         self._volume.started = self._save_start_offsets
         self._settings = settings
-        self._retention_ms = retention_ms
+        self._schedule = schedule
+        self._volume.producer_expiration_ms = schedule.producer_expiration
         self._clean = clean
         self._high_watermarks = SmallFile(self._volume, HIGH_WATERMARKS)
         self._recovery_points = SmallFile(self._volume, RECOVERY_POINTS)
@@ -115,10 +109,13 @@ class LogDirectory:
             return
         self._opened = True
         done(None)
+        schedule = self._schedule
         for work, delay, interval in (
-            (self._save_high_watermarks, _HIGH_WATERMARKS_MS, _HIGH_WATERMARKS_MS),
-            (self._save_checkpoints, _CHECKPOINTS_MS, _CHECKPOINTS_MS),
-            (self.delete_old, _FIRST_MS, self._retention_ms),
+            (self._save_high_watermarks, schedule.high_watermarks, schedule.high_watermarks),
+            (self._save_recovery_points, schedule.recovery_points, schedule.recovery_points),
+            (self._save_start_offsets, schedule.start_offsets, schedule.start_offsets),
+            (self.delete_old, schedule.initial_delay, schedule.retention),
+            (self._expire_producers, schedule.initial_delay, schedule.producer_check),
         ):
             self._volume.run(self._repeat(work, delay, interval))
         if self._clean:
@@ -250,9 +247,8 @@ class LogDirectory:
                 partition.flush_written()
         self._high_watermarks.save(self._pack("high_watermark"))
 
-    def _save_checkpoints(self) -> None:
+    def _save_recovery_points(self) -> None:
         self._recovery_points.save(self._pack("recovery_point"))
-        self._save_start_offsets()
 
     def _save_start_offsets(self) -> None:
         self._start_offsets.save(self._pack("start_offset"))
@@ -276,18 +272,21 @@ class LogDirectory:
             yield self._volume.sleep(interval_ms)
 
     def delete_old(self) -> None:
-        """Segments that are over by now, and what is known of producers that have been silent for long."""
+        """Delete the segments that retention no longer keeps."""
         now = self._env.wall_ms()
         for partition in [*self.logs.values()]:
             if not partition.compacting:
                 delete_old_segments(partition, now)
-            partition.producers.expire(self._env.now() // MILLISECOND)
+
+    def _expire_producers(self) -> None:
+        for partition in self.logs.values():
+            partition.producers.expire(self._env.now() // MILLISECOND, self._schedule.producer_expiration)
 
     def _compact(self) -> Steps:
-        yield self._volume.sleep(_FIRST_MS)
+        yield self._volume.sleep(self._schedule.initial_delay)
         while self._volume.error is None:
             cleaned = yield from clean_dirtiest(self.logs, self._cleaned, self._env.wall_ms())
             if cleaned:
                 self._cleaned_offsets.save(pack_offsets(self._cleaned))
             else:
-                yield self._volume.sleep(_CLEANER_MS)
+                yield self._volume.sleep(self._schedule.cleaner_backoff)

@@ -35,7 +35,7 @@ from quorate.kafka.log.names import (
     path_of,
 )
 from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.producers import EXPIRATION_MS, ProducerStates
+from quorate.kafka.log.producers import ProducerStates
 from quorate.kafka.log.scanning import Scan, recover, reopen, restore_producers
 from quorate.kafka.log.segment import INDEX_ENTRY, TIME_ENTRY, Segment
 from quorate.kafka.log.settings import LogSettings
@@ -118,7 +118,7 @@ def load(volume: Volume, topic: str, partition: int, settings: LogSettings, know
             yield volume.flush(path)
     first = Scan(volume, segments[0].path, 0, segments[0].size)
     yield from first.next()
-    if first.batch is not None and first.batch.max_timestamp < volume.env.wall_ms() - EXPIRATION_MS:
+    if first.batch is not None and first.batch.max_timestamp < volume.env.wall_ms() - volume.producer_expiration_ms:
         producers.forgotten = True  # one that was silent since then would be in no snapshot
     epochs.cut_end(end)
     start = max(known.start_offset, segments[0].base)

@@ -8,13 +8,14 @@ from collections import deque
 from struct import Struct
 from typing import Final, NamedTuple
 
+from quorate.kafka.log.schedule import DEFAULT_SCHEDULE
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import Batch, records
 from quorate.kafka.protocol.checksum import crc32c
 from quorate.kafka.protocol.varints import Data
 
-EXPIRATION_MS: Final = 86_400_000
-"""producer.id.expiration.ms: a producer that was silent for so long is forgotten."""
+EXPIRATION_MS: Final = DEFAULT_SCHEDULE.producer_expiration
+"""The default of producer.id.expiration.ms: a producer that was silent for so long is forgotten."""
 KEPT: Final = 1000
 """So many producers, those that wrote last, outlive a restart whatever the clocks say. Kafka forgets them all when a broker's clock is set a day ahead, and then takes their batches twice."""
 
@@ -247,17 +248,17 @@ class ProducerStates:
                 state.next_sequence = (last + 1) & 0x7FFFFFFF
         return True
 
-    def expire(self, now_ms: int) -> None:
+    def expire(self, now_ms: int, expiration_ms: int = EXPIRATION_MS) -> None:
         """Forget who is silent for too long; to be called from time to time. ``now_ms``: of a clock that nobody sets."""
         silent = []
         for producer_id, state in self.states.items():
             if state.silent_since < 0:
                 state.silent_since = now_ms
-            elif state.silent_since <= now_ms - EXPIRATION_MS and state.transaction < 0:
+            elif state.silent_since <= now_ms - expiration_ms and state.transaction < 0:
                 silent.append(producer_id)
         self._forget(silent)
 
-    def expire_restored(self, wall_ms: int) -> None:
+    def expire_restored(self, wall_ms: int, expiration_ms: int) -> None:
         """Forget who was silent for too long before a restart, if more than ``KEPT`` have written since."""
         if len(self.states) <= KEPT:
             return
@@ -268,7 +269,7 @@ class ProducerStates:
             [
                 producer_id
                 for producer_id in newest[:-KEPT]
-                if self.states[producer_id].timestamp <= wall_ms - EXPIRATION_MS
+                if self.states[producer_id].timestamp <= wall_ms - expiration_ms
                 and self.states[producer_id].transaction < 0
             ]
         )
@@ -303,7 +304,7 @@ class ProducerStates:
         return _HEAD.pack(1, crc32c(content[_CRC_END:]), len(entries)) + content[_HEAD.size :]
 
 
-def unpack_producers(content: bytes, now_ms: int) -> ProducerStates | None:
+def unpack_producers(content: bytes, now_ms: int, expiration_ms: int = EXPIRATION_MS) -> ProducerStates | None:
     """The producers that were not silent for too long; None if the file is damaged."""
     if len(content) < _HEAD.size:
         return None
@@ -326,5 +327,5 @@ def unpack_producers(content: bytes, now_ms: int) -> ProducerStates | None:
         if transaction >= 0:
             found._open[transaction] = producer_id
     found._open = dict(sorted(found._open.items()))
-    found.expire_restored(now_ms)
+    found.expire_restored(now_ms, expiration_ms)
     return found

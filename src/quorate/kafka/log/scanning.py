@@ -131,7 +131,7 @@ def restore_producers(
         path = path_of(folder, snapshot, SNAPSHOT)
         if volume.disk.exists(path):
             content = yield volume.read(path, 0, volume.disk.size(path))
-            found = unpack_producers(content, volume.env.wall_ms())
+            found = unpack_producers(content, volume.env.wall_ms(), volume.producer_expiration_ms)
             if found is not None:
                 start = snapshot
                 break

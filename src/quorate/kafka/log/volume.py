@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from quorate.errors import StorageError
+from quorate.kafka.log.schedule import DEFAULT_SCHEDULE
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.runtime.environment import MILLISECOND, Environment
 from quorate.storage.disk import LogDisk, Operation
@@ -26,7 +27,17 @@ _MOST_CACHED: Final = 1 << 20
 class Volume:
     """``failed(reason)`` is called once, when the disk has failed. ``error``: what every log answers from then on."""
 
-    __slots__ = ("_cached", "_failed", "checkpoint_first", "disk", "env", "error", "indexes", "started")
+    __slots__ = (
+        "_cached",
+        "_failed",
+        "checkpoint_first",
+        "disk",
+        "env",
+        "error",
+        "indexes",
+        "producer_expiration_ms",
+        "started",
+    )
 
     def __init__(self, env: Environment, disk: LogDisk, failed: Callable[[str], None]) -> None:
         self.env = env
@@ -36,6 +47,8 @@ class Volume:
         self.indexes: OrderedDict[object, tuple[Any, Any]] = OrderedDict()
         """Saved index entries of segments that are read, the least recently used first."""
         self._cached = 0
+        self.producer_expiration_ms = DEFAULT_SCHEDULE.producer_expiration
+        """Set by the directory: ``producer.id.expiration.ms``."""
         self.started: Callable[[], None] = lambda: None
         """Set by the directory: a log starts later than before."""
         self.checkpoint_first: Callable[[], list[Operation]] = list

@@ -1,0 +1,36 @@
+"""When the background jobs of a log directory run."""
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+
+class Schedule(NamedTuple):
+    """Milliseconds. ``schedule_of`` names the broker setting behind each field; the defaults are Kafka's."""
+
+    initial_delay: int = 30_000
+    """Before the first run of retention and of the cleaner."""
+    retention: int = 300_000
+    cleaner_backoff: int = 15_000
+    high_watermarks: int = 5_000
+    recovery_points: int = 60_000
+    start_offsets: int = 60_000
+    producer_check: int = 600_000
+    producer_expiration: int = 86_400_000
+
+
+def schedule_of(get: Callable[[str], Any]) -> Schedule:
+    """The schedule that a broker's settings ask for. ``get`` is ``ServerConfig.get``."""
+    return Schedule(
+        initial_delay=get("log.initial.task.delay.ms"),
+        retention=get("log.retention.check.interval.ms"),
+        # Kafka allows 0 for these four, which would be a busy loop here
+        cleaner_backoff=max(1, get("log.cleaner.backoff.ms")),
+        high_watermarks=max(1, get("replica.high.watermark.checkpoint.interval.ms")),
+        recovery_points=max(1, get("log.flush.offset.checkpoint.interval.ms")),
+        start_offsets=max(1, get("log.flush.start.offset.checkpoint.interval.ms")),
+        producer_check=get("producer.id.expiration.check.interval.ms"),
+        producer_expiration=get("producer.id.expiration.ms"),
+    )
+
+
+DEFAULT_SCHEDULE = Schedule()
