@@ -62,7 +62,7 @@ class RegistryPart:
             config.address,
             members_env,
             config.curator,
-            lambda definition: env.secured(None, checking(definition)),
+            lambda definition, alpn: env.secured(None, checking(definition, alpn)),
             config.eureka.self_preservation,
             config.credentials,
             config.spring,

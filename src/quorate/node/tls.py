@@ -33,20 +33,32 @@ class _Named(ssl.SSLContext):
 
     name = ""
 
-    def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
-        return super().wrap_bio(*arguments, **{**options, "server_hostname": self.name or options["server_hostname"]})
+    def wrap_bio(
+        self,
+        incoming: ssl.MemoryBIO,
+        outgoing: ssl.MemoryBIO,
+        server_side: bool = False,
+        server_hostname: str | bytes | None = None,
+        session: ssl.SSLSession | None = None,
+    ) -> ssl.SSLObject:
+        return super().wrap_bio(incoming, outgoing, server_side, self.name or server_hostname, session)
 
 
-def checking(definition: Mapping[str, Any]) -> ssl.SSLContext:
-    """For a health check, as its ``definition`` wants it. The system's authorities are believed."""
-    return _checking(bool(definition.get("skip_verify")), str(definition.get("server_name") or ""))
+def checking(definition: Mapping[str, Any], alpn: str) -> ssl.SSLContext:
+    """The TLS context for a health check with this ``definition``. It trusts the system's authorities.
+
+    ``alpn``: the application protocol to offer in the handshake; empty for none.
+    """
+    return _checking(bool(definition.get("skip_verify")), str(definition.get("server_name") or ""), alpn)
 
 
 @lru_cache(64)
-def _checking(skip_verify: bool, name: str) -> ssl.SSLContext:
+def _checking(skip_verify: bool, name: str, alpn: str) -> ssl.SSLContext:
     context = _Named(ssl.PROTOCOL_TLS_CLIENT)
     context.name = name
     context.load_default_certs()
+    if alpn:
+        context.set_alpn_protocols([alpn])
     if skip_verify:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

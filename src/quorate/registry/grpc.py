@@ -10,6 +10,8 @@ from typing import Final
 from quorate.binary import INT
 from quorate.runtime.environment import MILLISECOND, Connection, Environment, Timer
 
+ALPN: Final = "h2"
+"""gRPC servers close a TLS connection that does not negotiate HTTP/2 (RFC 9113, 3.2)."""
 _PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _FRAME: Final = Struct(">IBI")
 """The length in the upper 24 bits and the type in the lower 8 of the first number, flags, stream (RFC 9113, 4.1)."""

@@ -8,7 +8,7 @@ from urllib.parse import urljoin, urlsplit
 
 from quorate.consul.parameters import go_duration
 from quorate.registry.exchange import Exchange
-from quorate.registry.grpc import GrpcCheck
+from quorate.registry.grpc import ALPN, GrpcCheck
 from quorate.registry.records import CRITICAL, GRPC, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
 from quorate.runtime.environment import MILLISECOND, Connection, Environment, Timer
 
@@ -22,8 +22,10 @@ _REDIRECTS: Final = (301, 302, 303, 307, 308)
 _PHRASES: Final = {status.value: status.phrase for status in HTTPStatus}
 _HEADERS: Final = {"User-Agent": "Quorate Health Check", "Accept": "text/plain, text/*, */*"}
 
-Secured = Callable[[Mapping[str, Any]], Environment]
-"""The environment whose connections have TLS, by a check's ``definition``: ``skip_verify``, ``server_name``."""
+Secured = Callable[[Mapping[str, Any], str], Environment]
+"""The environment whose connections have TLS, by a check's ``definition``: ``skip_verify``, ``server_name``.
+
+The second argument is the ALPN protocol to offer, or empty."""
 Report = Callable[[Key, str, str, str], None]
 """Gets the record's key, the check's id, its status and output."""
 
@@ -140,7 +142,7 @@ class _Probe:
             else:
                 tls = bool(check.definition.get("tls"))
                 address, _, service = check.target.partition("/")
-                secured = self._probes.secured(check.definition) if tls else env
+                secured = self._probes.secured(check.definition, ALPN) if tls else env
                 told = partial(self._connected, "gRPC check")
                 self._running = GrpcCheck(
                     secured, _address(f"//{address}", 0), service, "https" if tls else "http", self._timeout, told
@@ -184,7 +186,7 @@ class _Probe:
             raise ValueError("expected a URL that begins with http:// or https://")
         secure = parts.scheme == "https"
         definition = self.check.definition
-        env = self._probes.secured(definition) if secure else self._probes.env
+        env = self._probes.secured(definition, "") if secure else self._probes.env
         given = {name: ",".join(values) for name, values in definition.get("header", {}).items()}
         headers = {**{name: value for name, value in _HEADERS.items() if name not in given}, **given}
         target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")

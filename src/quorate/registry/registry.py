@@ -85,7 +85,7 @@ class Registry:
         self._following = Following(self.catalogue, self.members, self._offset)
         self._ensemble.follow(ROOT, self._found)
         self.runs_scripts = script is not None
-        probes = Probes(env, secured or (lambda _: env), self._probed, script)
+        probes = Probes(env, secured or (lambda definition, alpn: env), self._probed, script)
         self.health = Health(
             env,
             self.catalogue,

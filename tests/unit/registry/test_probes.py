@@ -32,7 +32,7 @@ def results(check: Check, count: int, serve: Callable[[AsyncioEnvironment], Any]
         found: asyncio.Queue[tuple[str, str]] = asyncio.Queue()
         probes = Probes(
             env,
-            lambda how: env.secured(None, checking(how)),
+            lambda how, alpn: env.secured(None, checking(how, alpn)),
             lambda *told: found.put_nowait((told[2], told[3])),
             partial(Script, env.loop),
         )
