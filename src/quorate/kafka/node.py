@@ -3,12 +3,12 @@
 It does no I/O of its own: ``node.kafka`` gives it real disks and connections, ``simulation.kafka`` virtual ones.
 """
 
-from collections.abc import Callable, Sequence
-from hashlib import blake2b
+from collections.abc import Callable, Mapping
+from functools import partial
 from logging import getLogger
 from typing import TYPE_CHECKING
 
-from quorate.errors import QuorateError, StorageError, UsageError
+from quorate.errors import QuorateError, StorageError
 from quorate.kafka.admin.access import AccessApis
 from quorate.kafka.admin.altering import AlteringApis
 from quorate.kafka.admin.clients import ClientApis
@@ -34,12 +34,11 @@ from quorate.kafka.controller.lifecycle import Lifecycle, Registration
 from quorate.kafka.controller.member import ControllerMember
 from quorate.kafka.controller.observer import Observer
 from quorate.kafka.coordinators import Coordinators
-from quorate.kafka.log import Identity, LogDirectory, read_identity
-from quorate.kafka.log.identity import id_from, id_text
+from quorate.kafka.folders import Disks, Folder, Folders
+from quorate.kafka.log import LogDirectory
 from quorate.kafka.log.schedule import schedule_of
 from quorate.kafka.worlds import Worlds
 from quorate.runtime.environment import MILLISECOND, Environment, Listener
-from quorate.storage.disk import LogDisk
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
@@ -49,15 +48,14 @@ log = getLogger(__name__)
 _SHUTDOWN_TIME = 5_000 * MILLISECOND
 """For so long a broker that stops waits until others lead what it led. Nobody may be left to lead when a whole cluster stops."""
 
-Disks = Callable[[str], LogDisk]
-"""Gives a disk on a folder, which is made if it is missing; another one at each call, so that what is submitted to one does not wait for the other."""
-
 
 class KafkaNode:
     """Construction recovers the metadata; ``start`` the logs, and then it serves.
 
     ``failed(reason)`` is called when the node must stop. ``ready()`` is called when the broker may serve, and again after each time that it was fenced and when another
     controller leads; for a node that is a controller only, when a controller leads. Raises UsageError, StorageError, CorruptionError.
+
+    ``unusable``: log directories that the process could not create or lock, with the reasons. They start offline.
     """
 
     def __init__(
@@ -68,6 +66,7 @@ class KafkaNode:
         failed: Callable[[str], None],
         ready: Callable[[], None] = lambda: None,
         worlds: Worlds | None = None,
+        unusable: Mapping[str, str] | None = None,
     ) -> None:
         self.env = env
         self.worlds = worlds or Worlds(env)
@@ -75,18 +74,17 @@ class KafkaNode:
         self.config = config
         self._failed = failed
         self._ready = ready
-        self._log_disks = [disks(folder) for folder in config.log_dirs]
-        self._identities = _identities(env, config, self._log_disks)
-        cluster_id = self._identities[0].cluster_id
+        self.folders = Folders(env, disks, config, unusable or {})
+        cluster_id = self.folders.cluster_id
         self.broker: Broker | None = None
         self.metadata: ControllerMember | Observer
-        if config.controller:
+        if self.folders.metadata is not None:
             self.metadata = ControllerMember(
                 self.worlds.controllers,
                 disks,
                 config,
                 cluster_id,
-                self._identities[0].directory_id,
+                self.folders.metadata.identity.directory_id,
                 failed,
                 self._role_changed,
             )
@@ -103,6 +101,7 @@ class KafkaNode:
 
     def start(self) -> None:
         """Raises UsageError if a port is unavailable; StorageError, CorruptionError."""
+        self.folders.format_metadata_folder(self._failed)
         self.metadata.start()
         if self.broker is not None:
             self.broker.start()
@@ -129,18 +128,21 @@ class Broker:
         self.config = config
         self._node = node
         self._listeners: list[Listener] = []
+        self._unconfirmed: list[Callable[[], None]] = []
+        """Callbacks of ``_confirm`` from directories that opened before the others."""
         topics = TopicConfigs(config, metadata.image)
         self.directories = [
             LogDirectory(
                 env,
-                disk,
-                identity,
+                folder.disk,
+                folder.identity,
                 topics.log,
-                self._directory_failed(identity, folder),
+                partial(self._directory_failed, folder),
+                confirm=self._confirm,
                 schedule=schedule_of(config.get),
                 clean=config.get("log.cleaner.enable"),
             )
-            for disk, identity, folder in zip(node._log_disks, node._identities, config.log_dirs, strict=True)
+            for folder in node.folders.logs
         ]
         self.replicas = Replicas(
             env,
@@ -170,7 +172,9 @@ class Broker:
             self.coordinators.handlers(),
             DescribingApis(config, metadata.image).handlers(),
             AlteringApis(config.node_id, metadata.image, metadata.controllers).handlers(),
-            StorageApis(self.replicas, config.log_dirs, lambda number: node._log_disks[number].room()).handlers(),
+            StorageApis(
+                self.replicas, config.log_dirs, lambda number: node.folders.logs[number].disk.room()
+            ).handlers(),
             ClientApis(metadata.image).handlers(),
         ):
             self.dispatcher.add(handlers)
@@ -202,20 +206,22 @@ class Broker:
     def start(self) -> None:
         left = len(self.directories)
 
-        def opened(error: StorageError | None) -> None:
+        def opened(directory: LogDirectory, error: StorageError | None) -> None:
             nonlocal left
             if error is not None:
-                self._node._failed(str(error))
-                return
+                directory.fail(error)
             left -= 1
-            if not left:
+            if not left and self.replicas.places.online():
                 try:
                     self._serve()
                 except QuorateError as problem:
                     self._node._failed(str(problem))
 
-        for directory in self.directories:
-            directory.open(opened)
+        for directory, folder in zip(self.directories, self._node.folders.logs, strict=True):
+            if folder.failure:
+                opened(directory, StorageError(folder.failure))
+            else:
+                directory.open(partial(opened, directory))
 
     def _serve(self) -> None:
         """Raises UsageError if a port is unavailable."""
@@ -227,13 +233,15 @@ class Broker:
             self._listeners.append(bound)
             host, port = listener.advertised or (listener.host, listener.port)
             endpoints[listener.name] = Endpoint(host, port or bound.address[1], listener.protocol)
+        online = self.replicas.places.online()
         registration = Registration(
             config.node_id,
             self._node.metadata.image.cluster_id,
             endpoints,
             config.rack,
-            [directory.identity.directory_id for directory in self.directories],
-            min(directory.broker_epoch for directory in self.directories),
+            [directory.identity.directory_id for directory in online],
+            min(directory.broker_epoch for directory in online),
+            max(directory.metadata_offset for directory in online),
         )
         self.lifecycle = Lifecycle(
             self.env,
@@ -245,20 +253,28 @@ class Broker:
             self._node._failed,
         )
         self.lifecycle.start()
+        while self._unconfirmed:
+            self._confirm(self._unconfirmed.pop())
 
     def _unfenced(self) -> None:
         self.connections.serve()
         self._node._ready()
 
-    def _directory_failed(self, identity: Identity, folder: str) -> Callable[[str], None]:
-        def failed(reason: str) -> None:
-            log.error("the log directory %s cannot be used any more: %s", folder, reason)
-            if len(self.directories) == 1 or self.lifecycle is None:
-                self._node._failed(reason)
-            else:
-                self.lifecycle.directory_failed(identity.directory_id)
+    def _confirm(self, done: Callable[[], None]) -> None:
+        """Call ``done`` when all logs have the settings that were committed before this call. Needs a quorum."""
+        if self.lifecycle is None:
+            self._unconfirmed.append(done)
+        else:
+            self.lifecycle.confirm(partial(self.replicas.when_settled, done))
 
-        return failed
+    def _directory_failed(self, folder: Folder, reason: str) -> None:
+        log.error("the log directory %s cannot be used any more: %s", folder.path, reason)
+        if not self.replicas.places.online():
+            self._node._failed(reason)
+        elif self.lifecycle is not None:
+            self.lifecycle.directory_failed(folder.identity.directory_id)
+            # later, because the failure may be found in the middle of a replica's work
+            self.env.call_soon(self.replicas.drop_offline)
 
     def stop(self, stopped: Callable[[], None]) -> None:
         if self.lifecycle is None:
@@ -273,6 +289,7 @@ class Broker:
             listener.close()
         if self.lifecycle is not None:
             self.lifecycle.stop()
+        self.replicas.places.end_moves()
         self.coordinators.stop()
         self.fetchers.stop()
         self.replicas.stop()
@@ -290,28 +307,3 @@ class Broker:
 
         for directory in self.directories:
             directory.close(epoch, closed)
-
-
-def _identities(env: Environment, config: "ServerConfig", disks: Sequence[LogDisk]) -> list[Identity]:
-    """What the log directories say of themselves; new ones join the others. Raises UsageError, StorageError."""
-    found = [read_identity(disk) for disk in disks]
-    clusters = {identity.cluster_id for identity in found if identity is not None}
-    for identity, folder in zip(found, config.log_dirs, strict=True):
-        if identity is not None and identity.node_id != config.node_id:
-            raise UsageError(f"{folder}: it belongs to node {identity.node_id}, and node.id is {config.node_id}")
-    if len(clusters) > 1:
-        raise UsageError(f"log.dirs belong to several clusters: {', '.join(sorted(clusters))}")
-    cluster_id = clusters.pop() if clusters else config.cluster_id or _new_cluster(config)
-    if config.cluster_id not in ("", cluster_id):
-        raise UsageError(f"{config.log_dirs[0]} belongs to the cluster {cluster_id}, and not to {config.cluster_id}")
-    try:
-        id_from(cluster_id)
-    except ValueError as error:
-        raise UsageError(f"the cluster's id: {error}") from None
-    return [identity or Identity(config.node_id, cluster_id, env.random.randbytes(16)) for identity in found]
-
-
-def _new_cluster(config: "ServerConfig") -> str:
-    """The id of a cluster that nobody formatted: all its nodes find the same one."""
-    voters = ",".join(sorted(f"{host}:{port}" for host, port in config.voters.values()))
-    return id_text(blake2b(voters.encode(), digest_size=16).digest())

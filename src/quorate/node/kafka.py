@@ -47,7 +47,9 @@ class KafkaProcess:
         self._env = env
         self._config = config
         self._disks: list[FileDisk] = []
-        self._locks = [lock(folder) for folder in dict.fromkeys((*config.log_dirs, config.metadata_dir))]
+        self._unusable: dict[str, str] = {}
+        """Log directories that cannot be created or locked, with the reasons."""
+        self._locks = self._lock_folders()
         shutil.rmtree(f"{config.metadata_dir}/{kafkaoffers.FOLDER}", ignore_errors=True)
         self._serves = False
         self._metrics: Listener | None = None
@@ -55,7 +57,7 @@ class KafkaProcess:
         config.security.source = self._keys
         try:
             self._worlds = _worlds(env, config)
-            self.node = KafkaNode(env, self._disk, config, self._fail, self._ready, self._worlds)
+            self.node = KafkaNode(env, self._disk, config, self._fail, self._ready, self._worlds, self._unusable)
             if config.metrics is not None:
                 self._serve_metrics(*config.metrics)
             self.node.start()
@@ -65,9 +67,31 @@ class KafkaProcess:
             self._close()
             raise
 
+    def _lock_folders(self) -> list[int]:
+        """Raises UsageError if a folder is named twice, is in use, or is unusable and the node needs it."""
+        config = self._config
+        names: dict[str, str] = {}
+        for folder in config.log_dirs:
+            path = os.path.realpath(folder)
+            if path in names:
+                raise UsageError(f"{config.file}: log.dirs names one folder twice: {names[path]} and {folder}")
+            names[path] = folder
+        config.metadata_dir = names.setdefault(os.path.realpath(config.metadata_dir), config.metadata_dir)
+        locks = []
+        for folder in names.values():
+            try:
+                locks.append(lock(folder))
+            except UsageError as error:
+                self._unusable[folder] = str(error)
+                needed = config.controller and folder == config.metadata_dir
+                if needed or isinstance(error, UnavailableError) or self._unusable.keys() >= set(config.log_dirs):
+                    raise
+        return locks
+
     def _disk(self, folder: str) -> FileDisk:
         try:
-            os.makedirs(folder, exist_ok=True)
+            if folder not in self._unusable:
+                os.makedirs(folder, exist_ok=True)
         except OSError as error:
             raise UsageError(f"{folder}: {unusable(folder, error)}") from None
         disk = FileDisk(folder, self._env.loop)

@@ -38,8 +38,10 @@ class StorageApis:
         results = []
         for number, path in enumerate(self._paths):
             try:
-                room = self._room(number)
+                room = None if self._replicas.places.all[number].offline else self._room(number)
             except StorageError:
+                room = None
+            if room is None:
                 results.append({"error_code": ErrorCode.KAFKA_STORAGE_ERROR, "log_dir": path, "topics": []})
                 continue
             by_topic: dict[str, list[Message]] = {}
@@ -87,6 +89,8 @@ class StorageApis:
             raise KafkaError(ErrorCode.LOG_DIR_NOT_FOUND)
         places = self._replicas.places
         target = places.all[self._paths.index(path)]
+        if target.offline:
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR)
         replica = self._replicas.find(topic, partition)
         if replica is not None:
             places.move(replica, target)

@@ -4,7 +4,8 @@ The controllers must know it: when a directory fails, they move what was led fro
 another id.
 
 A replica moves as it would to another broker: a second log in the other directory follows the first one, by offsets and epochs. When it has all, the partition is not served for as long as
-the last writes take, and then the second log is the replica's. A crash in between leaves two logs; the longer one is kept.
+the last writes take, and then the second log is the replica's. A crash in between leaves two logs; the longer one is used,
+and the other one is set aside.
 """
 
 from collections.abc import Callable, Sequence
@@ -15,9 +16,12 @@ from quorate.errors import StorageError
 from quorate.kafka.broker.replica import PartitionReplica
 from quorate.kafka.controller.metadata import Controllers
 from quorate.kafka.log import LogDirectory, PartitionLog, Slice
+from quorate.kafka.log.identity import id_text
+from quorate.kafka.log.names import METADATA
 from quorate.kafka.log.volume import Steps
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.kafka.replication.state import PartitionState
+from quorate.kafka.protocol.schema import ZERO_UUID
+from quorate.kafka.replication.state import LOST, MIGRATING, UNASSIGNED, PartitionState
 from quorate.runtime.environment import MILLISECOND
 
 if TYPE_CHECKING:
@@ -42,6 +46,8 @@ class Directories:
         self.moves: dict[Key, Move] = {}
         self.wanted: dict[Key, LogDirectory] = {}
         """Where replicas shall be that this broker does not have yet: a reassignment names their directories before they are made."""
+        self.deleted_topics: set[bytes] = set()
+        """Ids of topics whose deletion this process has seen in the metadata, until their logs are deleted."""
         self._untold: dict[Key, bytes] = {}
         """Directory ids that the controllers do not know yet."""
         self._telling = False
@@ -49,38 +55,87 @@ class Directories:
     def of(self, found: PartitionLog) -> LogDirectory | None:
         return next((each for each in self.all if each.logs.get((found.topic, found.partition)) is found), None)
 
-    def open(self, topic: str, partition: int, topic_id: bytes) -> PartitionLog:
-        """The partition's log, a new one if there is none. Raises KafkaError."""
+    def online(self) -> list[LogDirectory]:
+        """The directories that have not failed."""
+        return [each for each in self.all if not each.offline]
+
+    def is_offline(self, state: PartitionState) -> bool:
+        """Whether the metadata places this broker's replica in a directory that may be one of the failed ones.
+
+        The id of a directory that failed before its ``meta.properties`` was read is unknown, so any unknown id counts.
+        """
+        assigned, online = state.directory_of(self._replicas.broker), self.online()
+        known = (MIGRATING, UNASSIGNED, LOST, *(each.identity.directory_id for each in online))
+        return len(online) < len(self.all) and assigned not in known
+
+    def open(self, topic: str, partition: int, topic_id: bytes, state: PartitionState) -> PartitionLog:
+        """The partition's log, a new one if there is none. Other logs of that name are deleted or set aside.
+
+        Raises:
+            KafkaError: KAFKA_STORAGE_ERROR if the replica is in a failed directory. An empty log must not replace it.
+        """
         key = (topic, partition)
-        for each in self.all:
-            if key in each.logs and each.logs[key].topic_id != topic_id:
-                each.delete(each.logs[key])
-        found = [each for each in self.all if key in each.logs]
+        self.discard(key, keep=topic_id)
+        found = [each for each in self.online() if key in each.logs]
+        failed = next((each for each in self.all if each.offline and key in each.logs), None)
+        if failed is not None and not found:
+            self._report(key, failed.identity.directory_id, state)
+        if self.is_offline(state) or not self.online() or (failed is not None and not found):
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "its log directory has failed")
         found.sort(key=lambda each: each.logs[key].end_offset)
         for shorter in found[:-1]:
-            log.warning("%s-%d is in two log directories: the move of it was cut short", topic, partition)
-            shorter.delete(shorter.logs[key])
+            reason = "another log directory has a copy that is at least as long, as after an interrupted move"
+            shorter.set_aside(shorter.logs[key], reason)
         if found:
             return found[-1].logs[key]
-        directory = self.wanted.pop(key, None) or min(self.all, key=lambda each: len(each.logs))
+        directory = self.wanted.pop(key, None)
+        if directory is None or directory.offline:
+            directory = min(self.online(), key=lambda each: len(each.logs))
         return directory.create(topic, partition, topic_id)
 
-    def discard(self, key: Key) -> None:
-        """The broker has no replica of the partition any more."""
+    def discard(self, key: Key, keep: bytes | None = None) -> None:
+        """Give up the logs of this name, except those whose topic id is ``keep``.
+
+        A log is deleted only if this process saw the metadata delete its topic. Any other log is set aside, because
+        the metadata may be what is wrong.
+        """
+        topic = self._replicas.image.topics.get(key[0])
         for each in self.all:
-            if key in each.logs:
-                each.delete(each.logs[key])
+            found = each.logs.get(key)
+            if found is None or found.topic_id == keep:
+                continue
+            if found.topic_id in self.deleted_topics:
+                each.delete(found)
+            elif found.topic_id == ZERO_UUID:
+                each.set_aside(found, f"its {METADATA} is missing or damaged")
+            elif topic is None:
+                each.set_aside(found, "the cluster's metadata has no such topic")
+            elif topic.id != found.topic_id:
+                ids = f"{id_text(found.topic_id)}, expected {id_text(topic.id)}"
+                each.set_aside(found, f"its {METADATA} has the topic id {ids}")
+            else:
+                each.set_aside(found, "the cluster's metadata does not assign the partition to this broker")
+
+    def delete(self, found: PartitionLog) -> None:
+        """Delete a replica that this process served, and its copy if it moves: the metadata has taken it away."""
+        move = self.moves.get((found.topic, found.partition))
+        if move is not None:
+            move.end()
+        directory = self.of(found)
+        if directory is not None:
+            directory.delete(found)
 
     # ---- what the controllers know
 
     def placed(self, replica: PartitionReplica, state: PartitionState) -> None:
         """A replica that this broker has, as the metadata has it."""
         directory = self.of(replica.log)
-        if directory is None:
-            return
-        known = dict(zip(state.replicas, state.directories, strict=False)).get(self._replicas.broker)
-        if known != directory.identity.directory_id:
-            self._untold[replica.log.topic, replica.log.partition] = directory.identity.directory_id
+        if directory is not None:
+            self._report((replica.log.topic, replica.log.partition), directory.identity.directory_id, state)
+
+    def _report(self, key: Key, directory: bytes, state: PartitionState) -> None:
+        if state.directory_of(self._replicas.broker) != directory:
+            self._untold[key] = directory
             self._tell()
 
     def _tell(self) -> None:
@@ -120,6 +175,11 @@ class Directories:
         self._controllers.request(Api.ASSIGN_REPLICAS_TO_DIRS, message, answered, _TIMEOUT)
 
     # ---- moves
+
+    def end_moves(self) -> None:
+        """Give up all moves, so that a clean stop leaves no partial copy."""
+        for move in [*self.moves.values()]:
+            move.end()
 
     def move(self, replica: PartitionReplica, target: LogDirectory) -> None:
         """Begin to move; a move to the directory where the replica is ends another one. Raises KafkaError."""
@@ -174,10 +234,13 @@ class Move:
         if self._over:
             return
         source, copy = self.source, self.copy
-        if source.gone or (self._replica.gone and not self._detached):
+        if source.gone or copy.gone or (self._replica.gone and not self._detached):
             self.end()
             return
         try:
+            for each in (source, copy):
+                if each.volume.error is not None:
+                    raise each.volume.failure()
             self._cut()
         except KafkaError as error:
             self._failed(error)
@@ -210,9 +273,13 @@ class Move:
 
     def _switch(self) -> None:
         source, copy = self.source, self.copy
-        self._finish()
         copy.high_watermark = source.high_watermark
-        copy.delete_before(source.start_offset)
+        try:
+            copy.delete_before(source.start_offset)
+        except KafkaError as error:
+            self._failed(error)
+            return
+        self._finish()
         directory = self._places.of(source)
         if directory is not None:
             directory.delete(source)

@@ -4,7 +4,6 @@ A topic that a client asks for and that may be made (``auto.create.topics.enable
 again; ours saves it that wait.
 """
 
-from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from quorate.kafka.broker.creating import Creator
@@ -126,7 +125,7 @@ class MetadataApis:
             "leader_epoch": state.leader_epoch,
             "replica_nodes": state.replicas,
             "isr_nodes": state.isr,
-            "offline_replicas": _offline(image, state.replicas),
+            "offline_replicas": _offline(image, state),
         }
 
     # ---- DescribeCluster
@@ -217,5 +216,10 @@ def endpoint(broker: BrokerInfo, listener: str) -> tuple[int, str, int, str | No
     return broker.id, there.host, there.port, broker.rack
 
 
-def _offline(image: Image, replicas: Sequence[int]) -> list[int]:
-    return [broker for broker in replicas if broker not in image.brokers or image.brokers[broker].fenced]
+def _offline(image: Image, state: PartitionState) -> list[int]:
+    """The replicas whose broker is fenced or unknown, or whose log directory has failed."""
+    return [
+        replica
+        for replica in state.replicas
+        if (broker := image.brokers.get(replica)) is None or broker.fenced or not broker.is_online(state)
+    ]

@@ -21,6 +21,7 @@ from quorate.runtime.environment import MILLISECOND, Environment, Timer
 log = getLogger(__name__)
 
 _ALTER_TIMEOUT = 30_000 * MILLISECOND
+_SETTLE_POLL = 50 * MILLISECOND
 _AT_ONCE = 32
 """Partitions that are brought up to the metadata in one turn of the loop: some milliseconds of work."""
 
@@ -95,8 +96,11 @@ class Replicas:
 
     def _missing(self, topic: str, partition: int, replica: PartitionReplica | None) -> PartitionReplica:
         """Raises KafkaError: why there is none."""
-        if replica is None and self.image.partition(topic, partition) is None:
+        state = self.image.partition(topic, partition)
+        if replica is None and state is None:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+        if replica is None and state is not None and self.places.is_offline(state):
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR)
         raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
     # ---- the metadata
@@ -104,10 +108,12 @@ class Replicas:
     def metadata_changed(self, image: Image, delta: Delta) -> None:
         """Nothing is done before this process is in the image: until then the controller may take it for the one that ran here before, and think that it still has
         all that one had."""
+        self.places.deleted_topics.update(delta.deleted)
+        if not (self._registered or self._is_registered()):
+            return
+        for directory in self.places.all:
+            directory.metadata_offset = max(directory.metadata_offset, image.offset)
         if not self._registered:
-            own = image.brokers.get(self.broker)
-            if own is None or own.epoch != self.broker_epoch():
-                return
             self._registered = True
             self._replace(image)
             return
@@ -128,6 +134,24 @@ class Replicas:
         for type_, name in delta.configs:
             self._settings_changed(name if type_ == TOPIC else None)
 
+    def _is_registered(self) -> bool:
+        own = self.image.brokers.get(self.broker)
+        return own is not None and own.epoch == self.broker_epoch()
+
+    def when_settled(self, done: Callable[[], None]) -> None:
+        """Call ``done`` when every log belongs to a replica and has the image's settings; never after ``stop``."""
+        if self._stopped:
+            return
+        if self._registered and not self._due and not self._detached:
+            done()
+        else:
+            self.env.call_at(self.env.now() + _SETTLE_POLL, lambda: self.when_settled(done))
+
+    def drop_offline(self) -> None:
+        """Stop serving and fetching the replicas in failed log directories. Their files stay."""
+        for replica in [each for each in self.all.values() if each.log.volume.error is not None]:
+            self._drop(replica, KafkaError(ErrorCode.KAFKA_STORAGE_ERROR))
+
     def _replace(self, image: Image) -> None:
         """The image is another one: compare everything."""
         self.traffic.keep(image.topics)
@@ -146,6 +170,8 @@ class Replicas:
         for key in [*islice(due, _AT_ONCE)]:
             if key in due:
                 self._update(key)
+        if not due and not self._detached:
+            self.places.deleted_topics.clear()
 
     def _later(self) -> None:
         self._scheduled = False
@@ -168,6 +194,10 @@ class Replicas:
         replica = self.all.get(key)
         if replica is not None:
             self._drop(replica, KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
+            topic = self.image.topic_ids.get(replica.log.topic_id)
+            if self._is_registered() and (topic is None or self.broker not in topic.partitions[key[1]].replicas):
+                # the metadata that gave the replica to this process has taken it away
+                self.places.delete(replica.log)
         self.places.discard(key)
 
     def detach(self, replica: PartitionReplica) -> None:
@@ -204,7 +234,8 @@ class Replicas:
             try:
                 replica = self._open(topic, number, attached)
             except KafkaError as error:
-                log.error("%s-%d has no replica here: %s", topic.name, number, error)
+                # the failure of the directory was logged once, and this repeats at each change of the partition
+                log.info("%s-%d has no replica here: %s", topic.name, number, error)
                 return
         self._become(replica, state)
 
@@ -215,7 +246,7 @@ class Replicas:
 
     def _open(self, topic: Topic, number: int, partition: Partition | None) -> PartitionReplica:
         """Raises KafkaError."""
-        found = self.places.open(topic.name, number, topic.id)
+        found = self.places.open(topic.name, number, topic.id, topic.partitions[number])
         settings = self._settings(topic.name)
         found.settings = settings.log
         if partition is None:

@@ -3,11 +3,11 @@
 A fenced broker leads nothing and is in no ISR. Each of these functions adds the records to a :class:`Draft`; those that answer a request return the answer.
 """
 
-from quorate.kafka.controller.changes import LOST, MIGRATING, UNASSIGNED
 from quorate.kafka.controller.draft import Draft
 from quorate.kafka.controller.image import BrokerInfo, Topic
 from quorate.kafka.controller.replay import PROTOCOLS
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
+from quorate.kafka.replication.state import LOST, MIGRATING, UNASSIGNED
 
 FENCE, UNFENCE = 1, -1
 SHUTTING_DOWN = 1
@@ -26,6 +26,9 @@ def register(draft: Draft, request: Message) -> Message:
             ErrorCode.INCONSISTENT_CLUSTER_ID,
             f"Expected cluster ID {image.cluster_id}, but got cluster ID {request['cluster_id']}",
         )
+    if request["seen_metadata_offset"] > image.offset:
+        # The controllers have lost metadata, or run on a backup. Their topics and settings would destroy newer data.
+        raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE, f"Broker {id_} has seen newer metadata than the controllers.")
     known = image.brokers.get(id_)
     same = known is not None and known.incarnation == incarnation
     if known is not None and not same and draft.has_session(id_):
@@ -109,21 +112,16 @@ def begin_shutdown(draft: Draft, broker: BrokerInfo) -> None:
     draft.move(lambda state: broker.id in state.isr, gone=broker.id)
 
 
-def lose_directories(draft: Draft, broker: BrokerInfo, lost: list[bytes]) -> None:
-    """Some of its log directories have failed: others take over what was there."""
+def lose_directories(draft: Draft, broker: BrokerInfo, lost: list[bytes]) -> bool:
+    """Some of its log directories have failed: others take over what was there. False if that was known already."""
     left = [directory for directory in broker.directories if directory not in lost]
     gone = set(broker.directories).difference(left)
     if not gone:
-        return
+        return False
 
-    def there(replicas: tuple[int, ...], directories: tuple[bytes, ...]) -> bool:
-        return any(
-            replica == broker.id and directory in gone
-            for replica, directory in zip(replicas, directories, strict=False)
-        )
-
-    draft.move(lambda state: broker.id in state.isr and there(state.replicas, state.directories), gone=broker.id)
+    draft.move(lambda state: broker.id in state.isr and state.directory_of(broker.id) in gone, gone=broker.id)
     _change(draft, broker, log_dirs=left)
+    return True
 
 
 def unregister(draft: Draft, request: Message) -> Message:

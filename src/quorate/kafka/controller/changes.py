@@ -15,11 +15,6 @@ from enum import IntEnum
 from quorate.kafka.controller.image import NO_LEADER
 from quorate.kafka.replication.state import PartitionState
 
-MIGRATING = bytes(16)
-UNASSIGNED = bytes(15) + b"\x01"
-LOST = bytes(15) + b"\x02"
-"""Ids of directories that stand for none: before they were known, not chosen yet, gone."""
-
 
 class Election(IntEnum):
     ONLINE = 0

@@ -4,11 +4,11 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from random import Random
 from typing import Any
 
-from quorate.kafka.controller.changes import LOST, MIGRATING, UNASSIGNED, Election, Rules, change
+from quorate.kafka.controller.changes import Election, Rules, change
 from quorate.kafka.controller.image import BROKER, NO_LEADER, TOPIC, BrokerInfo, Image, Topic
 from quorate.kafka.controller.replay import Record, change_record
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
-from quorate.kafka.replication.state import PartitionState
+from quorate.kafka.replication.state import MIGRATING, UNASSIGNED, PartitionState
 
 MIN_ISR = "min.insync.replicas"
 UNCLEAN = "unclean.leader.election.enable"
@@ -98,13 +98,7 @@ class Draft:
         active = active or self.is_active
 
         def acceptable(broker: int) -> bool:
-            if not active(broker):
-                return False
-            places = dict(zip(state.replicas, state.directories, strict=False))
-            directory = places.get(broker, UNASSIGNED)
-            return directory != LOST and (
-                directory in (MIGRATING, UNASSIGNED) or directory in self.image.brokers[broker].directories
-            )
+            return active(broker) and self.image.brokers[broker].is_online(state)
 
         if election is None:
             election = Election.UNCLEAN if self.unclean(topic) else Election.ONLINE

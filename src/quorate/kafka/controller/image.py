@@ -7,7 +7,7 @@ Between two changes it is whole: what a listener reads agrees with the rest.
 from typing import Protocol
 
 from quorate.kafka.access.acls import Acl
-from quorate.kafka.replication.state import PartitionState
+from quorate.kafka.replication.state import MIGRATING, UNASSIGNED, PartitionState
 
 TOPIC = 2
 BROKER = 4
@@ -86,6 +86,11 @@ class BrokerInfo:
     def active(self) -> bool:
         """Whether it may join an ISR and lead."""
         return not self.fenced and not self.shutting_down
+
+    def is_online(self, state: PartitionState) -> bool:
+        """False if its replica of the partition is in a log directory that has failed or is gone."""
+        directory = state.directory_of(self.id)
+        return directory in (MIGRATING, UNASSIGNED) or directory in self.directories
 
 
 class Topic:

@@ -11,6 +11,7 @@ from quorate.kafka.controller.bootstrap import SUPPORTED
 from quorate.kafka.controller.image import Delta, Endpoint, Image
 from quorate.kafka.controller.metadata import Metadata
 from quorate.kafka.controller.replay import PROTOCOLS
+from quorate.kafka.log.names import METADATA_OFFSET
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.runtime.environment import MILLISECOND, Environment, Timer
 
@@ -26,9 +27,12 @@ _FOR_GOOD = frozenset(
 
 
 class Registration:
-    """What a broker tells of itself. ``previous_epoch``: of a clean shutdown, -1 after a crash. ``directories``: ids (16 bytes) of its log directories."""
+    """What a broker tells of itself. ``previous_epoch``: of a clean shutdown, -1 after a crash. ``directories``: ids (16 bytes) of its log directories.
 
-    __slots__ = ("broker", "cluster_id", "directories", "listeners", "previous_epoch", "rack")
+    ``metadata_offset``: the highest offset of the metadata that was applied to these directories, -1 if unknown.
+    """
+
+    __slots__ = ("broker", "cluster_id", "directories", "listeners", "metadata_offset", "previous_epoch", "rack")
 
     def __init__(
         self,
@@ -38,6 +42,7 @@ class Registration:
         rack: str | None,
         directories: Sequence[bytes],
         previous_epoch: int = -1,
+        metadata_offset: int = -1,
     ) -> None:
         self.broker = broker
         self.cluster_id = cluster_id
@@ -45,6 +50,7 @@ class Registration:
         self.rack = rack
         self.directories = tuple(directories)
         self.previous_epoch = previous_epoch
+        self.metadata_offset = metadata_offset
 
 
 class Lifecycle:
@@ -78,6 +84,12 @@ class Lifecycle:
         self._again = False
         """Something has changed since the question that is under way."""
         self._lost: list[bytes] = []
+        self._unconfirmed: list[Callable[[], None]] = []
+        """Callbacks of ``confirm`` that wait for the response to a heartbeat."""
+        self._covered = 0
+        """How many of them were there when the last heartbeat was sent."""
+        self._catching_up: list[tuple[int, Callable[[], None]]] = []
+        """Callbacks of ``confirm`` that wait until the image reaches an offset."""
         self._pause = _PAUSE_MIN
         self._timer: Timer | None = None
         self._done: Callable[[], None] | None = None
@@ -104,6 +116,23 @@ class Lifecycle:
         if self._done is not None and delta.topics:
             # it may lead nothing any more
             self._act()
+        self._release()
+
+    def confirm(self, done: Callable[[], None]) -> None:
+        """Call ``done`` when the image has all metadata that was committed before this call (a read barrier).
+
+        The response to a heartbeat has the offset of the controller's metadata. The controller responds only after a
+        quorum has confirmed that it leads, and only to the process that is registered. So ``done`` is not called
+        while there is no quorum, while this broker cannot reach it, or after this broker was unregistered.
+        """
+        self._unconfirmed.append(done)
+        if len(self._unconfirmed) == 1 and self.epoch >= 0:
+            self._act()
+
+    def _release(self) -> None:
+        while self._catching_up and self._catching_up[0][0] <= self._metadata.image.offset:
+            # later, because the image's listeners may not have seen the last entries yet
+            self._env.call_soon(self._catching_up.pop(0)[1])
 
     def directory_failed(self, directory: bytes) -> None:
         """A log directory cannot be used any more: the controllers move the leaders of its partitions."""
@@ -147,6 +176,7 @@ class Lifecycle:
         if self.epoch < 0:
             self._ask(Api.BROKER_REGISTRATION, self._register(), self._registered)
         else:
+            self._covered = len(self._unconfirmed)
             self._ask(Api.BROKER_HEARTBEAT, self._heartbeat(), self._beaten)
 
     def _ask(self, api: Api, message: Message, answered: Callable[[Message], None]) -> None:
@@ -166,6 +196,14 @@ class Lifecycle:
     def _refused(self, api: Api, code: ErrorCode, why: str) -> None:
         if api == Api.BROKER_REGISTRATION and code in _FOR_GOOD:
             self._failed(f"the controllers refuse to register this broker: {why}")
+            return
+        if api == Api.BROKER_REGISTRATION and code == ErrorCode.OFFSET_OUT_OF_RANGE:
+            self._failed(
+                f"the logs of this broker have seen the metadata up to offset {self._registration.metadata_offset},"
+                " and the controllers have less: their metadata was lost, or restored from an older backup."
+                f" Restore the current metadata. To accept the older one, remove {METADATA_OFFSET} from every log"
+                " directory; its retention settings then apply, and topics that it lacks are set aside"
+            )
             return
         if code == ErrorCode.STALE_BROKER_EPOCH:
             # by UnregisterBroker, or because another process took its number; as with Kafka, only a new start brings it back
@@ -200,6 +238,7 @@ class Lifecycle:
             "rack": own.rack,
             "log_dirs": [directory for directory in own.directories if directory not in self._lost],
             "previous_broker_epoch": own.previous_epoch,
+            "seen_metadata_offset": own.metadata_offset,
         }
 
     def _registered(self, answer: Message) -> None:
@@ -218,10 +257,13 @@ class Lifecycle:
         }
 
     def _beaten(self, answer: Message) -> None:
+        self._catching_up += [(answer["metadata_offset"], done) for done in self._unconfirmed[: self._covered]]
+        del self._unconfirmed[: self._covered]
+        self._release()
         if answer["should_shut_down"] and self._done is not None:
             self._gone()
-        elif self._again:
+        elif self._again or self._unconfirmed:
             self._wait(0)
         else:
-            settled = answer["is_caught_up"] and self._done is None
+            settled = answer["is_caught_up"] and self._done is None and not self._catching_up
             self._wait(self._interval if settled else _PAUSE_MIN)

@@ -46,6 +46,8 @@ def _alter(draft: Draft, broker: int, topic: Topic, wanted: Message) -> Message:
         known = draft.image.brokers.get(member)
         if known is None or not known.active or epoch not in (ANY_EPOCH, known.epoch):
             raise KafkaError(ErrorCode.INELIGIBLE_REPLICA)
+        if member not in state.isr and not known.is_online(state):
+            raise KafkaError(ErrorCode.INELIGIBLE_REPLICA)
     rules = draft.rules(topic, state)
     new = draft.change(topic, number, state, rules, isr=isr, recovering=recovering) or state
     if new.leader != broker:

@@ -8,10 +8,9 @@ from collections.abc import Callable, Iterable
 
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.access.acls import acl_of
-from quorate.kafka.controller.changes import MIGRATING
 from quorate.kafka.controller.image import TOPIC, BrokerInfo, Delta, Endpoint, Image, Topic
 from quorate.kafka.protocol import Message
-from quorate.kafka.replication.state import PartitionState
+from quorate.kafka.replication.state import MIGRATING, PartitionState
 
 Record = tuple[str, Message]
 """Name of the record's type, as Kafka has it, and its fields."""

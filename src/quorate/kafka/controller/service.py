@@ -201,7 +201,10 @@ class ControllerService:
         self._sessions.heard(self.env.now(), broker.id)
         caught_up = request["current_metadata_offset"] >= broker.epoch
         fenced, stop = broker.fenced, False
-        if request["want_shut_down"]:
+        if brokers.lose_directories(draft, broker, request["offline_log_dirs"]):
+            # A draft changes a partition only once, so all else waits for the next heartbeat, which follows soon.
+            caught_up = False
+        elif request["want_shut_down"]:
             leads = any(True for _ in draft.partitions(lambda state: state.leader == broker.id))
             if broker.fenced:
                 stop = True
@@ -218,13 +221,12 @@ class ControllerService:
             log.info("broker %d serves", broker.id)
             brokers.unfence(draft, broker)
             fenced = False
-        if request["offline_log_dirs"]:
-            brokers.lose_directories(draft, broker, request["offline_log_dirs"])
         return {
             "error_code": ErrorCode.NONE,
             "is_caught_up": caught_up,
             "is_fenced": fenced,
             "should_shut_down": stop,
+            "metadata_offset": draft.image.offset,
         }
 
     def dropped(self, broker: int, grace: int = 0) -> None:

@@ -1,8 +1,8 @@
 """One entry of ``log.dirs``: the logs in it, its checkpoints, and what is done for them from time to time."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from logging import getLogger
-from typing import Final
+from typing import Any, Final
 
 from quorate.errors import StorageError
 from quorate.kafka.log.checkpoints import SmallFile, first, pack_offsets, replace, unpack_offsets
@@ -20,14 +20,17 @@ from quorate.kafka.log.loading import Known, load, pack_topic_id
 from quorate.kafka.log.names import (
     CLEAN_SHUTDOWN,
     CLEANED_OFFSETS,
+    DELETE,
     HIGH_WATERMARKS,
+    METADATA_OFFSET,
     RECOVERY_POINTS,
     START_OFFSETS,
+    STRAY,
     TEMPORARY,
-    deleted_folder,
     folder_of,
     is_deleted,
     parse_folder,
+    retired_folder,
 )
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.producers import ProducerStates
@@ -35,7 +38,7 @@ from quorate.kafka.log.retention import delete_old_segments
 from quorate.kafka.log.schedule import DEFAULT_SCHEDULE, Schedule
 from quorate.kafka.log.segment import Segment
 from quorate.kafka.log.settings import FOREVER, LogSettings
-from quorate.kafka.log.volume import Run, Steps, Volume
+from quorate.kafka.log.volume import Run, Step, Steps, Volume
 from quorate.runtime.environment import MILLISECOND, Environment
 from quorate.storage.disk import LogDisk, Operation, Remove, Rename, Sync
 
@@ -45,6 +48,7 @@ Offsets = dict[tuple[str, int], int]
 
 _METADATA_TOPIC: Final = "__cluster_metadata"
 """Kafka's controllers have their log among the others."""
+_METADATA_PARTITION: Final = (_METADATA_TOPIC, 0)
 
 
 class LogDirectory:
@@ -52,6 +56,9 @@ class LogDirectory:
     then answer KAFKA_STORAGE_ERROR, and nothing more is written. Other directories go on.
 
     ``schedule``: when the background jobs run. ``clean``: whether topics are compacted.
+
+    ``confirm(done)`` calls ``done`` when every log has the settings that the cluster had committed before the call.
+    Each pass of retention and of compaction waits for it. The default suits logs whose settings never change.
     """
 
     def __init__(
@@ -62,6 +69,7 @@ class LogDirectory:
         settings: Callable[[str], LogSettings],
         failed: Callable[[str], None],
         *,
+        confirm: Callable[[Callable[[], None]], None] = lambda done: done(),
         schedule: Schedule = DEFAULT_SCHEDULE,
         clean: bool = True,
     ) -> None:
@@ -71,7 +79,10 @@ class LogDirectory:
         """By topic and partition."""
         self.broker_epoch = -1
         """Of the clean stop that ended the life before this one, -1 after any other end."""
+        self.metadata_offset = -1
+        """The highest offset of the metadata that was applied to the logs. The broker raises it; it is checkpointed."""
         self._env = env
+        self._confirm = confirm
         self._volume = Volume(env, disk, failed)
         self._volume.checkpoint_first = self._checkpoint_first
         self._volume.started = self._save_start_offsets
@@ -83,9 +94,10 @@ class LogDirectory:
         self._recovery_points = SmallFile(self._volume, RECOVERY_POINTS)
         self._start_offsets = SmallFile(self._volume, START_OFFSETS)
         self._cleaned_offsets = SmallFile(self._volume, CLEANED_OFFSETS)
+        self._metadata_offset = SmallFile(self._volume, METADATA_OFFSET)
         self._cleaned: Offsets = {}
-        self._deleted: list[PartitionLog] = []
-        """In this turn of the loop."""
+        self._deleted: list[tuple[PartitionLog, str]] = []
+        """Logs that were deleted or set aside in this turn of the loop, with the new names of their folders."""
         self._opening: Run | None = None
         self._opened = False
 
@@ -93,6 +105,10 @@ class LogDirectory:
     def offline(self) -> bool:
         """It has failed, and is not used any more."""
         return self._volume.error is not None
+
+    def fail(self, error: StorageError) -> None:
+        """Take the directory offline."""
+        self._volume.fail(error)
 
     # ---- life
 
@@ -114,10 +130,10 @@ class LogDirectory:
             (self._save_high_watermarks, schedule.high_watermarks, schedule.high_watermarks),
             (self._save_recovery_points, schedule.recovery_points, schedule.recovery_points),
             (self._save_start_offsets, schedule.start_offsets, schedule.start_offsets),
-            (self.delete_old, schedule.initial_delay, schedule.retention),
             (self._expire_producers, schedule.initial_delay, schedule.producer_check),
         ):
             self._volume.run(self._repeat(work, delay, interval))
+        self._volume.run(self._retain())
         if self._clean:
             self._volume.run(self._compact())
 
@@ -135,11 +151,14 @@ class LogDirectory:
         recovery_points, starts, high_watermarks, self._cleaned = (
             self._read_offsets(name) for name in (RECOVERY_POINTS, START_OFFSETS, HIGH_WATERMARKS, CLEANED_OFFSETS)
         )
+        self.metadata_offset = self._read_offsets(METADATA_OFFSET).get(_METADATA_PARTITION, -1)
         lowered = False
         for name in names:
             key = parse_folder(name)
             if is_deleted(name):
                 volume.run(discard_later(volume, [name], 0))
+            elif name.endswith(STRAY):
+                log.info("%s was set aside earlier; remove the folder when its records are not needed", name)
             elif key is not None and key[0] != _METADATA_TOPIC:
                 known = Known(
                     epoch is not None,
@@ -168,6 +187,7 @@ class LogDirectory:
         Before all logs are open it writes nothing: what was not looked at is not clean.
         """
         if self._opened:
+            self._opened = False
             self._volume.run(self._close(broker_epoch, done))
             return
         if self._opening is not None:
@@ -180,9 +200,11 @@ class LogDirectory:
         if volume.error is not None:
             done(StorageError(str(volume.error)))
             return
+        self._delete()
         try:
             yield volume.together([partition.close() for partition in self.logs.values()])
             yield volume.submit(*self._checkpoint_first())
+            yield volume.submit(*first([self._metadata_offset.overtake(self._pack_metadata_offset())]))
             yield from replace(volume, CLEAN_SHUTDOWN, pack_clean_shutdown(broker_epoch))
         except StorageError as error:
             volume.fail(error)
@@ -210,15 +232,30 @@ class LogDirectory:
 
     def delete(self, partition: PartitionLog) -> None:
         """The log is gone at once, its files after ``file.delete.delay.ms``."""
+        self._retire(partition, DELETE)
+
+    def set_aside(self, partition: PartitionLog, reason: str) -> None:
+        """The log is gone at once. Its folder is renamed to ``TOPIC-N.ID-stray``, as Kafka does, and is kept."""
+        name = self._retire(partition, STRAY)
+        if name and not self.offline:
+            log.warning(
+                "%s (offsets %d to %d) is set aside as %s: %s",
+                *(partition.folder, partition.start_offset, partition.end_offset, name, reason),
+            )
+
+    def _retire(self, partition: PartitionLog, ending: str) -> str:
+        """Returns the new name of the log's folder; empty if the log is not in this directory."""
         key = (partition.topic, partition.partition)
         if self.logs.get(key) is not partition:
-            return
+            return ""
         del self.logs[key]
         self._cleaned.pop(key, None)
         partition.retire()
         if not self._deleted:
             self._env.call_soon(self._delete)
-        self._deleted.append(partition)
+        name = retired_folder(partition.folder, self._env.random.randbytes(16).hex(), ending)
+        self._deleted.append((partition, name))
+        return name
 
     def _delete(self) -> None:
         """Checkpoints forget the deleted logs before others of the same name can be made: they would be taken for the old ones."""
@@ -227,10 +264,10 @@ class LogDirectory:
         if volume.error is not None or not deleted:
             return
         operations = self._checkpoint_first()
-        for partition in deleted:
-            gone = deleted_folder(partition.folder, self._env.random.randbytes(16).hex())
-            operations.append(Rename(partition.folder, gone))
-            volume.run(discard_later(volume, [gone], partition.settings.file_delete_delay_ms))
+        for partition, name in deleted:
+            operations.append(Rename(partition.folder, name))
+            if name.endswith(DELETE):
+                volume.run(discard_later(volume, [name], partition.settings.file_delete_delay_ms))
         volume.disk.submit(operations, volume.check)
 
     # ---- checkpoints
@@ -246,6 +283,10 @@ class LogDirectory:
                 partition.flushed_at = now
                 partition.flush_written()
         self._high_watermarks.save(self._pack("high_watermark"))
+        self._metadata_offset.save(self._pack_metadata_offset())
+
+    def _pack_metadata_offset(self) -> bytes:
+        return pack_offsets({_METADATA_PARTITION: self.metadata_offset})
 
     def _save_recovery_points(self) -> None:
         self._recovery_points.save(self._pack("recovery_point"))
@@ -271,12 +312,35 @@ class LogDirectory:
             work()
             yield self._volume.sleep(interval_ms)
 
-    def delete_old(self) -> None:
-        """Delete the segments that retention no longer keeps."""
+    def _confirmed_time(self) -> Generator[Step, Any, int]:
+        """Wait until the logs' settings are current. Returns the wall time (ms) at which they are known to be so.
+
+        That is the time before the wait: a process that is paused afterwards must not apply them to a later time.
+        """
         now = self._env.wall_ms()
+        yield lambda go_on: self._confirm(lambda: go_on(None))
+        return now
+
+    def _retain(self) -> Steps:
+        yield self._volume.sleep(self._schedule.initial_delay)
+        while self._volume.error is None:
+            yield from self._delete_old()
+            yield self._volume.sleep(self._schedule.retention)
+
+    def delete_old(self) -> None:
+        """Begin a pass of retention now, outside the schedule."""
+        if self._opened:
+            self._volume.run(self._delete_old())
+
+    def _delete_old(self) -> Steps:
+        now = yield from self._confirmed_time()
         for partition in [*self.logs.values()]:
-            if not partition.compacting:
+            if self._active and not partition.compacting:
                 delete_old_segments(partition, now)
+
+    @property
+    def _active(self) -> bool:
+        return self._opened and not self.offline
 
     def _expire_producers(self) -> None:
         for partition in self.logs.values():
@@ -285,7 +349,8 @@ class LogDirectory:
     def _compact(self) -> Steps:
         yield self._volume.sleep(self._schedule.initial_delay)
         while self._volume.error is None:
-            cleaned = yield from clean_dirtiest(self.logs, self._cleaned, self._env.wall_ms())
+            now = yield from self._confirmed_time()
+            cleaned = self._active and (yield from clean_dirtiest(self.logs, self._cleaned, now))
             if cleaned:
                 self._cleaned_offsets.save(pack_offsets(self._cleaned))
             else:

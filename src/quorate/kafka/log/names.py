@@ -1,5 +1,6 @@
 """Names of folders and files, as Kafka has them."""
 
+import re
 from typing import Final
 
 LOG: Final = ".log"
@@ -25,29 +26,35 @@ HIGH_WATERMARKS: Final = "replication-offset-checkpoint"
 RECOVERY_POINTS: Final = "recovery-point-offset-checkpoint"
 START_OFFSETS: Final = "log-start-offset-checkpoint"
 CLEANED_OFFSETS: Final = "cleaner-offset-checkpoint"
+METADATA_OFFSET: Final = "quorate-metadata-offset"
+"""Not one of Kafka's files: the highest offset of the cluster's metadata that was applied to the directory's logs."""
 
-_GIVEN_UP: Final = "-delete"
+DELETE: Final = "-delete"
+"""Ends the name of a partition's folder that is to be removed."""
+STRAY: Final = "-stray"
+"""Ends the name of a partition's folder that is set aside. Only the operator removes it."""
+_DELETED_FOLDER: Final = re.compile(rf".+-\d+\.[0-9a-f]{{32}}{DELETE}")
 
 
 def folder_of(topic: str, partition: int) -> str:
     return f"{topic}-{partition}"
 
 
-def deleted_folder(folder: str, unique: str) -> str:
+def retired_folder(folder: str, unique: str, ending: str) -> str:
     """As long as a file name may be: the topic's name gives way (a name has 249 characters at most)."""
     topic, _, partition = folder.rpartition("-")
-    suffix = f"-{partition}.{unique}{_GIVEN_UP}"
+    suffix = f"-{partition}.{unique}{ending}"
     return f"{topic[: 255 - len(suffix)]}{suffix}"
 
 
 def is_deleted(folder: str) -> bool:
-    return folder.endswith(_GIVEN_UP) and "." in folder
+    return _DELETED_FOLDER.fullmatch(folder) is not None
 
 
 def parse_folder(folder: str) -> tuple[str, int] | None:
     """Topic and partition; None if it is no partition's folder."""
     topic, _, partition = folder.rpartition("-")
-    if not topic or not partition.isascii() or not partition.isdigit():
+    if not topic or not partition.isascii() or not partition.isdigit() or partition != str(int(partition)):
         return None
     return topic, int(partition)
 

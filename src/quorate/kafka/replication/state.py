@@ -1,5 +1,10 @@
 """What the metadata says of one partition."""
 
+MIGRATING = bytes(16)
+UNASSIGNED = bytes(15) + b"\x01"
+LOST = bytes(15) + b"\x02"
+"""Ids of directories that stand for none: before they were known, not chosen yet, gone."""
+
 
 class PartitionState:
     """Numbers of brokers throughout. Never changed once it is in an image: a change makes another object.
@@ -49,6 +54,10 @@ class PartitionState:
         self.recovering = recovering
         self.last_known_elr = last_known_elr
         self.directories = directories
+
+    def directory_of(self, broker: int) -> bytes:
+        """The id of the log directory that holds the broker's replica; UNASSIGNED if there is none."""
+        return dict(zip(self.replicas, self.directories, strict=False)).get(broker, UNASSIGNED)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, PartitionState) and all(

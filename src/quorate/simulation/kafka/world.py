@@ -45,7 +45,7 @@ class Disks(Volumes):
     """A volume for each folder that a node asks for. Nobody ever writes to Apache Kafka's metadata."""
 
     def __init__(self, world: "World", sid: int, machine: Machine) -> None:
-        folders = (LOGS, f"{METADATA}/{FOLDER}", f"{METADATA}/{legacy.FOLDER}")
+        folders = (LOGS, METADATA, f"{METADATA}/{FOLDER}", f"{METADATA}/{legacy.FOLDER}")
         files = {folder: VirtualFiles(Stream(world.seed, f"{folder} {sid}"), folder) for folder in folders}
         self._of = {
             name: [

@@ -34,6 +34,7 @@ def registration(broker: int, life: int = 0, **others: Any) -> Message:
         "rack": None,
         "log_dirs": [bytes((broker, 255)) * 8],
         "previous_broker_epoch": -1,
+        "seen_metadata_offset": -1,
         **others,
     }
 

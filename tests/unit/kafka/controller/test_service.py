@@ -134,6 +134,7 @@ def test_a_broker_serves_once_it_has_seen_its_registration() -> None:
         "is_caught_up": True,
         "is_fenced": False,
         "should_shut_down": False,
+        "metadata_offset": epoch,
     }
     assert not bench.fenced(1)
 

@@ -1,4 +1,7 @@
-"""What brokers ask the controller."""
+"""What brokers ask the controller.
+
+Fields with the tag 100 are Quorate's own (``controller.lifecycle``). Apache Kafka skips tags that it does not know.
+"""
 
 TABLE = """
 BrokerRegistrationRequest 0-4 flexible 0+
@@ -18,6 +21,7 @@ BrokerRegistrationRequest 0-4 flexible 0+
   is_migrating_zk_broker bool 1+
   log_dirs [uuid] 2+ ~
   previous_broker_epoch i64 3+ ~ =-1
+  seen_metadata_offset i64 #100 =-1
 
 BrokerRegistrationResponse 0-4 flexible 0+
   throttle_time_ms i32
@@ -39,6 +43,7 @@ BrokerHeartbeatResponse 0-2 flexible 0+
   is_caught_up bool
   is_fenced bool =true
   should_shut_down bool
+  metadata_offset i64 #100 =-1
 
 AlterPartitionRequest 2-3 flexible 0+
   broker_id i32
