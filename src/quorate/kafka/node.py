@@ -162,7 +162,7 @@ class Broker:
         authorizing = bool(config.get("authorizer.class.name"))
         self.dispatcher = Dispatcher(config.node_id, metadata.image, SUPPORTED)
         for handlers in (
-            ProduceApi(self.replicas, self.coordinators.admission, quotas).handlers(),
+            ProduceApi(self.replicas, self.coordinators.admission, quotas, config.trust_batch_headers).handlers(),
             FetchApi(env, config, self.replicas, quotas).handlers(),
             OffsetApis(self.replicas).handlers(),
             ProducerApis(self.replicas).handlers(),

@@ -199,6 +199,12 @@ class FileDisk:
         except OSError as error:
             raise failure(self._files.full(path), error) from None
 
+    def modified_ms(self, path: str) -> int:
+        try:
+            return os.stat(self._files.full(path)).st_mtime_ns // 1_000_000
+        except OSError as error:
+            raise failure(self._files.full(path), error) from None
+
     def read(self, path: str, offset: int = 0, length: int = -1) -> bytes:
         # closed again: what recovery has read, other programs may remove
         full = self._files.full(path)

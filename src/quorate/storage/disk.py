@@ -133,6 +133,9 @@ class Disk(Protocol):
 class LogDisk(Disk, Protocol):
     """A disk with work beside the queue, which no submission waits for: for much data of which little has to be durable at once."""
 
+    def modified_ms(self, path: str) -> int:
+        """When the file was last written, in milliseconds since the Unix epoch. Raises StorageError."""
+
     def flush(self, path: str, done: Done) -> None:
         """Make durable what was carried out in the file or folder, and call ``done`` on the loop, not in order with anything else.
 

@@ -33,6 +33,7 @@ TOPICS = {
     "stamped": ([[1]], {"message.timestamp.type": "LogAppendTime"}),
     "moved": ([[1, 2]], {}),
     "idempotent": ([[1]], {}),
+    "validated": ([[1]], {"max.decompressed.message.bytes": "1000"}),
     "a.b": ([[1]], {}),
 }
 """Name to the replicas of each partition and configs. ``moved`` is led by broker 2 since its leader epoch 1."""

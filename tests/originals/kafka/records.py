@@ -4,7 +4,9 @@ import struct
 from typing import Any
 from uuid import UUID
 
+from kafka.record.default_records import DefaultRecordBatch
 from tests.originals.kafka.place import ATTRIBUTES_AT, NOW, UNKNOWN_ID, Case, Place, batch, patched
+from tests.support.rawbatches import LENGTHS, MALFORMED, framed, record
 
 HOUR = 3_600_000
 MAGIC_AT, DELTA_AT, COUNT_AT = 16, 23, 57
@@ -109,8 +111,47 @@ def _session(place: Place) -> Any:
     return (*answers, fetch(session, 1), fetch(session, 7))
 
 
-OPAQUE = ()
-"""Compressed records are passed on as they came: their checksum is right, and opening them would cost more than everything else."""
+def _read_back(data: bytearray) -> Any:
+    """Produce a batch, and fetch what the broker has stored."""
+
+    def ask(place: Place) -> Any:
+        answer = place.produce("validated", data)
+        offset = answer["responses"][0]["partition_responses"][0]["base_offset"]
+        stored = place.fetch("validated", offset)["responses"][0]["partitions"][0]["records"]
+        found = DefaultRecordBatch(bytes(stored))
+        assert found.validate_crc()
+        return answer, found.max_timestamp, tuple((each.offset, each.timestamp, each.value) for each in found)
+
+    return ask
+
+
+def _validation_cases(codec: int) -> list[Case]:
+    def case(name: str, codes: tuple[int, ...], data: bytearray, ours: tuple[int, ...] | None = None) -> Case:
+        topic = "small" if ours else "validated"  # only one side stores the batch, so the offsets differ afterwards
+        return Case(f"produce, codec {codec}: {name}", codes, produced(topic, data), ours)
+
+    def stored(name: str, data: bytearray) -> Case:
+        return Case(f"produce, codec {codec}: {name}", (), _read_back(data))
+
+    unordered = record(0, time=1) + record(1, time=90_000) + record(2, time=-7)
+    future = record(0) + record(1, time=2 * HOUR)
+    return [
+        *(
+            # Kafka does not compare the length of a compressed record with its fields, but consumers do
+            case(name, (), framed(body, count, NOW, codec), (87,))
+            if codec and name in LENGTHS
+            else case(name, (87,), framed(body, count, NOW, codec))
+            for name, (body, count) in MALFORMED.items()
+        ),
+        case("a timestamp that the header hides", (32,), framed(future, 2, NOW, codec)),
+        stored("no maximum timestamp", framed(unordered, 3, NOW, codec, -1)),
+        stored("a maximum timestamp that is too low", framed(unordered, 3, NOW, codec)),
+        stored("a maximum timestamp that is too high", framed(unordered, 3, NOW, codec, NOW + 2 * HOUR)),
+        stored("no timestamps", framed(record(0), 1, -1, codec)),
+        case("a header name that is not UTF-8", (), framed(record(0, headers=b"\2\2\xff\1"), 1, NOW, codec)),
+    ]
+
+
 CASES = [
     Case("produce: unknown topic", (3,), produced("nope", batch(b"x"))),
     Case("produce: unknown partition", (3,), produced("events", batch(b"x"), partition=9)),
@@ -132,7 +173,13 @@ CASES = [
     Case("produce: format 3", (2,), produced("small", _with_magic(3))),
     Case("produce: transactional without an id", (53,), produced("small", patched(batch(b"x", producer=(1, 0, 0)), ATTRIBUTES_AT, ">h", TRANSACTIONAL))),
     Case("produce: an unknown codec", (-1,), produced("small", _lying(ATTRIBUTES_AT, ">h", UNKNOWN_CODEC))),
-    Case("produce: not what its codec makes", (-1,), produced("small", _with_unreadable_payload()), OPAQUE),
+    Case("produce: not what its codec makes", (-1,), produced("small", _with_unreadable_payload()), (-1,)),
+    *_validation_cases(0),
+    *_validation_cases(1),
+    Case("produce: no offset deltas", (), produced("validated", framed(record(0) * 3, 3, NOW))),
+    Case("produce: no offset deltas, compressed", (-1,), produced("validated", framed(record(0) * 3, 3, NOW, 4)), (87,)),
+    Case("produce: a large compressed record", (87,), produced("validated", batch(b"x" * 2000, codec=4))),
+    Case("produce: a large uncompressed record", (), _read_back(batch(b"x" * 2000))),
     Case("produce: zstd in an old version", (76,), produced("small", batch(b"x", codec=4), version=6)),
     Case("produce: every codec", (), lambda place: tuple(place.produce("compacted", batch(b"x" * 100, codec=codec)) for codec in (0, 1, 2, 4))),
     Case("produce: idempotent", (45, 47, 45), _idempotent),

@@ -39,6 +39,25 @@ def test_by_time() -> None:
     assert (bases(bench.log()), bench.log().start_offset, bench.log().end_offset) == ([5], 5, 6)
 
 
+def test_segments_without_timestamps_expire_by_their_modification_time() -> None:
+    """A restart does not make them younger, and the active segment expires too."""
+    bench = LogBench(segment_bytes=200, retention_ms=2 * HOUR)
+    fill(bench, 2, -1)
+    bench.settle(HOUR)
+    fill(bench, 1, -1)
+    bench.settle(HOUR // 2)
+    bench.stop()
+    bench.start()
+    log = bench.log()
+    log.high_watermark = log.end_offset
+    bench.settle(HOUR // 4)
+    assert bases(log) == [0, 1, 2]
+    bench.settle(HOUR // 2)
+    assert bases(log) == [2]
+    bench.settle(HOUR)
+    assert (bases(log), log.size) == ([3], 0)
+
+
 def test_records_of_1990_go_at_the_next_look() -> None:
     bench = LogBench()
     log = fill(bench, 2, 631_152_000_000)

@@ -1,5 +1,6 @@
-"""Produce: batches go to their partitions' logs as they came, and the answer leaves when every partition has said what became of its own."""
+"""Produce: batches are validated and appended, and the response leaves when every partition has a result."""
 
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 from struct import Struct
@@ -11,7 +12,7 @@ from quorate.kafka.broker.quotas import PRODUCER, Quotas
 from quorate.kafka.broker.replica import PartitionReplica, Unreplicated
 from quorate.kafka.broker.replicas import Replicas
 from quorate.kafka.broker.request import Handler, Request
-from quorate.kafka.log import Appended
+from quorate.kafka.log import Appended, ClientBatch
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import CODECS, HEADER_SIZE, TRANSACTIONAL
 from quorate.kafka.protocol.compression import ZSTD
@@ -25,7 +26,9 @@ from quorate.kafka.protocol.produce import (
 from quorate.runtime.environment import MILLISECOND
 
 SLICE: Final = 10 * MILLISECOND
-"""For so long one request appends before the loop has a turn. A batch that must be opened takes long."""
+"""For so long one request appends before the loop has a turn. Validation stops within a batch."""
+HELD_MAX: Final = 4 << 20
+"""Decompressed bytes that any request may keep between turns of the loop. Larger batches are validated one at a time."""
 _ACKS: Final = (-1, 0, 1)
 _LEADER_TOLD_FROM: Final = 10
 """From this version on an answer NOT_LEADER_OR_FOLLOWER names the new leader (KIP-951)."""
@@ -57,10 +60,15 @@ class Admission(Protocol):
 
 
 class ProduceApi:
-    def __init__(self, replicas: Replicas, admission: Admission, quotas: Quotas) -> None:
+    """``trust_headers``: see :class:`ClientBatch`."""
+
+    def __init__(self, replicas: Replicas, admission: Admission, quotas: Quotas, trust_headers: bool) -> None:
         self.replicas = replicas
         self.quotas = quotas
         self._admission = admission
+        self._trust_headers = trust_headers
+        self._large: deque[_Producing] = deque()
+        """Requests whose next batch is larger than HELD_MAX. Only the first one keeps it in memory between turns."""
 
     def handlers(self) -> dict[Api, Handler]:
         return {Api.PRODUCE: self.produce}
@@ -73,30 +81,63 @@ class ProduceApi:
         self._go_on(producing, asked, set())
 
     def _go_on(self, producing: "_Producing", asked: ProduceRequest, seen: set[tuple[str | bytes, int]]) -> None:
-        now = self.replicas.env.now
-        first, until = len(producing.results), now() + SLICE
+        """Validate and append the request's batches in order, for one slice of time."""
+        now, large = self.replicas.env.now, self._large
+        until = now() + SLICE
+        while large and (large[0].request.answered or not large[0].request.connection.open):
+            large.popleft()
+        blocked = producing.queued and large[0] is not producing
+        first = producing.appended
         for number in range(first, len(asked.partitions)):
-            if number > first and now() >= until:
-                producing.request.connection.defer(partial(self._go_on, producing, asked, seen))
-                return
+            producing.appended = number
+            if blocked or (number > first and now() >= until):
+                break
             produced = asked.partitions[number]
-            result = ProduceResult(produced.topic, produced.partition)
-            producing.results.append(result)
             try:
-                if asked.acks not in _ACKS:
-                    raise KafkaError(ErrorCode.INVALID_REQUIRED_ACKS)
-                place = (produced.topic, produced.partition)
-                if place in seen:
-                    raise KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate partition.")
-                seen.add(place)
-                self._append(producing, produced, result, asked)
+                if number == len(producing.results):
+                    producing.results.append(ProduceResult(produced.topic, produced.partition))
+                    if asked.acks not in _ACKS:
+                        raise KafkaError(ErrorCode.INVALID_REQUIRED_ACKS)
+                    place = (produced.topic, produced.partition)
+                    if place in seen:
+                        raise KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate partition.")
+                    seen.add(place)
+                if not self._append(producing, produced, producing.results[number], asked, until):
+                    break
             except KafkaError as error:
-                producing.stored(result, error)
+                producing.stored(producing.results[number], error)
+            producing.validating = None
+            if producing.queued:
+                producing.queued = False
+                large.popleft()
+        else:
+            return
+        producing.request.connection.defer(partial(self._go_on, producing, asked, seen))
+
+    def _validate(self, producing: "_Producing", batch: ClientBatch, until: int) -> bool:
+        """Returns whether the validation has finished by the time ``until``."""
+        while batch.step():
+            if self.replicas.env.now() >= until:
+                producing.validating = batch
+                producing.request.cancelled = batch.cancel
+                if batch.decompressed > HELD_MAX and not producing.queued:
+                    producing.queued = True
+                    self._large.append(producing)
+                    if self._large[0] is not producing:
+                        batch.cancel()
+                        producing.validating = None
+                return False
+        return True
 
     def _append(
-        self, producing: "_Producing", produced: ProducedPartition, result: ProduceResult, asked: ProduceRequest
-    ) -> None:
-        """Raises KafkaError if the partition isn't led here."""
+        self,
+        producing: "_Producing",
+        produced: ProducedPartition,
+        result: ProduceResult,
+        asked: ProduceRequest,
+        until: int,
+    ) -> bool:
+        """Returns False if the validation must continue in a later turn. Raises KafkaError."""
         topic = produced.topic
         if isinstance(topic, bytes):
             known = self.replicas.image.topic_ids.get(topic)
@@ -117,14 +158,20 @@ class ProduceApi:
         if version < _ZSTD_FROM and attributes & CODECS == ZSTD:
             raise KafkaError(ErrorCode.UNSUPPORTED_COMPRESSION_TYPE)
         replica = self.replicas.get(topic, produced.partition)
+        batch = producing.validating
+        if batch is None:
+            log = replica.log
+            batch = ClientBatch(records, log.settings, log.folder, self.replicas.env.wall_ms(), self._trust_headers)
+        if not self._validate(producing, batch, until):
+            return False
 
         def append() -> None:
             timeout = asked.timeout_ms * MILLISECOND
-            replica.append(records, asked.acks, timeout, lambda appended: producing.stored(result, appended))
+            replica.append(batch, asked.acks, timeout, lambda appended: producing.stored(result, appended))
 
         if not transactional:
             append()
-            return
+            return True
 
         def decided(code: ErrorCode) -> None:
             if code == ErrorCode.NONE:
@@ -134,12 +181,13 @@ class ProduceApi:
 
         producer_id, epoch = _PRODUCER.unpack_from(records, _PRODUCER_AT)
         self._admission.admit(replica, asked.transactional_id, producer_id, epoch, version >= _ADDS_FROM, decided)
+        return True
 
 
 class _Producing:
     """One request under way."""
 
-    __slots__ = ("_acks", "_api", "_missing", "request", "results")
+    __slots__ = ("_acks", "_api", "_missing", "appended", "queued", "request", "results", "validating")
 
     def __init__(self, api: ProduceApi, request: Request, acks: int, partitions: int) -> None:
         self._api = api
@@ -147,6 +195,12 @@ class _Producing:
         self._acks = acks
         self._missing = partitions
         self.results: list[ProduceResult] = []
+        self.appended = 0
+        """The index of the partition at which the next slice continues."""
+        self.validating: ClientBatch | None = None
+        """That partition's batch, if its validation has begun."""
+        self.queued = False
+        """The request is in the queue for large batches."""
 
     def stored(self, result: ProduceResult, outcome: Appended | KafkaError) -> None:
         """What became of one partition's batch."""

@@ -10,7 +10,7 @@ from logging import getLogger
 from typing import TYPE_CHECKING, Protocol
 
 from quorate.kafka.broker.counters import EXPECTED
-from quorate.kafka.log import Appended, PartitionLog
+from quorate.kafka.log import Appended, ClientBatch, PartitionLog
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.varints import Data
 from quorate.kafka.replication import Partition
@@ -110,7 +110,9 @@ class PartitionReplica:
 
     # ---- as the leader
 
-    def append(self, data: Data, acks: int, timeout: int, answered: Answered, *, client: bool = True) -> None:
+    def append(
+        self, data: Data | ClientBatch, acks: int, timeout: int, answered: Answered, *, client: bool = True
+    ) -> None:
         """Append batches as the leader. ``answered`` is called once, maybe at once.
 
         ``acks``: 0, 1 when the leader's file has them, -1 when all in-sync replicas have them. ``timeout`` is nanoseconds; when it is over, the answer is

@@ -72,6 +72,7 @@ SERVED = frozenset(
         "log.segment.delete.delay.ms",
         "max.connections",
         "max.connections.per.ip",
+        "max.decompressed.message.bytes",
         "max.incremental.fetch.session.cache.slots",
         "message.max.bytes",
         "metadata.log.dir",

@@ -49,6 +49,7 @@ class ServerConfig:
         "node_id",
         "rack",
         "security",
+        "trust_batch_headers",
         "values",
         "voters",
         "warnings",
@@ -72,6 +73,7 @@ class ServerConfig:
         warnings: Sequence[str] = (),
         security: Security | None = None,
         metrics: tuple[str, int] | None = None,
+        trust_batch_headers: bool = False,
     ) -> None:
         self.node_id = node_id
         self.broker = bool(listeners)
@@ -93,6 +95,8 @@ class ServerConfig:
         self.security = security or Security()
         self.metrics = metrics
         """Where Prometheus may scrape ``/metrics``, None for nowhere; host "" binds all addresses."""
+        self.trust_batch_headers = trust_batch_headers
+        """``quorate.produce.validation`` is ``headers``."""
         self.values = dict(values or {})
         self.warnings = list(warnings)
         """What the file asks for and does not get, a sentence each."""

@@ -19,7 +19,9 @@ ROLES = ("broker", "controller")
 PROTOCOLS = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 NODE_MAX = 0xFFFE
 METRICS = "quorate.metrics.address"
-"""The one setting that Kafka does not have. Apache Kafka passes over it, so both start from the same file."""
+VALIDATION = "quorate.produce.validation"
+_OWN = (METRICS, VALIDATION)
+"""The settings that Kafka does not have. Apache Kafka ignores them, so both start from the same file."""
 _DEFAULT_PORT = 9092
 
 _LISTENER = re.compile(r"(?P<name>[A-Za-z0-9_]+)://(?P<host>\[[^\]]*\]|[^:]*):(?P<port>-?\d+)")
@@ -67,7 +69,7 @@ class _File:
         secrets = {}
         known = definitions.broker()
         for name, found in self._found.items():
-            if name == METRICS:
+            if name in _OWN:
                 continue
             definition = known.get(name)
             if name in REFUSED:
@@ -81,7 +83,7 @@ class _File:
                 if name.startswith(IGNORED_PREFIXES):
                     warnings.append(f"{self._file}:{found.line}: {name} has no effect here")
                     continue
-                close = get_close_matches(name, (*known, METRICS), 1)
+                close = get_close_matches(name, (*known, *_OWN), 1)
                 hint = f"; did you mean {close[0]}?" if close else ""
                 raise self._wrong(name, f"Kafka has no such setting{hint}")
             try:
@@ -123,6 +125,7 @@ class _File:
             warnings=warnings,
             security=security.Security(secrets, self._file),
             metrics=self._metrics(),
+            trust_batch_headers=self._validation() == "headers",
         )
         authorizer = self._text("authorizer.class.name")
         if authorizer not in ("", security.AUTHORIZER):
@@ -146,6 +149,12 @@ class _File:
         if not text.isdigit() or int(text) > NODE_MAX:
             raise self._wrong(name, f"invalid value {text!r}, expected a number from 0 to {NODE_MAX}")
         return int(text)
+
+    def _validation(self) -> str:
+        text = self._text(VALIDATION) or "records"
+        if text not in ("records", "headers"):
+            raise self._wrong(VALIDATION, f"invalid value {text!r}, expected records or headers")
+        return text
 
     def _metrics(self) -> tuple[str, int] | None:
         text = self._text(METRICS)

@@ -28,9 +28,11 @@ from quorate.kafka.log.producers import ProducerStates
 from quorate.kafka.log.reading import Slice
 from quorate.kafka.log.searching import TimeOffset
 from quorate.kafka.log.settings import LogSettings
+from quorate.kafka.log.validation import ClientBatch
 
 __all__ = [
     "Appended",
+    "ClientBatch",
     "Identity",
     "LeaderEpochs",
     "LogDirectory",

@@ -69,7 +69,7 @@ def _cleanable_end(partition: PartitionLog, now_ms: int) -> int:
     limit = min(partition.last_stable_offset, partition.written_offset)
     end = partition.segments[0].base
     for segment, following in _ended(partition):
-        if following > limit or (lag and segment.highest_time()[0] > now_ms - lag):
+        if following > limit or (lag and partition.largest_time(segment) > now_ms - lag):
             break
         end = following
     return end

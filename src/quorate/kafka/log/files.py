@@ -279,10 +279,20 @@ class LogFiles:
             # without a gap to the segment before, also where the leader's log has one: recovery takes gaps for damage
             segment = self.roll(self.end_offset if last - self.end_offset <= MOST_OFFSETS else first)
 
+    def largest_time(self, segment: Segment) -> int:
+        """The segment's highest timestamp (ms) or, if no batch has one, the modification time of its file.
+
+        This is LogSegment.largestTimestamp. A file that cannot be examined counts as new, so nothing expires by it.
+        """
+        newest, _ = segment.highest_time()
+        try:
+            return newest if newest >= 0 else self.volume.disk.modified_ms(segment.path)
+        except StorageError:
+            return self.volume.env.wall_ms()
+
     def roll(self, base: int) -> Segment:
         """Begin a new segment; what is in the others gets synced."""
         operations = self.segment.finish()
-        self.segment.modified_ms = self.volume.env.wall_ms()
         segment = Segment(self.folder, base, self._settings.index_interval_bytes)
         operations += self.snapshot(base)
         operations.append(Allocate(segment.path, 0))

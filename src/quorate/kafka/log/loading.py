@@ -171,7 +171,6 @@ def _trust(volume: Volume, segment: Segment, following: int) -> Steps:
     disk = volume.disk
     segment.size = disk.size(segment.path)
     segment.recent_from = following
-    segment.modified_ms = volume.env.wall_ms()
     saved, times, aborted = (_size(volume, segment, suffix) for suffix in (INDEX, TIME_INDEX, ABORTED))
     segment.aborted = aborted // ABORTED_ENTRY_SIZE
     count = times // TIME_ENTRY.size

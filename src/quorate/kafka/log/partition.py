@@ -16,15 +16,12 @@ from quorate.kafka.log.producers import ProducerStates, read_marker
 from quorate.kafka.log.reading import NOTHING, Slice, find
 from quorate.kafka.log.searching import TimeOffset, first_since, highest, search
 from quorate.kafka.log.segment import MOST_OFFSETS, RECENT, Segment
-from quorate.kafka.log.settings import FOREVER, LogSettings
-from quorate.kafka.log.validation import check_client_batch
+from quorate.kafka.log.settings import LogSettings
+from quorate.kafka.log.validation import ClientBatch
 from quorate.kafka.log.volume import Volume
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import (
-    CRC_FROM,
     HEADER,
-    HEADER_SIZE,
-    LENGTH_END,
     PLACE,
     TRANSACTIONAL,
     Batch,
@@ -32,12 +29,9 @@ from quorate.kafka.protocol.batches import (
     check_crc,
     place,
 )
-from quorate.kafka.protocol.checksum import crc32c
 from quorate.kafka.protocol.claims import check_offset
 from quorate.kafka.protocol.varints import Data
 
-_ZSTD: Final = 4
-"""The highest codec. Attributes above it have flags, which ask for a closer look."""
 _PLACED: Final = PLACE.size
 _unpack_header: Final = HEADER.unpack_from
 _pack_place: Final = PLACE.pack
@@ -66,7 +60,7 @@ class PartitionLog(LogFiles):
     ``written_offset`` and ``durable_offset`` tell how far. ``settings`` may be replaced by others while running.
     """
 
-    __slots__ = ("_after_max", "_plain_size", "partition", "topic", "topic_id", "uncleanable")
+    __slots__ = ("partition", "topic", "topic_id", "uncleanable")
 
     def __init__(
         self,
@@ -104,13 +98,6 @@ class PartitionLog(LogFiles):
             snapshots,
         )
 
-    def configure(self, settings: LogSettings) -> None:
-        super().configure(settings)
-        self._after_max = settings.message_timestamp_after_max_ms
-        plain = not (settings.compact or settings.log_append_time or settings.message_timestamp_before_max_ms < FOREVER)
-        self._plain_size = min(settings.max_message_bytes, settings.segment_bytes) if plain else 0
-        """A batch of up to so many bytes needs no closer look, if its header is in order."""
-
     @property
     def last_stable_offset(self) -> int:
         """What consumers with isolation level read_committed may read up to."""
@@ -118,7 +105,9 @@ class PartitionLog(LogFiles):
 
     # ---- appending
 
-    def append_as_leader(self, data: Data, leader_epoch: int, now_ms: int, *, client: bool = True) -> Appended:
+    def append_as_leader(
+        self, data: Data | ClientBatch, leader_epoch: int, now_ms: int, *, client: bool = True
+    ) -> Appended:
         """Validate batches, give them offsets and append them.
 
         ``client``: they are a producer's, one batch, validated as Kafka does; else the broker's own, which may be control batches, and are only numbered.
@@ -127,29 +116,12 @@ class PartitionLog(LogFiles):
         if self.volume.error is not None:
             raise self.volume.failure()
         if not client:
+            assert not isinstance(data, ClientBatch)
             return self._append_own(data, leader_epoch)
-        view = data if type(data) is memoryview else memoryview(data)
+        batch = data if isinstance(data, ClientBatch) else ClientBatch(data, self._settings, self.folder, now_ms)
+        view = batch.result(now_ms)
         size = len(view)
-        plain = False
-        if HEADER_SIZE <= size <= self._plain_size:
-            offset, length, _, magic, crc, attributes, delta, _, time, producer, producer_epoch, sequence, count = (
-                _unpack_header(view)
-            )
-            plain = (
-                length == size - LENGTH_END
-                and magic == 2
-                and offset == 0
-                and 0 <= attributes <= _ZSTD
-                and 0 < count == delta + 1
-                and time <= now_ms + self._after_max
-                and (sequence >= 0 or producer < 0)
-            )
-        if not plain:
-            view = check_client_batch(view, self._settings, self.folder, now_ms)
-            size = len(view)
-            _, length, _, _, _, attributes, delta, _, time, producer, producer_epoch, sequence, _ = _unpack_header(view)
-        elif crc32c(view[CRC_FROM:]) != crc:
-            raise KafkaError(ErrorCode.CORRUPT_MESSAGE)
+        _, length, _, _, _, attributes, delta, _, time, producer, producer_epoch, sequence, _ = _unpack_header(view)
         if producer >= 0:
             state = self.producers.states.get(producer)
             if state is None or state.next_sequence != sequence or state.epoch != producer_epoch:

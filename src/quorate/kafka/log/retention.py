@@ -29,12 +29,7 @@ def delete_old_segments(partition: PartitionLog, now_ms: int) -> None:
         _delete(partition, too_much)
     if settings.retention_ms >= 0:
         oldest = now_ms - settings.retention_ms
-        _delete(partition, lambda segment, following: _time_of(segment, now_ms) < oldest)
-
-
-def _time_of(segment: Segment, now_ms: int) -> int:
-    newest, _ = segment.highest_time()
-    return newest if newest >= 0 else segment.modified_ms or now_ms
+        _delete(partition, lambda segment, following: partition.largest_time(segment) < oldest)
 
 
 def _delete(partition: PartitionLog, wanted: Callable[[Segment, int], bool]) -> None:

@@ -47,7 +47,6 @@ class Segment:
         "lasts",
         "max_time",
         "max_time_offset",
-        "modified_ms",
         "offsets",
         "path",
         "positions",
@@ -70,8 +69,6 @@ class Segment:
         self.size = 0
         self.first_time = -1
         """The highest time (ms) of the first batch, -1 if it has none."""
-        self.modified_ms = 0
-        """When it was ended or, if that was earlier, opened by this process: the time of batches that have none. 0 while it is appended to."""
         self.roll_time = UNKNOWN
         """A batch with a later time (ms) begins a new segment; UNKNOWN while that is to be computed, FULL if any batch does."""
         self.lasts = array("q")

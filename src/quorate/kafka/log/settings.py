@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 FOREVER: Final = (1 << 63) - 1
+_JAVA_ARRAY_MAX: Final = (1 << 31) - 9
 
 
 class LogSettings:
@@ -20,11 +21,13 @@ class LogSettings:
         "known",
         "log_append_time",
         "max_compaction_lag_ms",
+        "max_decompressed_message_bytes",
         "max_message_bytes",
         "message_timestamp_after_max_ms",
         "message_timestamp_before_max_ms",
         "min_cleanable_dirty_ratio",
         "min_compaction_lag_ms",
+        "reads_records",
         "retention_bytes",
         "retention_ms",
         "segment_bytes",
@@ -50,6 +53,10 @@ class LogSettings:
         self.index_interval_bytes: int = get("index.interval.bytes", 4096)
         self.log_append_time: bool = get("message.timestamp.type", "CreateTime") == "LogAppendTime"
         self.max_compaction_lag_ms: int = get("max.compaction.lag.ms", FOREVER)
+        self.max_decompressed_message_bytes: int = get("max.decompressed.message.bytes", _JAVA_ARRAY_MAX)
+        """Limits each record of a compressed batch."""
+        self.reads_records = self.compact or self.max_decompressed_message_bytes < _JAVA_ARRAY_MAX
+        """These settings cannot be enforced from a batch's header alone."""
         self.max_message_bytes: int = get("max.message.bytes", 1_048_588)
         self.message_timestamp_after_max_ms: int = get("message.timestamp.after.max.ms", 3_600_000)
         self.message_timestamp_before_max_ms: int = get("message.timestamp.before.max.ms", FOREVER)

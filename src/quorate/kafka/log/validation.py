@@ -1,77 +1,342 @@
-"""What Kafka 4.4 refuses of a producer's batches, with its codes. Like Kafka, only errors of single records come with a text.
+"""Validation of a producer's record batch, with the error codes of Apache Kafka 4.4.
 
-The order of the checks is Kafka's: ProduceRequest.validateRecords, then UnifiedLog.analyzeAndValidateRecords, then LogValidator. Unlike Kafka, records are only looked at
-where the topic's settings ask something of each: a key (compaction), or a time that is not too old. For everything else the header speaks for them.
+The order of the checks is Kafka's: ProduceRequest.validateRecords, then UnifiedLog.analyzeAndValidateRecords, then
+LogValidator. As in Kafka, only errors of single records come with a message.
 """
 
+from collections.abc import Generator
 from typing import Final
 
-from quorate.kafka.log.settings import LogSettings
+from quorate.errors import RemoteProtocolError
+from quorate.kafka.log.settings import FOREVER, LogSettings
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import (
+    CODECS,
     CONTROL,
     CRC_FROM,
+    HEADER,
     HEADER_SIZE,
+    ITEMS_MAX,
     LENGTH_END,
     LOG_APPEND_TIME,
     MAGIC_AT,
     NO_TIMESTAMP,
     PLACE,
-    Batch,
-    read_batch,
-    records,
 )
 from quorate.kafka.protocol.checksum import crc32c
-from quorate.kafka.protocol.compression import NAMES
+from quorate.kafka.protocol.compression import ZSTD, decompress
+from quorate.kafka.protocol.varints import Data, pack_varint, read_varint
 
 MOST_OPENED: Final = 64 << 20
-"""Bytes that a compressed batch may have when it is opened. Kafka opens it as a stream, which we cannot."""
+"""Bytes that a compressed batch may have after decompression. Our codecs do not stream, unlike Kafka's."""
+STEP: Final = 2048
+"""Records, or headers of one record, that one step of a validation reads: about a millisecond."""
+_COPIED_BELOW: Final = 512
+"""Smaller records, in bytes on average, are read from a copy, because indexing bytes is faster than indexing a view."""
 _ERRORS_MAX: Final = 1000
-"""The check of a batch ends after so many invalid records."""
+"""The response names at most this many invalid records."""
 _SMALLEST: Final = 14
 """Bytes that follow the length in the smallest batch of any format."""
 _ATTRIBUTES_AT: Final = 21
 _MAX_TIMESTAMP_AT: Final = 35
+_LOW: Final = [-1 << 20 if byte & 1 else (byte & 127) >> 1 for byte in range(256)]
+"""The value of a zigzag varint's first byte; a second byte adds 64 times its own. A negative varint stays negative."""
+_TIMESTAMP_TYPE: Final = "Invalid timestamp type in message. Producer should not set timestamp type to LogAppendTime."
+
+RecordErrors = list[tuple[int, str | None]]
 
 
 class RefusedRecords(KafkaError):
     """``record_errors``: pairs of a record's index in its batch and a text."""
 
-    def __init__(self, code: ErrorCode, message: str, record_errors: list[tuple[int, str | None]]) -> None:
+    def __init__(self, code: ErrorCode, message: str, record_errors: RecordErrors) -> None:
         super().__init__(code, message)
         self.record_errors = record_errors
 
 
-def check_client_batch(data: memoryview, settings: LogSettings, where: str, now_ms: int) -> memoryview:
-    """The one batch of ``data``, without bytes behind it; a copy if its time has to be another. ``where``: topic and partition, for texts.
+class ClientBatch:
+    """A producer's batch for one partition, validated in steps of bounded duration.
 
-    Raises KafkaError.
+    Args:
+        data: The ``records`` field of the Produce request.
+        where: Topic and partition, for error messages.
+        now_ms: The time to which the records' timestamps must be close.
+        trust_header: Read the records only if the topic's settings require it, or if the header has no plausible
+            maximum timestamp (``quorate.produce.validation=headers``).
     """
-    view = _only_batch(data)
-    batch = read_batch(view)
-    if batch.base_offset != 0:
-        raise KafkaError(ErrorCode.INVALID_RECORD)
-    if batch.size > settings.max_message_bytes:
-        raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE)
-    if crc32c(view[CRC_FROM:]) != batch.crc:
-        raise KafkaError(ErrorCode.CORRUPT_MESSAGE)
-    if batch.codec >= len(NAMES):
-        raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR)
-    if (
-        batch.count <= 0
-        or batch.count != batch.last_offset_delta + 1
-        or batch.attributes & CONTROL
-        or (batch.producer_id >= 0 and batch.base_sequence < 0)
-    ):
-        raise KafkaError(ErrorCode.INVALID_RECORD)
-    _check_records(view, batch, settings, where, now_ms)
-    if batch.size > settings.segment_bytes:
-        raise KafkaError(ErrorCode.RECORD_LIST_TOO_LARGE)
-    if settings.log_append_time:
-        return _stamped(view, batch.attributes | LOG_APPEND_TIME, now_ms)
-    if batch.log_append_time:
-        return _stamped(view, batch.attributes & ~LOG_APPEND_TIME, batch.max_timestamp)
-    return view
+
+    __slots__ = ("_attributes", "_error", "_max_timestamp", "_settings", "_steps", "_view", "decompressed")
+
+    def __init__(self, data: Data, settings: LogSettings, where: str, now_ms: int, trust_header: bool = False) -> None:
+        self._view = data if type(data) is memoryview else memoryview(data)
+        self._settings = settings
+        self._attributes = 0
+        self._max_timestamp: int | None = None
+        """The value that the header must get; None if the header is right."""
+        self._error: KafkaError | None = None
+        self._steps: Generator[bool, None, None] | None = None
+        self.decompressed = 0
+        """Bytes of decompressed records that an unfinished validation holds."""
+        try:
+            self._check_header(where, now_ms, trust_header)
+        except KafkaError as error:
+            self._error = error
+
+    def __len__(self) -> int:
+        return len(self._view)
+
+    def step(self) -> bool:
+        """Validate some more. Returns whether there is more to do; ``result`` raises any error."""
+        if self._steps is not None:
+            try:
+                if next(self._steps, False):
+                    return True
+            except KafkaError as error:
+                # the traceback would keep the decompressed records alive
+                error.__context__ = None
+                self._error = error.with_traceback(None)
+            self._steps = None
+        return False
+
+    def cancel(self) -> None:
+        """Free the decompressed records now, which otherwise only the cycle collector would. ``result`` then fails."""
+        self._steps = None
+        self._error = KafkaError(ErrorCode.REQUEST_TIMED_OUT)
+
+    def result(self, now_ms: int) -> memoryview:
+        """Finish the validation and return the batch to store, which is a copy if its header had to change.
+
+        ``now_ms`` is the log append time. Raises KafkaError: RefusedRecords where Kafka names single records.
+        """
+        while self._steps is not None:
+            self.step()
+        if self._error is not None:
+            raise self._error
+        view, settings = self._view, self._settings
+        if len(view) > settings.segment_bytes:
+            raise KafkaError(ErrorCode.RECORD_LIST_TOO_LARGE)
+        if settings.log_append_time:
+            return _stamped(view, self._attributes | LOG_APPEND_TIME, now_ms)
+        if self._max_timestamp is not None:
+            return _stamped(view, self._attributes & ~LOG_APPEND_TIME, self._max_timestamp)
+        return view
+
+    def _check_header(self, where: str, now_ms: int, trust_header: bool) -> None:
+        view, settings = self._view, self._settings
+        size = len(view)
+        if size < HEADER_SIZE or view[MAGIC_AT] != 2 or PLACE.unpack_from(view)[1] != size - LENGTH_END:
+            view = self._view = _only_batch(view)
+        offset, _, _, _, crc, attributes, delta, first, newest, producer, _, sequence, count = HEADER.unpack_from(view)
+        if offset != 0:
+            raise KafkaError(ErrorCode.INVALID_RECORD)
+        if len(view) > settings.max_message_bytes:
+            raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE)
+        if crc32c(view[CRC_FROM:]) != crc:
+            raise KafkaError(ErrorCode.CORRUPT_MESSAGE)
+        if attributes & CODECS > ZSTD:
+            raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR)
+        if count <= 0 or count != delta + 1 or attributes & CONTROL or (producer >= 0 and sequence < 0):
+            raise KafkaError(ErrorCode.INVALID_RECORD)
+        self._attributes = attributes
+        earliest = now_ms - settings.message_timestamp_before_max_ms
+        latest = now_ms + settings.message_timestamp_after_max_ms
+        if (
+            not trust_header
+            or settings.reads_records
+            or attributes & LOG_APPEND_TIME
+            or not (settings.log_append_time or (earliest < 0 <= first <= newest <= latest))
+        ):
+            self._steps = self._check_records(where, count, first, newest, earliest, latest)
+
+    def _check_records(
+        self, where: str, count: int, base_timestamp: int, claimed: int, earliest: int, latest: int
+    ) -> Generator[bool, None, None]:
+        """Read every record, as DefaultRecord.readFrom and LogValidator.validateRecord do.
+
+        This loop dominates the cost of small records. So it creates no objects, reads varints of one and two bytes
+        inline, and checks a timestamp only where it differs from the previous one.
+        """
+        settings, codec = self._settings, self._attributes & CODECS
+        data: Data = self._view[HEADER_SIZE:]
+        if codec or len(data) < count * _COPIED_BELOW:
+            data = decompress(codec, data, MOST_OPENED)
+        largest = room = len(data)
+        if codec:
+            self.decompressed = len(data)
+            largest, room = settings.max_decompressed_message_bytes, ITEMS_MAX - count
+            if room < 0 and count <= len(data):
+                raise _too_many_items()
+        low, compact, timed = _LOW, settings.compact, not settings.log_append_time
+        errors: RecordErrors = []
+        timestamp_error = "" if timed or not self._attributes & LOG_APPEND_TIME else _TIMESTAMP_TYPE
+        badly_timed = misnumbered = False
+        newest, previous, at = NO_TIMESTAMP, -1, 0
+        pause, headers_read = STEP, 0
+        try:
+            for index in range(count):
+                if index == pause:
+                    pause += STEP
+                    yield True
+                # length
+                byte = data[at]
+                if byte < 128:
+                    size = low[byte]
+                    at += 1
+                elif (high := data[at + 1]) < 128:
+                    size = low[byte] + high * 64
+                    at += 2
+                else:
+                    size, at = read_varint(data, at)
+                if size > largest:
+                    raise KafkaError(ErrorCode.INVALID_RECORD)
+                end = at + size
+                # attributes, which have no meaning, and timestamp delta, which stays zigzag-encoded
+                stamp = data[at + 1]
+                if stamp < 128:
+                    at += 2
+                elif (high := data[at + 2]) < 128:
+                    stamp += high * 128 - 128
+                    at += 3
+                else:
+                    stamp, at = read_varint(data, at + 1)
+                    stamp = stamp * 2 if stamp >= 0 else -stamp * 2 - 1
+                if stamp != previous and timed:
+                    previous = stamp
+                    time = base_timestamp + (stamp >> 1 ^ -(stamp & 1))
+                    if time > newest:
+                        newest = time
+                    if earliest <= time <= latest or time == NO_TIMESTAMP:
+                        timestamp_error = ""
+                    else:
+                        timestamp_error = (
+                            f"Timestamp {time} of message with offset {{}} is out of range. "
+                            f"The timestamp should be within [{earliest}, {latest}]"
+                        )
+                # offset delta
+                byte = data[at]
+                if byte < 128:
+                    delta = low[byte]
+                    at += 1
+                elif (high := data[at + 1]) < 128:
+                    delta = low[byte] + high * 64
+                    at += 2
+                else:
+                    delta, at = read_varint(data, at)
+                if delta != index:
+                    misnumbered = True
+                # key
+                byte = data[at]
+                if byte < 128:
+                    size = low[byte]
+                    at += 1
+                else:
+                    size, at = read_varint(data, at)
+                if size > 0:
+                    at += size
+                if compact and size < 0:
+                    if len(errors) < _ERRORS_MAX:
+                        text = f"Compacted topic cannot accept message without key in topic partition {where}"
+                        errors.append((index, text))
+                elif timestamp_error:
+                    badly_timed = True
+                    if len(errors) < _ERRORS_MAX:
+                        errors.append((index, timestamp_error.format(index)))
+                # value
+                byte = data[at]
+                if byte < 128:
+                    size = low[byte]
+                    at += 1
+                elif (high := data[at + 1]) < 128:
+                    size = low[byte] + high * 64
+                    at += 2
+                else:
+                    size, at = read_varint(data, at)
+                if size > 0:
+                    at += size
+                # headers
+                if not data[at]:
+                    at += 1
+                else:
+                    headers, at = read_varint(data, at)
+                    if not 0 <= headers <= end - at:
+                        raise KafkaError(ErrorCode.INVALID_RECORD)
+                    room -= headers
+                    if room < 0 and codec:
+                        raise _too_many_items()
+                    while headers:
+                        some = min(headers, STEP - headers_read)
+                        at = _skip_headers(data, at, some)
+                        headers -= some
+                        headers_read += some
+                        if headers_read == STEP:
+                            headers_read = 0
+                            yield True
+                if at != end:
+                    raise KafkaError(ErrorCode.INVALID_RECORD)
+        except (IndexError, RemoteProtocolError):
+            raise KafkaError(ErrorCode.INVALID_RECORD) from None
+        if at != len(data) or (newest > FOREVER and not badly_timed):
+            raise KafkaError(ErrorCode.INVALID_RECORD)
+        if errors:
+            raise _refusal(errors, badly_timed)
+        if misnumbered:
+            yield from self._renumber(data, count)
+        if misnumbered or newest != claimed or self._attributes & LOG_APPEND_TIME:
+            self._max_timestamp = newest
+
+    def _renumber(self, data: Data, count: int) -> Generator[bool, None, None]:
+        """Give the well-formed records in ``data`` consecutive offsets.
+
+        Kafka 4.4 stores such a batch as it is, so consumers see wrong offsets; it refuses the batch if it is compressed.
+        """
+        if self._attributes & CODECS:
+            raise KafkaError(ErrorCode.INVALID_RECORD, "the offset deltas of the records are not 0, 1, 2 and so on")
+        batch = bytearray(self._view[:HEADER_SIZE])
+        end = 0
+        for index in range(count):
+            if index % STEP == 0:
+                yield True
+            size, start = read_varint(data, end)
+            end = start + size
+            _, delta_at = read_varint(data, start + 1)
+            _, key_at = read_varint(data, delta_at)
+            body = b"".join((data[start:delta_at], pack_varint(index), data[key_at:end]))
+            batch += pack_varint(len(body)) + body
+        if len(batch) > self._settings.max_message_bytes:
+            raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE)
+        PLACE.pack_into(batch, 0, 0, len(batch) - LENGTH_END, -1)
+        self._view = memoryview(batch)
+
+
+def _skip_headers(data: Data, at: int, count: int) -> int:
+    """Returns the position after ``count`` headers. Raises KafkaError, IndexError or RemoteProtocolError."""
+    for _ in range(count):
+        byte = data[at]
+        size, at = (_LOW[byte], at + 1) if byte < 128 else read_varint(data, at)
+        if size < 0:
+            raise KafkaError(ErrorCode.INVALID_RECORD)
+        at += size
+        byte = data[at]
+        size, at = (_LOW[byte], at + 1) if byte < 128 else read_varint(data, at)
+        if size > 0:
+            at += size
+    return at
+
+
+def _too_many_items() -> KafkaError:
+    return KafkaError(ErrorCode.MESSAGE_TOO_LARGE, f"batch has more than {ITEMS_MAX} records and headers")
+
+
+def _refusal(errors: RecordErrors, badly_timed: bool) -> RefusedRecords:
+    if badly_timed:
+        message = "One or more records have been rejected due to invalid timestamp"
+        return RefusedRecords(ErrorCode.INVALID_TIMESTAMP, message, errors)
+    first = ", ".join([f"RecordError(batchIndex={index}, message='{text}')" for index, text in errors[:3]])
+    message = (
+        f"One or more records have been rejected due to {len(errors)} record errors in total, "
+        f"and only showing the first three errors at most: [{first}]"
+    )
+    return RefusedRecords(ErrorCode.INVALID_RECORD, message, errors)
 
 
 def _only_batch(data: memoryview) -> memoryview:
@@ -95,48 +360,6 @@ def _size_of_batch(data: memoryview) -> int:
     if data[MAGIC_AT] > 2:
         raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"Invalid magic found in record: {data[MAGIC_AT]}")
     return length + LENGTH_END if length + LENGTH_END <= len(data) else -1
-
-
-def _check_records(view: memoryview, batch: Batch, settings: LogSettings, where: str, now_ms: int) -> None:
-    """Opens the batch only if its header does not tell that all is well."""
-    oldest = now_ms - settings.message_timestamp_before_max_ms
-    newest = now_ms + settings.message_timestamp_after_max_ms
-    timed = not settings.log_append_time
-    in_time = not timed or (oldest < 0 and batch.max_timestamp <= newest)
-    if in_time and not settings.compact and not batch.log_append_time:
-        return
-    errors: list[tuple[int, str | None]] = []
-    badly_timed = False
-    for index, record in enumerate(records(view, 0, batch, MOST_OPENED)):
-        time = record.timestamp
-        if settings.compact and record.key is None:
-            text = f"Compacted topic cannot accept message without key in topic partition {where}"
-        elif timed and time != NO_TIMESTAMP:
-            if oldest <= time <= newest:
-                continue
-            badly_timed = True
-            text = (
-                f"Timestamp {time} of message with offset {index} is out of range. "
-                f"The timestamp should be within [{oldest}, {newest}]"
-            )
-        elif batch.log_append_time:
-            badly_timed = True
-            text = "Invalid timestamp type in message. Producer should not set timestamp type to LogAppendTime."
-        else:
-            continue
-        errors.append((index, text))
-        if len(errors) == _ERRORS_MAX:
-            break
-    if badly_timed:
-        message = "One or more records have been rejected due to invalid timestamp"
-        raise RefusedRecords(ErrorCode.INVALID_TIMESTAMP, message, errors)
-    if errors:
-        first = ", ".join([f"RecordError(batchIndex={index}, message='{text}')" for index, text in errors[:3]])
-        message = (
-            f"One or more records have been rejected due to {len(errors)} record errors in total, "
-            f"and only showing the first three errors at most: [{first}]"
-        )
-        raise RefusedRecords(ErrorCode.INVALID_RECORD, message, errors)
 
 
 def _stamped(view: memoryview, attributes: int, max_timestamp: int) -> memoryview:

@@ -1,7 +1,7 @@
 """Record batches (magic 2), the form in which records travel and lie on disk.
 
 A batch is a header of 61 bytes and its records, compressed or not. The CRC-32C covers everything from the attributes on, so a broker may set the base offset and the leader
-epoch in place. Nothing but :func:`records` looks inside.
+epoch in place. Only :func:`records` and ``log.validation`` look inside.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -257,10 +257,8 @@ def _read_headers(data: bytes, at: int, stop: int, count: int) -> tuple[list[tup
     for _ in range(count):
         name, at = _read_bytes(data, at, stop)
         value, at = _read_bytes(data, at, stop)
-        try:
-            headers.append(((name or b"").decode(), value))
-        except UnicodeDecodeError:
-            raise RemoteProtocolError("a header whose name is not UTF-8") from None
+        # Kafka stores names that are not UTF-8, so compaction must keep them byte for byte
+        headers.append(((name or b"").decode(errors="surrogateescape"), value))
     return headers, at
 
 
@@ -270,7 +268,7 @@ def pack_record(record: Record, offset_delta: int, timestamp_delta: int) -> byte
         parts += (_NULL,) if field is None else (pack_varint(len(field)), field)
     parts.append(pack_varint(len(record.headers)))
     for name, value in record.headers:
-        raw = name.encode()
+        raw = name.encode(errors="surrogateescape")
         parts += pack_varint(len(raw)), raw
         parts += (_NULL,) if value is None else (pack_varint(len(value)), value)
     body = b"".join(parts)

@@ -1,4 +1,4 @@
-"""The codecs of record batches, opened only where a broker must look inside: compaction, and searches by time.
+"""The codecs of record batches, for validation, compaction and searches by time.
 
 Snappy comes in two forms: snappy-java's stream (a head, then blocks, each a length and raw Snappy), which Java clients write, and one raw block, which others write.
 """

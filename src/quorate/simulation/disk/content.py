@@ -19,11 +19,12 @@ _Undo = tuple[int, int, int, bytes, int, int]
 class VirtualFile:
     """``data`` is the beginning of the content; zeros follow up to ``size``."""
 
-    __slots__ = ("data", "size", "unsynced")
+    __slots__ = ("data", "modified_ms", "size", "unsynced")
 
     def __init__(self) -> None:
         self.data = bytearray()
         self.size = 0
+        self.modified_ms = 0
         self.unsynced: list[_Undo] = []
         """Oldest first."""
 

@@ -27,7 +27,8 @@ from typing import Final
 from quorate.errors import StorageError
 from quorate.simulation.disk.content import VirtualFile
 from quorate.simulation.disk.files import VirtualFiles
-from quorate.simulation.scheduler import MICROSECOND, Scheduler, Stream
+from quorate.simulation.machine import WALL_ORIGIN_MS
+from quorate.simulation.scheduler import MICROSECOND, MILLISECOND, Scheduler, Stream
 from quorate.storage.disk import Allocate, Done, MakeFolder, Operation, ReadDone, Remove, Rename, Sync, Truncate, Write
 
 _STEPS: Final[dict[type, tuple[str, str]]] = {
@@ -166,6 +167,9 @@ class VirtualDisk:
 
     def size(self, path: str) -> int:
         return self.files.size(path)
+
+    def modified_ms(self, path: str) -> int:
+        return self.files.file(path).modified_ms
 
     def read(self, path: str, offset: int = 0, length: int = -1) -> bytes:
         file = self.files.file(path)
@@ -310,7 +314,7 @@ class VirtualDisk:
         """Carry it out; False if the process ended over it."""
         on_step = self.on_step
         if on_step is None:
-            self.files.carry_out(operation)
+            self._carry_out(operation)
             return True
         before, after = _STEPS[type(operation)]
         life = self._life
@@ -319,9 +323,16 @@ class VirtualDisk:
         if life != self._life:
             return False
         self._under_way = None
-        self.files.carry_out(operation)
+        self._carry_out(operation)
         on_step(after)
         return life == self._life
+
+    def _carry_out(self, operation: Operation) -> None:
+        self._touch()
+        self.files.carry_out(operation)
+
+    def _touch(self) -> None:
+        self.files.now_ms = WALL_ORIGIN_MS + self._scheduler.now // MILLISECOND
 
     def _report(self) -> None:
         self._post(partial(self._tell, self._life))
@@ -350,6 +361,7 @@ class VirtualDisk:
         if self._error is not None or self.files.syncs_to_fail:
             return
         stream = self._stream
+        self._touch()
         with contextlib.suppress(StorageError):  # nobody is left to be told
             if self._under_way is not None:
                 self.files.carry_out_part(self._under_way)

@@ -89,6 +89,8 @@ class VirtualFiles:
         self.reads_to_fail = 0
         """So many reads from now on fail."""
         self.reads_failed = 0
+        self.now_ms = 0
+        """The modification time that changed files get; the disk sets it."""
         self.files: dict[str, VirtualFile] = {}
         self.folders: dict[str, None] = {"": None}
         self.changes = 0
@@ -125,6 +127,8 @@ class VirtualFiles:
             self.make_folder(operation.path, durable=False)
         elif isinstance(operation, Remove):
             self.remove(operation.path)
+        if isinstance(operation, Allocate | Truncate):
+            self.file(operation.path).modified_ms = self.now_ms
 
     def read_error(self, path: str) -> StorageError | None:
         """What the next read fails with."""
@@ -144,6 +148,7 @@ class VirtualFiles:
 
     def _write(self, path: str, offset: int, data: Piece) -> None:
         file = self.created(path)
+        file.modified_ms = self.now_ms
         if self.full:
             file.write(offset, data[: self._stream.between(0, max(len(data) - 1, 0))])
             raise self.error(path, NO_SPACE)

@@ -120,6 +120,7 @@ def test_roles_may_be_apart() -> None:
         ("controller.quorum.voters=a:1", "server.properties:6: controller.quorum.voters: invalid voter 'a:1', expected ID@HOST:PORT"),
         ("authorizer.class.name=x.StandardAuthorizer", "server.properties:6: authorizer.class.name: x.StandardAuthorizer is not supported"),
         ("quorate.metrics.address=9404", "server.properties:6: quorate.metrics.address: invalid address '9404', expected HOST:PORT, or :PORT for all"),
+        ("quorate.produce.validation=off", "server.properties:6: quorate.produce.validation: invalid value 'off', expected records or headers"),
         ("quorate.metrics.port=9404", "Kafka has no such setting; did you mean quorate.metrics.address?"),
         ("listener.security.protocol.map=PLAINTEXT:SASL_SSL,CONTROLLER:PLAINTEXT", "GSSAPI is not supported"),
     ],
