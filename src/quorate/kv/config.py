@@ -72,6 +72,7 @@ class KvConfig:
         "heartbeat_ms",
         "history",
         "join",
+        "journal_segment_mib",
         "lease_ms",
         "listen",
         "members",
@@ -98,6 +99,7 @@ class KvConfig:
         lease_ms: int = 0,
         clock_error_ppm: int = 1000,
         snapshot_mib: int = 64,
+        journal_segment_mib: int = 64,
         history: int = 10_000,
         listen: Mapping[str, str] | None = None,
         consul: consul_settings.ConsulSettings | None = None,
@@ -118,6 +120,7 @@ class KvConfig:
         self.lease_ms = lease_ms
         self.clock_error_ppm = clock_error_ppm
         self.snapshot_mib = snapshot_mib
+        self.journal_segment_mib = journal_segment_mib
         self.history = history
         self.listen = dict(listen or {})
         self.consul = consul or consul_settings.ConsulSettings()
@@ -181,6 +184,7 @@ def load(file: str) -> KvConfig:
         lease_ms=kv.number("lease_ms", 0, election, 0),
         clock_error_ppm=kv.number("clock_error_ppm", 0, 500_000, 1000),
         snapshot_mib=kv.number("snapshot_mib", 1, 1 << 16, 64),
+        journal_segment_mib=kv.number("journal_segment_mib", 1, 1024, 64),
         history=kv.number("history", 0, 1 << 40, 10_000),
         listen=_listen(kv),
         consul=consul_settings.load(kv.table("consul")) if kv.has("consul") else None,

@@ -245,6 +245,8 @@ def host_settings(config: KvConfig, keys: Keys) -> HostSettings:
         lease=config.lease_ms * MILLISECOND,
         clock_error=config.clock_error_ppm,
         limits=Limits(snapshot_bytes=config.snapshot_mib << 20),
+        segment=config.journal_segment_mib << 20,
+        preallocate=config.journal_segment_mib << 18,
         folder=config.data_dir,
         keys=keys,
     )

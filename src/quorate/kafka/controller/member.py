@@ -34,7 +34,8 @@ FOLDER = f"{legacy.FOLDER}/quorate"
 _SUSPICION = 1_000 * MILLISECOND
 _SEGMENT = 8 << 20
 _PREALLOCATE = 1 << 20
-_LIMITS = {"snapshot_bytes": 8 << 20, "snapshot_entries": 50_000, "kept_entries": 2_000}
+_SNAPSHOT_BYTES = 8 << 20
+_SNAPSHOT_ENTRIES = 50_000
 
 
 class ControllerMember:
@@ -192,6 +193,9 @@ def _host_settings(config: "ServerConfig", cluster_id: str) -> HostSettings:
     voters = config.voters if config.node_id in config.voters else {}
     members = [PaxosMember(sid_of(node), {PEER: f"{host}:{port}"}) for node, (host, port) in voters.items()]
     listener = config.controller_listeners[0]
+    get = config.values.get
+    segment = get("internal.metadata.log.segment.bytes") or get("metadata.log.segment.bytes", _SEGMENT)
+    snapshot_bytes = get("metadata.log.max.record.bytes.between.snapshots", _SNAPSHOT_BYTES)
     return HostSettings(
         sid_of(config.node_id),
         members,
@@ -200,9 +204,9 @@ def _host_settings(config: "ServerConfig", cluster_id: str) -> HostSettings:
         groups=(GROUP,),
         election_timeout=config.election_timeout_ms * MILLISECOND,
         eager=True,
-        limits=Limits(**_LIMITS),
-        segment=_SEGMENT,
-        preallocate=_PREALLOCATE,
+        limits=Limits(snapshot_bytes=snapshot_bytes, snapshot_entries=_SNAPSHOT_ENTRIES),
+        segment=segment,
+        preallocate=min(segment, _PREALLOCATE),
         folder=f"{config.metadata_dir}/{FOLDER}",
     )
 
