@@ -63,3 +63,16 @@ def test_a_port_without_an_address_serves_ipv6_too(tmp_path: Path) -> None:
         for host in ("127.0.0.1", "::1"):
             with RawClient(host, member.client_port) as client:
                 assert client.call(Op.EXISTS, path_watch_body("/"))[-1].err == 0
+
+
+def test_a_missing_log_folder_is_not_made_without_autocreate(tmp_path: Path) -> None:
+    """It may be a volume that is not mounted. A member without its log would vote as if it had lost nothing."""
+    folder = tmp_path / "volume"
+    ensemble = Ensemble([OURS], tmp_path, {"dataLogDir": str(folder), "datadir.autocreate": "false"})
+    (member,) = ensemble.members
+    with pytest.raises(AssertionError, match=r"volume does not exist, and datadir\.autocreate is false"):
+        ensemble.start()
+    assert (member.stop(), folder.exists()) == (2, False)
+    folder.mkdir()
+    with ensemble:
+        assert member.mode == "standalone"

@@ -81,7 +81,7 @@ UNDONE: dict[str, Undone] = {
     "multiAddress.enabled": Undone(WARN, "a member has one address", OFF),
     "multiAddress.reachabilityCheckEnabled": Undone(WARN, "a member has one address", OFF),
     "multiAddress.reachabilityCheckTimeoutMs": Undone(WARN, "a member has one address"),
-    "reconfigEnabled": Undone(WARN, "reconfig is refused; the member list of this file holds", OFF),
+    "reconfigEnabled": Undone(WARN, "reconfig is refused, and a reconfig by an Apache leader stops this member", OFF),
     "observerMasterPort": Undone(WARN, "observers connect to the leader; the port is not opened", ("0",)),
     "observerMaster.sizeLimit": Undone(WARN, "observers connect to the leader"),
     "localSessionsEnabled": Undone(WARN, "every session is global", OFF),
@@ -179,7 +179,6 @@ UNDONE: dict[str, Undone] = {
     "serializeLastProcessedZxid.enabled": Undone(WARN, "snapshots are written as 3.8 writes them", OFF),
     "txnLogSizeLimitInKb": Undone(WARN, "a log file ends with a snapshot (snapCount, snapSizeLimitInKb)", ("-1",)),
     "db.autocreate": Undone(REFUSE, "a member with an empty data folder would vote as if it had lost nothing", ON),
-    "datadir.autocreate": Undone(WARN, "missing data folders are made", ON),
     # observation
     "admin.httpVersion": Undone(WARN, "the admin server speaks HTTP/1.1", ("11",)),
     "admin.rateLimiterIntervalInMS": Undone(WARN, "the admin server takes and restores no snapshots"),

@@ -8,14 +8,27 @@ their connections. So a whole batch costs one sync, and one socket write per con
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from logging import getLogger
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from quorate.consensus.batching import Batching
 from quorate.consensus.contract import NEVER
 from quorate.consensus.driver import Driver
 from quorate.consensus.zab import claims
 from quorate.consensus.zab.election_links import ElectionLinks
-from quorate.consensus.zab.messages import Diff, Message, Notification, Packet, Ping, Proposals, State, Trunc, ZabEntry
+from quorate.consensus.zab.messages import (
+    Diff,
+    FollowerInfo,
+    LeaderInfo,
+    Message,
+    NewLeader,
+    Notification,
+    Packet,
+    Ping,
+    Proposals,
+    State,
+    Trunc,
+    ZabEntry,
+)
 from quorate.consensus.zab.peer import Drained, Peer
 from quorate.consensus.zab.quorum_links import QuorumLinks
 from quorate.consensus.zab.replica import (
@@ -39,7 +52,8 @@ from quorate.errors import RemoteProtocolError, StorageError
 from quorate.runtime.environment import MILLISECOND, Environment, Listener
 from quorate.storage.disk import Done
 from quorate.zookeeper.config import WILDCARD, MemberConfig
-from quorate.zookeeper.constants import CONFIG_NODE
+from quorate.zookeeper.constants import CONFIG_NODE, Op
+from quorate.zookeeper.membership import MembershipError, MembershipGuard
 from quorate.zookeeper.server import Server
 from quorate.zookeeper.settings import RequestSettings
 from quorate.zookeeper.snapshot import SnapshotParser, snapshot_stream
@@ -51,6 +65,8 @@ log = getLogger(__name__)
 
 PACKET_MAX = 64 << 20
 """Bytes of data in one packet between members: a transaction can be longer than any request (a session's ephemerals)."""
+
+_RECONFIG: Final = int(Op.RECONFIG)
 
 _STATES = {
     State.LOOKING: "LOOKING",
@@ -81,7 +97,8 @@ class ZooKeeperMember(Driver):
     ) -> None:
         """``answer_word(word, argument, secure)`` answers a four-letter word that came by the secure port, or the other one.
         ``ports``: None where no port has TLS.
-        ``failed(reason)`` is called when the member must stop: its disk no longer keeps its word; ``role_changed`` when it begins to serve, or ends."""
+        ``failed(reason)`` is called when the member must stop: its disk no longer keeps its word, or the ensemble has other members;
+        ``role_changed`` when it begins to serve, or ends."""
         super().__init__(env, failed)
         self._ports = ports or Ports(env, None, env)
         self.config = config
@@ -118,11 +135,14 @@ class ZooKeeperMember(Driver):
         self.server.stats.startup_txns_loaded.record(len(recovered.tail))
         self.server.tree = recovered.tree
         base, tail = recovered.snapshot_zxid, recovered.tail
+        self._membership = MembershipGuard(config)
         self.peer: Peer | None = None
         self.core: Peer | Standalone
         if config.standalone:
             self.core = Standalone(base, tail, config.commit_log_count)
         else:
+            node = recovered.tree.nodes.get(CONFIG_NODE)
+            self._membership.check_data_folder(config.data_dir, b"" if node is None else node.data or b"", tail)
             self.core = self.peer = Peer(
                 self._zab_settings(),
                 base,
@@ -438,12 +458,18 @@ class ZooKeeperMember(Driver):
     def _notified(self, sid: int, notification: Notification) -> None:
         assert self.peer is not None
         claims.check(notification, self.env.wall_ms())
+        try:
+            self._membership.check_vote(sid, notification.config)
+        except MembershipError as error:
+            self.failed(str(error))
+            return
         self.peer.tick(self.env.now())
         self.peer.receive(sid, notification)
         self.schedule()
 
     def _reachable(self, sids: frozenset[int]) -> None:
         assert self.peer is not None
+        self._membership.connected(sids)
         self.peer.reachable(self.env.now(), sids)
         self.schedule()
 
@@ -468,11 +494,27 @@ class ZooKeeperMember(Driver):
         self.schedule()
         peer.tick(self.env.now())
         wall_ms = self.env.wall_ms()
-        for packet in packets:
-            claims.check(packet, wall_ms)
-            if type(packet) is Proposals and peer.learner is not None:
-                _decode(packet)
-            peer.receive(link, packet)
+        try:
+            for packet in packets:
+                claims.check(packet, wall_ms)
+                learner = peer.learner
+                if learner is not None and learner.link == link:
+                    self._inspect(learner.leader, packet)
+                elif type(packet) is FollowerInfo:
+                    self._membership.admit_learner(packet.sid, packet.config_version)
+                peer.receive(link, packet)
+        except MembershipError as error:
+            self.failed(str(error))
+
+    def _inspect(self, leader: int, packet: Packet) -> None:
+        """Check a leader's packet before the core logs or acknowledges it. Raises RemoteProtocolError, MembershipError."""
+        if type(packet) is Proposals:
+            for entry in _decode(packet):
+                self._membership.check_transaction(f"leader {leader}", entry)
+        elif type(packet) is LeaderInfo:
+            self._membership.check_leader(leader)  # before this leader can truncate our log
+        elif type(packet) is NewLeader:
+            self._membership.check_leader(leader, packet.config)
 
     def link_closed(self, link: int, reason: str) -> None:
         assert self.peer is not None
@@ -485,10 +527,17 @@ class ZooKeeperMember(Driver):
         return tree.last_zxid, snapshot_stream(tree)
 
 
-def _decode(proposals: Proposals) -> None:
-    """Before they are logged: a damaged transaction in the log would stop this member at every start. Raises RemoteProtocolError."""
+def _decode(proposals: Proposals) -> list[ZabEntry]:
+    """Decode the transactions, and return the entries that hold a reconfig. Raises RemoteProtocolError.
+
+    This comes before they are logged: a damaged transaction in the log would stop this member at every start.
+    """
+    reconfigs = []
     for entry in proposals.entries:
         try:
-            entry.decoded = unpack_proposed(entry.payload)
+            entry.decoded = txn = unpack_proposed(entry.payload)
         except RemoteProtocolError as error:
             raise RemoteProtocolError(f"proposal {entry.zxid:#x}: {error}") from None
+        if txn.record.op == _RECONFIG:
+            reconfigs.append(entry)
+    return reconfigs

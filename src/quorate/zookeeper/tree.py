@@ -413,6 +413,10 @@ class DataTree:
                     node.cversion = min(node.cversion + VERSIONS_SKIPPED, 0x7FFFFFFF)
                 node.aversion = _skipped(node.aversion)
                 self._changed(path, node)
+        if CONFIG_NODE in self.nodes:
+            # the new ensemble has its own members, and a list from a reconfig would keep them from starting
+            self.nodes[CONFIG_NODE].data = b""
+            self.nodes[CONFIG_NODE].packed_stat = None
         self.last_zxid = zxid
         self.snapshot_digest = None
         self.digest_log.clear()

@@ -233,6 +233,15 @@ def created_ms(data: bytes) -> int:
     return read_i64_be(data, _TIME_AT) if len(data) >= _HEADER_SIZE else 0
 
 
+def reconfig_data(data: bytes) -> bytes | None:
+    """The new member list if ``data`` is a reconfig transaction, else None. Raises RemoteProtocolError."""
+    if len(data) < _HEADER_SIZE or read_i32_be(data, 28) != Op.RECONFIG:
+        return None
+    record = unpack_txn(data).record
+    assert isinstance(record, SetData)
+    return record.data or b""
+
+
 def unpack_txn(data: bytes) -> Txn:
     """A transaction from its bytes. Raises RemoteProtocolError for bytes that are none."""
     if len(data) < _HEADER_SIZE:
@@ -266,6 +275,8 @@ def unpack_proposed(data: bytes) -> Txn:
                 _check_path(part.path)
             elif type(part) is CreateSession or type(part) is CloseSession:
                 raise RemoteProtocolError("a multi opens or closes a session, expected operations on nodes")
+            elif part.op == Op.RECONFIG:
+                raise RemoteProtocolError("a multi holds a reconfig, expected operations on nodes")
     return txn
 
 

@@ -128,6 +128,7 @@ class _Parser:
         self.of_logins: dict[str, str] = {}
         """Settings that say how clients and members log in."""
         self.dynamic_file: str | None = None
+        self.create_folders = True
         self.admin_host = WILDCARD
         self.admin_port = 8080
         self.metrics_provider = ""
@@ -418,6 +419,9 @@ class _Parser:
         if not config.data_dir:
             raise ConfigError("dataDir is not set", self.file)
         config.data_log_dir = config.data_log_dir or config.data_dir
+        for folder in (config.data_dir, config.data_log_dir):
+            if not self.create_folders and not self.exists(folder):
+                self.fail_at("datadir.autocreate", f"{folder} does not exist, and datadir.autocreate is false")
         config.servers = tuple([self.servers[server] for server in sorted(self.servers)])
         read_only = self.seen.get("readonlymode.enabled")
         if read_only is not None and read_only.value.lower() == "true":
@@ -670,6 +674,7 @@ def _host(parser: _Parser, value: str) -> str:
 
 _DONE: dict[str, _Setter] = {
     "dataDir": _field("data_dir", _Parser.path),
+    "datadir.autocreate": _kept("create_folders", _Parser.boolean),
     "dataLogDir": _field("data_log_dir", _Parser.path),
     "tickTime": _field("tick_time", _number(1)),
     "initLimit": _field("init_limit_ticks", _number(0)),

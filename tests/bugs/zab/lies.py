@@ -20,5 +20,9 @@ _bug = partial(Bug, SIMULATION, options={"enabled": ["liar"], "faults": 100, "re
 BUGS: Final = (
     _bug("epochs-believed", "A member believes any epoch.", Patch(claims, "check", _believed)),
     _bug("proposals-of-any-epoch", "A learner logs proposals of any epoch.", Patch(Learner, "_check_epoch", _believed)),
-    _bug("proposals-not-read", "A learner logs a transaction without reading it.", Patch(member, "_decode", _believed)),
+    _bug(
+        "proposals-not-read",
+        "A learner logs a transaction without reading it.",
+        Patch(member, "_decode", lambda proposals: []),
+    ),
 )

@@ -441,7 +441,7 @@ def test_data_dir_and_client_port() -> None:
 
 def test_harmless_things_that_we_do_not_do_are_warned_of_by_name() -> None:
     assert warned("reconfigEnabled=true\nnio.numWorkerThreads=4") == [
-        "zoo.cfg:3: reconfigEnabled has no effect: reconfig is refused; the member list of this file holds",
+        "zoo.cfg:3: reconfigEnabled has no effect: reconfig is refused, and a reconfig by an Apache leader stops this member",
         "zoo.cfg:4: nio.numWorkerThreads has no effect: one event loop serves all connections",
     ]
     assert warned("reconfigEnabled=false\nsslQuorum=false\nquorum.auth.enableSasl=FALSE") == []

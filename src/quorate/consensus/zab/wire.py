@@ -123,6 +123,7 @@ ACK: Final = 3
 COMMIT: Final = 4
 PING: Final = 5
 INFORM: Final = 8
+COMMITANDACTIVATE: Final = 9
 NEWLEADER: Final = 10
 FOLLOWERINFO: Final = 11
 UPTODATE: Final = 12
@@ -132,6 +133,7 @@ SNAP: Final = 15
 OBSERVERINFO: Final = 16
 LEADERINFO: Final = 17
 ACKEPOCH: Final = 18
+INFORMANDACTIVATE: Final = 19
 
 PROTOCOL_VERSION = 0x10000
 SNAPSHOT_SIGNATURE = pack_string("BenWasHere")
@@ -365,13 +367,12 @@ class PacketDecoder:
                 continue
             payload = None if size < 0 else data[start:body_end]
             if type_ == PROPOSAL or type_ == INFORM:
-                if payload is None or len(payload) < 32 or read_i64_be(payload, 12) != zxid:
-                    raise RemoteProtocolError(f"proposal {zxid:#x} holds no transaction of that zxid")
+                entry = _entry(zxid, payload)
                 last = out[-1] if out else None
                 if type(last) is Proposals and last.inform == (type_ == INFORM):
-                    last.entries.append(ZabEntry(zxid, payload))
+                    last.entries.append(entry)
                 else:
-                    out.append(Proposals([ZabEntry(zxid, payload)], type_ == INFORM))
+                    out.append(Proposals([entry], type_ == INFORM))
             else:
                 self._add(out, type_, zxid, payload, ids)
             self.packets += 1
@@ -442,7 +443,18 @@ class PacketDecoder:
             out.append(_decode_rare(type_, zxid, data))
 
 
+def _entry(zxid: int, payload: bytes | None) -> ZabEntry:
+    if payload is None or len(payload) < 32 or read_i64_be(payload, 12) != zxid:
+        raise RemoteProtocolError(f"proposal {zxid:#x} holds no transaction of that zxid")
+    return ZabEntry(zxid, payload)
+
+
 def _decode_rare(type_: int, zxid: int, data: bytes | None) -> Packet:
+    # COMMIT and INFORM of a reconfig begin with the sid of a suggested leader. The service judges the transaction.
+    if type_ == COMMITANDACTIVATE:
+        return Commits(zxid, zxid)
+    if type_ == INFORMANDACTIVATE:
+        return Proposals([_entry(zxid, (data or b"")[LONG.size :])], True)
     if type_ == FOLLOWERINFO or type_ == OBSERVERINFO:
         if data is None or len(data) < 8:
             raise RemoteProtocolError("FOLLOWERINFO without the learner's sid")

@@ -1,0 +1,118 @@
+"""The rules by which a member stops when the ensemble has another member list."""
+
+from itertools import combinations
+
+import pytest
+from tests.unit.zookeeper.test_config import read
+
+from quorate.binary import INT, LONG, pack_buffer
+from quorate.consensus.zab.messages import Commits, Proposals, ZabEntry
+from quorate.consensus.zab.wire import COMMITANDACTIVATE, INFORMANDACTIVATE, PacketDecoder
+from quorate.errors import RemoteProtocolError
+from quorate.zookeeper.constants import CONFIG_NODE, Op
+from quorate.zookeeper.membership import Membership, MembershipError, MembershipGuard, parse
+from quorate.zookeeper.tree import DataTree
+from quorate.zookeeper.txns import Multi, SetData, Txn, unpack_proposed
+
+INITIAL, RECONFIG, LATER = 0x100000000, 0x100000005, 0x200000001
+THREE, FOUR, FIVE = (1, 2, 3), (1, 2, 3, 4), (1, 2, 3, 4, 5)
+
+
+def text(voters: tuple[int, ...], version: int = 0, more: str = "") -> bytes:
+    lines = [f"server.{sid}=zk{sid}:2888:3888:participant;0.0.0.0:2181\n" for sid in voters]
+    return f"{''.join(lines)}{more}version={version:x}".encode()
+
+
+def guard(version: int = 0) -> MembershipGuard:
+    """Of server 1 of three."""
+    return MembershipGuard(read("dataDir=/data\ninitLimit=5\nsyncLimit=2\n" + text(THREE, version).decode(), "1"))
+
+
+def reconfig(zxid: int, voters: tuple[int, ...]) -> ZabEntry:
+    return ZabEntry(zxid, Txn(1, 1, zxid, 0, SetData(CONFIG_NODE, text(voters, zxid), -1, Op.RECONFIG)).pack())
+
+
+def test_only_ids_roles_and_the_version_count() -> None:
+    listed = b"server.1=[::1]:1:2:participant\nserver.2=observer:1:2|b:3:4:participant;5\nserver.7=c:1:2:observer;5\n"
+    assert parse(listed + b"version=1a") == Membership(frozenset((1, 2)), 0x1A)
+    assert [parse(other) for other in (b"", b"\xff", b"server.x=a:1:2")] == [None] * 3
+
+
+def test_the_overlap_of_quorums_is_that_of_all_pairs_of_majorities() -> None:
+    lists = [ids for size in range(1, 7) for ids in combinations(range(6), size)]
+    majorities = {ids: [set(quorum) for quorum in combinations(ids, len(ids) // 2 + 1)] for ids in lists}
+    for one in lists:
+        for other in lists:
+            expected = all(first & second for first in majorities[one] for second in majorities[other])
+            assert Membership(frozenset(one), 0).quorums_overlap(Membership(frozenset(other), 0)) == expected
+
+
+@pytest.mark.parametrize(
+    "leader", [b"", text(THREE, RECONFIG), text(FOUR), text(FOUR, INITIAL), text(THREE, 0, "server.4=a:1:2:observer\n")]
+)
+def test_a_leader_is_followed(leader: bytes) -> None:
+    guard().check_leader(3, leader)
+
+
+@pytest.mark.parametrize(
+    "leader", [text(FIVE), text((1, 2, 4)), text(FOUR, RECONFIG), text(THREE, 0, "group.1=1:2:3\n")]
+)
+def test_a_leader_stops_the_member(leader: bytes) -> None:
+    with pytest.raises(MembershipError, match="leader 3 has voters"):
+        guard().check_leader(3, leader)
+
+
+def test_a_leader_that_lacks_our_reconfig_is_refused() -> None:
+    with pytest.raises(RemoteProtocolError, match="knows this reconfig"):
+        guard(RECONFIG).check_leader(3, text(FIVE, INITIAL))
+
+
+def test_a_vote_stops_the_member_only_for_a_later_reconfig_of_a_listed_server() -> None:
+    member = guard(RECONFIG)
+    member.check_vote(2, text(FIVE, RECONFIG))
+    member.check_vote(9, text(FIVE, LATER))
+    with pytest.raises(MembershipError, match="two leaders"):
+        member.check_leader(2)
+    member.connected(frozenset())
+    member.check_leader(2)
+    with pytest.raises(MembershipError, match="server 2 has voters 1, 2, 3, 4 "):
+        member.check_vote(2, text(FOUR, LATER))
+
+
+def test_a_learner_with_a_later_reconfig_is_admitted_once_a_vote_has_shown_our_voters() -> None:
+    member = guard()
+    member.admit_learner(2, INITIAL)
+    with pytest.raises(RemoteProtocolError, match="learner 2"):
+        member.admit_learner(2, RECONFIG)
+    member.check_vote(2, text(THREE, RECONFIG))
+    member.admit_learner(2, RECONFIG)
+
+
+def test_a_data_folder_needs_the_version_of_its_last_reconfig() -> None:
+    tail = [reconfig(RECONFIG, FIVE), reconfig(LATER, THREE)]
+    guard(LATER).check_data_folder("/d", text(FOUR, RECONFIG - 1), tail)
+    guard().check_data_folder("/d", text(FIVE, INITIAL), [])
+    with pytest.raises(MembershipError, match="/d has a reconfig at zxid 0x200000001"):
+        guard().check_data_folder("/d", b"", tail)
+    with pytest.raises(MembershipError, match="/d has voters 1, 2, 3, 4, 5 "):
+        guard().check_data_folder("/d", text(FIVE, RECONFIG), [])
+
+
+def test_a_restored_backup_has_no_member_list() -> None:
+    tree = DataTree()
+    tree.nodes[CONFIG_NODE].data = text(FIVE, RECONFIG)
+    tree.renew()
+    assert tree.nodes[CONFIG_NODE].data == b""
+
+
+def test_the_packets_that_activate_a_reconfig_are_a_commit_and_an_inform() -> None:
+    entry, suggested = reconfig(RECONFIG, FIVE), LONG.pack(3)
+    packets = [(COMMITANDACTIVATE, suggested), (INFORMANDACTIVATE, suggested + entry.payload)]
+    data = b"".join(INT.pack(kind) + LONG.pack(RECONFIG) + pack_buffer(body) + INT.pack(-1) for kind, body in packets)
+    assert PacketDecoder(None, 1 << 20).feed(data) == [Commits(RECONFIG, RECONFIG), Proposals([entry], True)]
+
+
+def test_a_reconfig_inside_a_multi_is_refused() -> None:
+    multi = Multi([SetData(CONFIG_NODE, text(FIVE), -1, Op.RECONFIG)])
+    with pytest.raises(RemoteProtocolError, match="a multi holds a reconfig"):
+        unpack_proposed(Txn(1, 1, RECONFIG, 0, multi).pack())
