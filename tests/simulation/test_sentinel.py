@@ -35,6 +35,13 @@ def test_fixed_seeds_keep_every_promise_and_come_across_everything() -> None:
     assert totals.operations > 100 * FIXED
 
 
+@pytest.mark.parametrize("seed", [1, 3])
+def test_a_master_that_is_given_by_name_under_resolver_faults(seed: int) -> None:
+    result = SIMULATION.run(seed, {"hostnames": True, "enabled": ["resolver", "crash", "reset"], "faults": 20})
+    assert not result.failure
+    assert "fault: resolver" in result.probes
+
+
 def test_fresh_seeds() -> None:
     fresh("sentinel", FRESH_SECONDS)
 

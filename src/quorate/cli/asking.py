@@ -41,6 +41,7 @@ class Asker:
     def __init__(self, selector: selectors.BaseSelector) -> None:
         self._selector = selector
         self._pending: list[Asked] = []
+        self._hosts: dict[str, list[tuple[int, str]] | OSError] = {}
 
     @property
     def pending(self) -> int:
@@ -48,15 +49,28 @@ class Asker:
 
     def ask(self, host: str, port: int, question: Question, timeout: float, answered: Answered) -> None:
         """Ask the server at ``host:port``; ``answered`` may be called before this returns."""
-        try:
-            found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-        except OSError as error:
-            answered(b"", error.strerror or str(error))
+        found = self._look_up(host)
+        if isinstance(found, OSError):
+            answered(b"", found.strerror or str(found))
             return
-        addresses = [(int(family), str(where[0]), port) for family, _, _, _, where in found]
+        addresses = [(family, address, port) for family, address in found]
         asked = Asked(host, addresses, question, time.monotonic() + timeout, answered)
         self._pending.append(asked)
         self._connect(asked)
+
+    def _look_up(self, host: str) -> list[tuple[int, str]] | OSError:
+        """The families and IP addresses of ``host``. Blocks, but only once for each host."""
+        if host not in self._hosts:
+            began = time.monotonic()
+            try:
+                found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+                self._hosts[host] = [(int(family), str(where[0])) for family, _, _, _, where in found]
+            except OSError as error:
+                self._hosts[host] = error
+            # no socket was served meanwhile, so this time does not count against other servers
+            for asked in self._pending:
+                asked.deadline += time.monotonic() - began
+        return self._hosts[host]
 
     def turn(self) -> None:
         """Wait for the next event or deadline and handle it. Something must be pending."""

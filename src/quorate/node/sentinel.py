@@ -6,7 +6,6 @@ import logging
 import os
 import platform
 import resource
-import socket
 import sys
 from collections.abc import Callable, Iterator, Sequence
 
@@ -15,7 +14,7 @@ from quorate.node import exposure
 from quorate.node.exposure import OpenPort
 from quorate.node.redistls import RedisTls
 from quorate.node.sentinelstate import StateFile
-from quorate.runtime import loop
+from quorate.runtime import loop, resolver
 from quorate.runtime.addresses import is_loopback
 from quorate.runtime.environment import Listener
 from quorate.runtime.network import AsyncioEnvironment
@@ -184,23 +183,20 @@ def _bound(addresses: Sequence[str], listen: Callable[[str], Listener]) -> list[
 
 
 class _Resolver:
-    """Asks the system for addresses, which may take long, in threads of the event loop's."""
+    """The monitor's ``Resolver``, over ``runtime.resolver``."""
 
     def __init__(self, loop_: asyncio.AbstractEventLoop) -> None:
         self._loop = loop_
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def __call__(self, host: str, done: Callable[[str | None], None]) -> None:
+    def __call__(self, host: str, done: Callable[[list[str] | None], None]) -> None:
         task = self._loop.create_task(self._find(host, done))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _find(self, host: str, done: Callable[[str | None], None]) -> None:
-        try:
-            found = await self._loop.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-        except (OSError, UnicodeError):
-            found = []
-        done(str(found[0][4][0]) if found else None)
+    async def _find(self, host: str, done: Callable[[list[str] | None], None]) -> None:
+        resolved = await resolver.resolve(host)
+        done(None if resolved.temporary else resolved.addresses)
 
     def close(self) -> None:
         for task in self._tasks:

@@ -9,3 +9,12 @@ def is_loopback(host: str) -> bool:
         return ip_address(host).is_loopback
     except ValueError:
         return host == "localhost"
+
+
+def is_address(host: str) -> bool:
+    """Whether ``host`` is an IP address in its text form, and not a name."""
+    try:
+        ip_address(host)
+    except ValueError:
+        return False
+    return True

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from random import Random
 
 from quorate.errors import UnavailableError, UsageError
-from quorate.runtime import admission, localsocket
+from quorate.runtime import admission, localsocket, resolver
 from quorate.runtime.environment import MILLISECOND, Handler
 from quorate.runtime.notify import ServiceManager
 from quorate.runtime.securestreams import SecureStream
@@ -165,7 +165,7 @@ class AsyncioEnvironment:
         stream = Stream(lambda: handler) if tls is None else SecureStream(lambda: handler, tls, server=host)
         try:
             async with asyncio.timeout(timeout_ms / 1000):
-                await self.loop.create_connection(lambda: stream, host, port)
+                await resolver.connect(host, lambda ip: self.loop.create_connection(lambda: stream, ip, port))
                 await stream.ready()
             return
         except TimeoutError:

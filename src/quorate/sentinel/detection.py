@@ -6,6 +6,9 @@ An instance is subjectively down when
 2. or it should be a master, but has reported to be a replica for down-after-milliseconds and two INFO periods more;
 3. or it is a master that started anew, and still loads its data after master-reboot-down-after-period.
 
+A master whose host name has never been resolved, because look-ups fail, has not been tried. Rule 1 applies to it only
+while a replica reports that its own link to the master is down.
+
 A master is objectively down while this sentinel and others, ``quorum`` in all, take it for down. That is a weak agreement: the answers of the others are up
 to five ask-periods old. The vote that follows is what makes a failover safe.
 
@@ -26,6 +29,7 @@ from quorate.sentinel.instances import (
     SLAVE,
     Instance,
     Master,
+    RedisReplica,
 )
 from quorate.sentinel.links import Link
 
@@ -84,6 +88,8 @@ class Detection:
         limit = instance.down_after_ms * MILLISECOND
         reasons = [(instance.link.ping_since, limit)]
         if isinstance(instance, Master):
+            if instance.link.unresolved and not any(map(_lost_its_master, instance.replicas.values())):
+                return []
             if instance.role_reported == SLAVE:
                 patience = 2 * self._monitor.parameters.info_period * MILLISECOND
                 reasons.append((instance.role_reported_at, limit + patience))
@@ -129,3 +135,7 @@ class Detection:
             master.flags &= ~O_DOWN
             master.lost_votes = 0
             self._monitor.events.about(WARNING, "-odown", master)
+
+
+def _lost_its_master(replica: RedisReplica) -> bool:
+    return replica.link.usable and replica.master_link_down_ms > 0

@@ -122,6 +122,7 @@ _ACCEPTED = frozenset(_OF_SERVERS_WITH_DATA.split())
 _NO_EFFECT = {
     "unixsocket": "only TCP ports are served",
     "bind-source-addr": "connections go out from the address that the system chooses",
+    "tls-auth-clients-user": "a certificate does not log a client in; it has the default user's rights until AUTH",
     "tls-ciphersuites": "all suites of TLS 1.3 are offered",
     "tls-dh-params-file": "OpenSSL chooses the parameters",
 }

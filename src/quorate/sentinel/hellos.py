@@ -12,11 +12,12 @@ A hello may come from anybody who can publish at a Redis server or log in here. 
 
 from typing import TYPE_CHECKING
 
+from quorate.runtime.addresses import is_address
 from quorate.runtime.environment import MILLISECOND
 from quorate.sentinel.events import NOTICE, WARNING, master_of
 from quorate.sentinel.instances import Instance, Master, Sentinel
 from quorate.sentinel.links import CHANNEL, LOST
-from quorate.sentinel.names import is_address, is_name
+from quorate.sentinel.names import is_name
 from quorate.sentinel.resp import ReplyError, Value
 
 if TYPE_CHECKING:

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol
 
 from quorate.errors import RemoteProtocolError
+from quorate.runtime.addresses import is_address
 from quorate.runtime.environment import MILLISECOND, Connection, Timer
 from quorate.sentinel.instances import SENTINEL, Endpoint, Instance, master_config
 from quorate.sentinel.resp import Replies, ReplyError, Value, command
@@ -26,6 +27,10 @@ UNSENT_MAX = 1 << 20
 
 LASTING = 1000 * MILLISECOND
 """After a connection that ended sooner the next one waits."""
+
+LOOKUP_GRACE = 20 * MILLISECOND
+"""The longest that a reconnection waits for a look-up. A working resolver answers sooner, which keeps the link away
+from an old address that another server may have taken."""
 
 Reply = Callable[[Value], None]
 
@@ -133,8 +138,8 @@ class Link:
     __slots__ = (
         "_commands",
         "_monitor",
-        "_opening",
         "_owner",
+        "_resolving",
         "_subscription",
         "ended",
         "failures",
@@ -153,6 +158,7 @@ class Link:
         "suspected",
         "timer",
         "timer_at",
+        "unresolved",
         "users",
         "warned_fileless",
     )
@@ -162,8 +168,10 @@ class Link:
         self._owner = owner
         self._commands: Channel | None = None
         self._subscription: Channel | None = None
-        self._opening = False
-        """A host name is being looked up."""
+        self._resolving: Endpoint | None = None
+        """The address whose host name is being looked up."""
+        self.unresolved = False
+        """No look-up has said yet whether the host name exists, so no connection could be tried."""
         self.users: list[Instance] = []
         """The records it belongs to; several only for another sentinel."""
         self.ended = False
@@ -269,22 +277,51 @@ class Link:
     # ---- connections
 
     def open(self) -> None:
-        """Begin to connect what is missing."""
-        if self.ended or self._opening:
-            return
+        """Begin to connect what is missing. A host name is looked up again, but its last address is used meanwhile."""
         address = self.users[0].address
-        if address.port == 0:
+        if self.ended or address.port == 0:
             return
-        self._opening = True
-        self._monitor.names.refresh(address, self._connect)
+        if is_address(address.host) or self._resolving is address:
+            self._connect()
+            return
+        self._resolving = address
+        if not is_address(address.ip) and not self.suspected and not self.failures:
+            self.unresolved = True
+        grace = min(LOOKUP_GRACE, self.users[0].down_after_ms * MILLISECOND // 10)
+        self._monitor.heartbeat.watch(self, grace)
+        self._monitor.names.resolve(address.host, lambda found: self._resolved(address, found))
 
-    def _connect(self, address: Endpoint | None) -> None:
-        self._opening = False
-        if self.ended:
+    def _resolved(self, address: Endpoint, found: list[str] | None) -> None:
+        if self.ended or self._resolving is not address:
             return
-        if address is None:
+        self._resolving = None
+        if address is not self.users[0].address:
+            self._monitor.heartbeat.watch(self)
+            return
+        if found is not None and (self.unresolved or (found and not is_address(address.ip))):
+            self.unresolved = False
+            if not self.suspected:
+                self.ping_since = self.now()  # the wait for the first address is not down time
+        # a name with several addresses may list them in any order: a working one is kept
+        if found and address.ip != found[0] and not (self.usable and address.ip in found):
+            address.ip = found[0]
+            self._monitor.names.remember(address.host, address.ip)
+            self.drop()
+        self.retry_at = 0
+        if not is_address(address.ip):
             self.failures += 1
-            self._owner.lost(self, f"the host name {self.users[0].address.host} is unknown")
+            problem = "cannot be looked up" if found is None else "is unknown"
+            self._owner.lost(self, f"the host name {address.host} {problem}")
+            return
+        if not found:
+            # the last address may be outdated even if it accepts connections
+            self._monitor.heartbeat.watch(self, self._monitor.parameters.ping_period * MILLISECOND)
+        self._connect()
+        self._monitor.heartbeat.arm(self)
+
+    def _connect(self) -> None:
+        address = self.users[0].address
+        if not is_address(address.ip):
             return
         env = self._monitor.env
         timeout = min(max(self.users[0].down_after_ms, 1000), 5000)

@@ -56,10 +56,13 @@ class Saving(Protocol):
 
 
 class Resolver(Protocol):
-    """Finds the IP address of a host name."""
+    """Finds the IP addresses of a host name."""
 
-    def __call__(self, host: str, done: Callable[[str | None], None]) -> None:
-        """Never blocks; ``done(None)`` if there is none. Called only for names, never for addresses."""
+    def __call__(self, host: str, done: Callable[[list[str] | None], None]) -> None:
+        """Never blocks. Called only for names, never for addresses.
+
+        ``done`` gets the addresses, an empty list if the name does not exist, or None if the look-up failed.
+        """
 
 
 class Publish(Protocol):

@@ -1,13 +1,13 @@
 """Host names and IP addresses. Names are allowed only with ``resolve-hostnames yes``; looking one up never blocks.
 
-What a name resolved to last is kept, so that an address in INFO or in a hello can be compared at once. Every new connection looks it up again:
-a server may come back with another address.
+What a name resolved to last is kept, so that an address in INFO or in a hello can be compared at once. A link looks its name up again
+whenever it reconnects, because a server may come back with another address (``links.Link.open``).
 """
 
 from collections.abc import Callable
-from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
+from quorate.runtime.addresses import is_address
 from quorate.sentinel.instances import Endpoint
 
 if TYPE_CHECKING:
@@ -26,30 +26,21 @@ class Names:
         """An endpoint for ``host``; None if it is neither an address nor a name that can be resolved."""
         if is_address(host):
             done(Endpoint(host, port))
-            return
+        else:
+            self.resolve(host, lambda found: done(Endpoint(host, port, found[0]) if found else None))
+
+    def resolve(self, host: str, done: Callable[[list[str] | None], None]) -> None:
+        """Look up a name. ``done`` gets the result as ``monitor.Resolver`` describes it."""
         if not self._monitor.config.resolve_hostnames or not is_name(host):
-            done(None)
+            done([])
             return
 
-        def resolved(ip: str | None) -> None:
-            if ip is not None:
-                self._remember(host, ip)
-            done(None if ip is None else Endpoint(host, port, ip))
+        def resolved(found: list[str] | None) -> None:
+            if found and self._known.get(host.lower()) not in found:
+                self.remember(host, found[0])
+            done(found)
 
         self._monitor.resolve(host, resolved)
-
-    def refresh(self, address: Endpoint, done: Callable[[Endpoint | None], None]) -> None:
-        """Look the name of ``address`` up again and change its IP address in place."""
-        if is_address(address.host):
-            done(address)
-            return
-
-        def found(newer: Endpoint | None) -> None:
-            if newer is not None:
-                address.ip = newer.ip
-            done(address if newer is not None or is_address(address.ip) else None)
-
-        self.find(address.host, address.port, found)
 
     def known(self, host: str, port: int) -> Endpoint:
         """An endpoint made of what is known now; for a name that was never resolved its IP address is the name itself."""
@@ -61,20 +52,11 @@ class Names:
             return False
         return host.lower() == address.host.lower() or self._known.get(host.lower(), host) == address.ip
 
-    def _remember(self, host: str, ip: str) -> None:
+    def remember(self, host: str, ip: str) -> None:
         self._known.pop(host.lower(), None)
         self._known[host.lower()] = ip
         if len(self._known) > NAMES_MAX:
             del self._known[next(iter(self._known))]
-
-
-def is_address(host: str) -> bool:
-    """Whether it is an IP address in its text form."""
-    try:
-        ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 def is_name(host: str) -> bool:

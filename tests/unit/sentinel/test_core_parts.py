@@ -3,8 +3,9 @@
 import pytest
 from tests.unit.sentinel.scenario import FIRST, Scenario
 
+from quorate.runtime.addresses import is_address
 from quorate.sentinel.info import Report
-from quorate.sentinel.names import is_address, is_name
+from quorate.sentinel.names import is_name
 from quorate.sentinel.parameters import Parameters
 from quorate.sentinel.selection import candidates
 from quorate.sentinel.versions import can_copy

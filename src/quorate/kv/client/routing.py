@@ -19,7 +19,7 @@ from quorate.errors import UsageError
 from quorate.kv import coordinators, wire
 from quorate.kv.client.connection import GREETING, Channel, ConnectionLost
 from quorate.kv.client.errors import Compacted, DeadlineExceeded, Refused
-from quorate.runtime import forks
+from quorate.runtime import forks, resolver
 from quorate.runtime.addresses import is_loopback
 
 CONNECT_SECONDS = 2.0
@@ -113,12 +113,19 @@ class Router:
         failed = self._failed.get(address)
         again = failed is not None and loop.time() - failed < _JUST_NOW_SECONDS
         seconds = CONNECT_AGAIN_SECONDS if again else CONNECT_SECONDS
+        host, port = address
+
+        async def attempt(ip: str) -> tuple[asyncio.Transport, Channel]:
+            name = host if self._tls else None
+            return await loop.create_connection(
+                lambda: Channel(lambda: self._lost(address)), ip, port, ssl=self._tls, server_hostname=name
+            )
+
         channel: Channel | None = None
         try:
             async with asyncio.timeout(seconds):
-                _, channel = await loop.create_connection(
-                    lambda: Channel(lambda: self._lost(address)), *address, ssl=self._tls
-                )
+                connected = await resolver.connect(host, attempt)
+                channel = connected[1]
                 status, body = await channel.request(wire.HELLO, GREETING, loop.time() + seconds)
         except (OSError, TimeoutError, ConnectionLost) as error:
             self._failed[address] = loop.time()

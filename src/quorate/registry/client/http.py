@@ -19,6 +19,7 @@ import h11
 
 from quorate.errors import UsageError
 from quorate.registry.client.errors import Refused, Unreachable
+from quorate.runtime import resolver
 
 log = logging.getLogger(__name__)
 
@@ -174,8 +175,11 @@ class Members:
                 raise Unreachable(f"no member answered within {seconds:g} s; the last one: {shown}")
 
     async def _exchange(self, address: tuple[str, int], method: str, target: str, body: bytes) -> Answer:
+        name = address[0] if self._tls else None
         async with asyncio.timeout(CONNECT_SECONDS):
-            reader, writer = await asyncio.open_connection(*address, ssl=self._tls)
+            reader, writer = await resolver.connect(
+                address[0], lambda ip: asyncio.open_connection(ip, address[1], ssl=self._tls, server_hostname=name)
+            )
         try:
             connected = writer.get_extra_info("socket")
             connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)

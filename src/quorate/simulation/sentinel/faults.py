@@ -106,6 +106,17 @@ class Nemesis(nemesis.Nemesis):
             self._world.misled = True
             self._tell(replica, "REPLICAOF", *((address_of(master), redis.PORT) if master else ("NO", "ONE")))
 
+    def _draw_resolver(self, stream: Stream) -> list[int] | None:
+        if not self._world.options["hostnames"]:
+            return None
+        return [stream.spread(MILLISECOND, 10 * SECOND), int(stream.chance(0.7)), stream.spread(SECOND, 20 * SECOND)]
+
+    def _resolver(self, delay: int, failing: int, duration: int) -> None:
+        """Name look-ups take ``delay``, and then fail or succeed."""
+        world = self._world
+        world.dns.behave(delay, bool(failing))
+        world.scheduler.after(duration, world.dns.behave, world.options["delay"], False)
+
     def _draw_liar(self, stream: Stream) -> list[int]:
         return [stream.choice(self._world.sentinels), *super()._draw_liar(stream)[1:]]
 

@@ -67,6 +67,7 @@ class Judge:
             self._configured(sid, master.config_epoch, (master.current.ip, master.current.port))
 
     def _configured(self, sid: int, epoch: int, address: tuple[str, int]) -> None:
+        address = self._world.named.get(address[0], address[0]), address[1]
         before = self.addresses.setdefault(epoch, address)
         if before != address:
             self._world.violate(

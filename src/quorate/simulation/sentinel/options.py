@@ -16,6 +16,7 @@ FAULTS: Final = (
     "misled",
     "stranger",
     "liar",
+    "resolver",
 )
 CALM: Final = ["switchover"]
 """Where nothing else happens, not one write may be lost, with or without WAIT."""
@@ -51,6 +52,7 @@ def draw(seed: int) -> dict[str, Any]:
         "again": stream.chance(0.5),
         "faults": stream.between(2, 20),
         "residents": Stream(seed, "residents").chance(0.5),
+        "hostnames": False,
         "enabled": CALM if stream.chance(0.1) else nemesis.enabled(seed, FAULTS),
         "schedule": None,
     }
@@ -72,6 +74,7 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     if options["writers"] > 1:
         change("one writer", writers=1)
     change("no residents", residents=False)
+    change("no host names", hostnames=False)
     change("fewer writes", think=200 * MILLISECOND)
     change("no more failure in the end", again=False)
     change("equal priorities", priorities=False)

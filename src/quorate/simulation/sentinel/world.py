@@ -18,6 +18,7 @@ from quorate.simulation.machine import Machine, SimulatedEnvironment
 from quorate.simulation.scheduler import MILLISECOND, SECOND, Stream
 from quorate.simulation.sentinel import lies, redis
 from quorate.simulation.sentinel.client import Writer
+from quorate.simulation.sentinel.dns import Dns
 from quorate.simulation.sentinel.judging import Judge
 from quorate.storage.disk import Operation, Remove, Rename, Sync, Write
 
@@ -58,7 +59,7 @@ class SentinelLife:
             self.env,
             config,
             self._save,
-            lambda host, done: done(None),
+            lambda host, done: world.dns.resolve(self.env, host, done),
             self._published,
             lambda path, words: None,
             self._crash,
@@ -128,6 +129,9 @@ class World(Cluster[SentinelLife | ServerLife, Volumes]):
         random = Random(f"{seed}/ids")
         self.ids = {f"{random.getrandbits(160):040x}": sid for sid in self.sentinels}
         self.judge = Judge(self)
+        self.named = {name_of(sid): address_of(sid) for sid in self.servers}
+        """The true address of each host name."""
+        self.dns = Dns({name: [address] for name, address in self.named.items()}, options["delay"])
         first = (address_of(FIRST_SERVER), redis.PORT)
         self.kept = {sid: redis.Disk(None if sid == FIRST_SERVER else first) for sid in self.servers}
         self.writers: list[Writer] = []
@@ -155,14 +159,17 @@ class World(Cluster[SentinelLife | ServerLife, Volumes]):
     def first_file(self, sid: int) -> str:
         options = self.options
         my_id = next(id_ for id_, of in self.ids.items() if of == sid)
+        master = name_of(FIRST_SERVER) if options["hostnames"] else address_of(FIRST_SERVER)
         lines = [
             f"port {PORT}",
             f"sentinel myid {my_id}",
-            f"sentinel monitor {MASTER} {address_of(FIRST_SERVER)} {redis.PORT} {options['quorum']}",
+            f"sentinel monitor {MASTER} {master} {redis.PORT} {options['quorum']}",
             f"sentinel down-after-milliseconds {MASTER} {options['down_after'] // MILLISECOND}",
             f"sentinel failover-timeout {MASTER} {options['failover_timeout'] // MILLISECOND}",
             f"sentinel parallel-syncs {MASTER} {options['parallel_syncs']}",
         ]
+        if options["hostnames"]:
+            lines.append("sentinel resolve-hostnames yes")
         if options["strict"]:
             lines.append(f"sentinel consistency strict {MASTER}")
         if options["quorum"] <= len(self.sentinels) // 2:
@@ -247,3 +254,7 @@ class World(Cluster[SentinelLife | ServerLife, Volumes]):
 
 def address_of(sid: int) -> str:
     return f"10.0.0.{sid}"
+
+
+def name_of(sid: int) -> str:
+    return f"redis-{sid}.test"

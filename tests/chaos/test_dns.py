@@ -1,0 +1,142 @@
+"""Real processes whose system resolver hangs: a name server that does not answer, named in their own resolv.conf."""
+
+import socket
+import subprocess
+import sys
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Any
+
+from tests.support.dns import name_server
+from tests.support.ensembles import OURS, Ensemble
+from tests.support.processes import wait_until
+from tests.support.redis import MASTER_NAME, DataServer, SentinelNode
+from tests.support.registrynodes import RegistryNode
+
+PATIENCE = 25
+"""Seconds; less than the resolver's timeout, so nothing succeeds because a look-up has ended."""
+
+
+def watching(folder: Path, master: DataServer, prefix: list[str]) -> SentinelNode:
+    lines = [
+        "sentinel resolve-hostnames yes",
+        f"sentinel monitor {MASTER_NAME} master.test {master.port} 1",
+        f"sentinel down-after-milliseconds {MASTER_NAME} 3000",
+    ]
+    return SentinelNode(folder / "sentinel", OURS, lines, prefix=prefix)
+
+
+def wait_connected(master: DataServer) -> None:
+    def connected() -> bool:
+        with master.client() as client:
+            return len([found for found in client.client_list() if found["name"].startswith("sentinel-")]) == 2
+
+    wait_until(connected, PATIENCE, "the sentinel has both its connections")
+
+
+def drop_clients(master: DataServer) -> None:
+    for kind in ("normal", "pubsub"):
+        master.ask("CLIENT", "KILL", "TYPE", kind)
+
+
+def test_a_sentinel_reconnects_while_the_look_up_hangs(tmp_path: Path) -> None:
+    with name_server(tmp_path) as names, ExitStack() as stack:
+        names.records["master.test"] = "127.0.0.1"
+        master = DataServer(tmp_path / "master")
+        sentinel = watching(tmp_path, master, names.prefix)
+        for node in (master, sentinel):
+            stack.callback(node.stop)
+            node.start()
+        wait_connected(master)
+        names.silent.add("master.test")
+        names.asked.clear()
+        for _ in range(3):
+            drop_clients(master)
+            wait_connected(master)
+        assert 1 <= len(names.asked) <= 2, "one look-up, for IPv4 and IPv6"
+        assert "+sdown" not in sentinel.log()
+        assert sentinel.stop() == 0, "the look-up does not hold up the end of the process"
+
+
+def test_a_sentinel_follows_a_name_to_its_new_address_after_an_outage(tmp_path: Path) -> None:
+    with name_server(tmp_path, timeout_s=1) as names, ExitStack() as stack:
+        names.records["master.test"] = "127.0.0.1"
+        old = DataServer(tmp_path / "old")
+        new = DataServer(tmp_path / "new", host="127.0.0.2", settings={"port": str(old.port)})
+        new.port = old.port
+        sentinel = watching(tmp_path, old, names.prefix)
+        for node in (old, new, sentinel):
+            stack.callback(node.stop)
+            node.start()
+        wait_connected(old)
+        names.silent.add("master.test")
+        names.asked.clear()
+        drop_clients(old)
+        wait_until(lambda: len(names.asked) > 2, PATIENCE, "a look-up has failed and is repeated")
+        wait_connected(old)
+        names.records["master.test"] = "127.0.0.2"
+        names.silent.clear()
+        wait_connected(new)
+        assert sentinel.names() == new.address
+        assert "+sdown" not in sentinel.log()
+
+
+def test_look_ups_that_hang_do_not_fail_other_health_checks(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        names = stack.enter_context(name_server(tmp_path))
+        ensemble = stack.enter_context(Ensemble([OURS], tmp_path / "ensemble"))
+        listener = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=socket.SOMAXCONN))
+        node = RegistryNode(tmp_path, 1, ensemble, prefix=names.prefix)
+        stack.callback(node.process.stop)
+        node.start()
+
+        def register(name: str, host: str) -> None:
+            check = {"TCP": f"{host}:{listener.getsockname()[1]}", "Interval": "1s", "Timeout": "20s"}
+            node.ask("PUT", "/v1/agent/service/register", {"Name": name, "Check": check})
+
+        def wait_for(name: str, output: str) -> None:
+            def check() -> Any:
+                return node.ask("GET", "/v1/agent/checks")[f"service:{name}"]
+
+            wait_until(lambda: output in check()["Output"], PATIENCE, f"check {name} says {output}")
+
+        hanging = {f"hangs-{number}.test" for number in range(40)}
+        names.silent |= hanging
+        for host in hanging:
+            register(host, host)
+        wait_until(lambda: hanging <= set(names.asked), PATIENCE, "all these look-ups run")
+        names.records |= {"web.test": "127.0.0.1", "gone.test": "127.0.0.1"}
+        for name in ("web", "gone"):
+            register(name, f"{name}.test")
+            wait_for(name, "Success")
+        names.silent.add("web.test")
+        register("by-the-last-address", "web.test")
+        wait_for("by-the-last-address", "Success")
+        del names.records["gone.test"]
+        wait_for("gone", "not known")
+        assert node.process.stop() == 0
+
+
+def test_an_ensemble_elects_a_leader_while_look_ups_hang(tmp_path: Path) -> None:
+    with (
+        name_server(tmp_path) as names,
+        closing(Ensemble([OURS] * 3, tmp_path, prefixes=[names.prefix] * 3)) as ensemble,
+    ):
+        for member in ensemble.members:
+            names.records[f"zk{member.sid}.test"] = "127.0.0.1"
+            text = member.config.read_text()
+            for sid in (1, 2, 3):
+                text = text.replace(f"server.{sid}=127.0.0.1", f"server.{sid}=zk{sid}.test")
+            member.config.write_text(text)
+        ensemble.start()
+        names.silent |= names.records.keys()
+        ensemble.leader().kill()
+        wait_until(lambda: any(member.mode == "leader" for member in ensemble.members), PATIENCE, "a new leader")
+
+
+def test_status_does_not_count_a_look_up_against_other_servers(tmp_path: Path) -> None:
+    with name_server(tmp_path, timeout_s=3) as names, Ensemble([OURS], tmp_path / "ensemble") as ensemble:
+        names.silent.add("hangs.test")
+        status = [sys.executable, "-m", "quorate", "status", "--timeout", "2", ensemble.addresses, "hangs.test:2181"]
+        shown = subprocess.run([*names.prefix, *status], capture_output=True, text=True, check=False)
+        assert "standalone" in shown.stdout, shown.stdout
