@@ -4,6 +4,7 @@ Syncs are collected and files stay open; adjacent writes are one ``pwritev``. Us
 """
 
 import contextlib
+import errno
 import os
 from collections.abc import Callable
 from typing import Final
@@ -31,6 +32,8 @@ class FileOperations:
         self._run_end = 0
         self._run: list[Piece] = []
         """Adjacent writes to one file, not yet carried out."""
+        self.stale: list[tuple[str, bool]] = []
+        """(path, whether it is a folder) of what was renamed or removed. The owner of another cache empties this list."""
 
     def full(self, path: str) -> str:
         return f"{self._root}/{path}" if path else self._root
@@ -65,25 +68,34 @@ class FileOperations:
         path = operation.source if isinstance(operation, Rename) else operation.path
         try:
             if isinstance(operation, Allocate):
-                self._allocate(self._open.get(path, create=True).fd, operation.size)
+                self._allocate(self._open.get_file(path, create=True).fd, operation.size)
             elif isinstance(operation, Truncate):
-                os.ftruncate(self._open.get(path).fd, operation.size)
+                os.ftruncate(self._open.get_file(path).fd, operation.size)
             elif isinstance(operation, Rename):
-                os.rename(self.full(path), self.full(operation.target))
-                if os.path.isdir(self.full(operation.target)):
-                    self._open.forget_below(path)
-                else:
-                    self._open.forget(path)
-                    self._open.forget(operation.target)
+                self._rename(path, operation.target)
             elif isinstance(operation, MakeFolder):
-                with contextlib.suppress(FileExistsError):
+                if not os.path.isdir(self.full(path)):
                     os.mkdir(self.full(path))
             elif isinstance(operation, Remove):
-                self._open.forget(path)
+                self.forget(path, False)
+                self.stale.append((path, False))
                 with contextlib.suppress(FileNotFoundError):
                     os.unlink(self.full(path))
         except OSError as error:
             raise failure(self.full(path), error) from None
+
+    def _rename(self, source: str, target: str) -> None:
+        folder = os.path.isdir(self.full(source))
+        if folder and os.path.lexists(self.full(target)):
+            raise OSError(errno.EEXIST, os.strerror(errno.EEXIST))  # rename(2) would replace an empty folder
+        os.rename(self.full(source), self.full(target))
+        for path, below in ((source, folder), (target, False)):
+            self.forget(path, below)
+            self.stale.append((path, below))
+
+    def forget(self, path: str, folder: bool) -> None:
+        """Close the file, or the ``folder`` and all files below it: the path no longer names what was opened."""
+        self._open.forget(path, folder)
 
     def _allocate(self, fd: int, wanted: int) -> None:
         """The file becomes longer and takes no space yet: each restart begins a log, and would keep the rest of the one before."""
@@ -99,7 +111,7 @@ class FileOperations:
         offset = self._run_offset
         self._run = []
         try:
-            fd = self._open.get(path, create=True).fd
+            fd = self._open.get_file(path, create=True).fd
             while pieces:
                 some = pieces[:_MOST_PIECES]
                 size = sum(map(len, some))

@@ -42,7 +42,7 @@ from quorate.runtime.kernelsync import MOST, KernelSync, open_kernel_sync
 from quorate.runtime.openfiles import OpenFile, OpenFiles
 from quorate.runtime.private import unusable
 from quorate.runtime.worker import Worker
-from quorate.storage.disk import Allocate, Done, Operation, Piece, ReadDone, Remove, Rename, Sync, Write
+from quorate.storage.disk import Allocate, Done, Operation, Piece, ReadDone, Sync, Write
 
 _log = logging.getLogger(__name__)
 
@@ -179,6 +179,8 @@ class FileDisk:
         """The loop's own: to it a file is renamed or removed when the writer has told so."""
         self._flushes = Flushes(loop, root, self._measured)
         self._remover = Worker(loop, f"disk {root}, removals")
+        self._discarded: list[tuple[str, bool]] = []
+        """(path, whether it is a folder) that ``_files`` must forget when the current batch ends."""
 
     # ---- reading, at once -------------------------------------------------------------------------------------------
 
@@ -221,7 +223,7 @@ class FileDisk:
         if self._closed:
             raise StorageError(f"{full}: the disk is closed")
         try:
-            return DiskFile(self._to_read.get(path), full, self._loop, self._reader)
+            return DiskFile(self._to_read.get_file(path), full, self._loop, self._reader)
         except OSError as error:
             raise failure(full, error) from None
 
@@ -310,6 +312,10 @@ class FileDisk:
         """The batch has been carried out, or has failed: tell, and go on."""
         if error is not None:
             self._fail(error)
+        while self._files.stale:
+            self._to_read.forget(*self._files.stale.pop())
+        while self._discarded:
+            self._files.forget(*self._discarded.pop())
         _tell(self._batch, self._error)
         self._batch = []
         if self._waiting:
@@ -396,14 +402,20 @@ class FileDisk:
         if self._closed:
             self._loop.call_soon(done, StorageError(f"{self.root}: the disk is closed"))
             return
-        if os.path.isdir(full):
-            self._to_read.forget_below(path)
-        else:
-            self._to_read.forget(path)
+        if self._error is not None:
+            self._loop.call_soon(done, self._error)
+            return
+        folder = os.path.isdir(full)
+        # Closed first, so that the thread frees the space and not the loop.
+        self._forget(path, folder)
+
+        def removed(error: StorageError | None) -> None:
+            self._forget(path, folder)  # it may have been opened again meanwhile
+            done(error)
 
         def remove() -> StorageError | None:
             try:
-                if os.path.isdir(full):
+                if folder:
                     shutil.rmtree(full)
                 else:
                     os.unlink(full)
@@ -413,7 +425,15 @@ class FileDisk:
                 return failure(full, error)
             return None
 
-        self._remover.do(remove, done)
+        self._remover.do(remove, removed)
+
+    def _forget(self, path: str, folder: bool) -> None:
+        """Drop a discarded path from both caches. A later write would otherwise go to the removed file."""
+        self._to_read.forget(path, folder)
+        if self._batch:
+            self._discarded.append((path, folder))
+        else:
+            self._files.forget(path, folder)
 
     def close(self) -> None:
         """Carry out what is queued, end the thread, give up the lock. Completions still come, on the loop."""
@@ -487,19 +507,7 @@ class FileDisk:
             error = self._writer_error = self._carry_out(batch, self._sync_now)
             return error
 
-        self._writer.do(work, self._take_back)
-
-    def _take_back(self, error: StorageError | None) -> None:
-        for submission in self._batch:
-            for operation in submission.operations:
-                if isinstance(operation, Rename):
-                    if os.path.isdir(self._files.full(operation.target)):
-                        self._to_read.forget_below(operation.source)
-                    self._to_read.forget(operation.source)
-                    self._to_read.forget(operation.target)
-                elif isinstance(operation, Remove):
-                    self._to_read.forget(operation.path)
-        self._finished(error)
+        self._writer.do(work, self._finished)
 
 
 def _tell(batch: Sequence[_Submission], error: StorageError | None) -> None:

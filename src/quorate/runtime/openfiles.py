@@ -1,5 +1,6 @@
 """A cache of open files: they stay open between uses, and the least recently used one is closed first."""
 
+import errno
 import os
 from collections import OrderedDict
 from typing import Final
@@ -81,22 +82,27 @@ class OpenFiles:
         descriptors.hold()
         return file
 
+    def get_file(self, path: str, create: bool = False) -> OpenFile:
+        """Like :meth:`get`, but a folder is an error."""
+        file = self.get(path, create)
+        if file.folder:
+            raise OSError(errno.EISDIR, os.strerror(errno.EISDIR))
+        return file
+
     def _close_oldest(self) -> bool:
         if not self._open:
             return False
         self._open.popitem(last=False)
         return True
 
-    def forget(self, path: str) -> None:
-        """The file is another one from now on, or none."""
+    def forget(self, path: str, folder: bool = False) -> None:
+        """The path names another file from now on, or none. For a ``folder``, so does every path below it."""
         if self._open.pop(path, None) is not None:
             descriptors.hold()
-
-    def forget_below(self, folder: str) -> None:
-        """The folder has another name from now on."""
-        prefix = f"{folder}/"
-        for path in [path for path in self._open if path == folder or path.startswith(prefix)]:
-            self.forget(path)
+        if folder:
+            prefix = f"{path}/"
+            for below in [below for below in self._open if below.startswith(prefix)]:
+                self.forget(below)
 
     def close(self) -> None:
         self._open.clear()

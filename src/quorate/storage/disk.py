@@ -143,4 +143,7 @@ class LogDisk(Disk, Protocol):
         """
 
     def discard(self, path: str, done: Done) -> None:
-        """Remove a file or a folder with all that is in it, sometime, and call ``done`` on the loop. Nothing may write to it any more; who reads it can go on."""
+        """Remove a file or a folder with all that is in it, sometime, and call ``done`` on the loop. Nothing may write to it any more; who reads it can go on.
+
+        The path may be used again after ``done``. A failure does not end the disk, but a dead disk discards nothing.
+        """

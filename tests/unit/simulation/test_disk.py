@@ -109,7 +109,7 @@ class TestOperations:
         [
             (write("nowhere/f", b"x"), "data/nowhere/f: no such file or directory"),
             (write("d", b"x"), "data/d: is a directory"),
-            (Sync("d/f"), "data/d/f: no such file or folder to sync"),
+            (Sync("d/f"), "data/d/f: no such file or directory"),
             (Truncate("d/f", 1), "data/d/f: no such file or directory"),
             (Rename("d/f", "d/g"), "data/d/f: no such file or directory"),
             (Remove("d"), "data/d: is a directory"),

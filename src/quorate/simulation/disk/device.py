@@ -222,15 +222,19 @@ class VirtualDisk:
         life, operation, done = work
         if life != self._life:
             return
-        if self._error is None:
+        result = self._error
+        if result is None:
             try:
+                self.files.check_path(operation.path)
                 if isinstance(operation, Remove):
                     self.files.discard(operation.path)
                 elif self.files.exists(operation.path):
                     self.files.carry_out(operation)
             except StorageError as error:
-                self._fail(error)
-        self._post(partial(done, self._error))
+                result = error
+                if isinstance(operation, Sync):
+                    self._fail(error)
+        self._post(partial(done, result))
 
     def submit(self, operations: Sequence[Operation], done: Done) -> None:
         self._waiting.append(_Submission(operations, done))

@@ -29,6 +29,8 @@ from quorate.storage.disk import (
 
 NO_SPACE: Final = "no space left on device"
 IO_ERROR: Final = "input/output error"
+_MISSING: Final = "no such file or directory"
+_NO_FOLDER: Final = "not a directory"
 _FOLDER_SIZE: Final = 4096
 _ROOM: Final = 1 << 40
 _MOST_ZEROS: Final = 1 << 20
@@ -102,7 +104,7 @@ class VirtualFiles:
         self._stream = stream
 
     def error(self, path: str, reason: str) -> StorageError:
-        return StorageError(f"{self.root}/{path}: {reason}" if self.root else f"{path}: {reason}")
+        return StorageError(f"{'/'.join(filter(None, (self.root, path)))}: {reason}")
 
     # ---- operations
 
@@ -124,6 +126,9 @@ class VirtualFiles:
         elif isinstance(operation, Rename):
             self.rename(operation.source, operation.target)
         elif isinstance(operation, MakeFolder):
+            if operation.path in self.files:
+                raise self.error(operation.path, "file exists")
+            self._check_parent(operation.path)
             self.make_folder(operation.path, durable=False)
         elif isinstance(operation, Remove):
             self.remove(operation.path)
@@ -149,7 +154,7 @@ class VirtualFiles:
     def _write(self, path: str, offset: int, data: Piece) -> None:
         file = self.created(path)
         file.modified_ms = self.now_ms
-        if self.full:
+        if self.full and data:
             file.write(offset, data[: self._stream.between(0, max(len(data) - 1, 0))])
             raise self.error(path, NO_SPACE)
         file.write(offset, data)
@@ -162,8 +167,21 @@ class VirtualFiles:
     def file(self, path: str) -> VirtualFile:
         file = self.files.get(path)
         if file is None:
-            raise self.error(path, "is a directory" if path in self.folders else "no such file or directory")
+            raise self.error(path, "is a directory" if path in self.folders else self._why_missing(path))
         return file
+
+    def _why_missing(self, path: str) -> str:
+        parent = _parent(path)
+        while parent not in self.folders:
+            if parent in self.files:
+                return _NO_FOLDER
+            parent = _parent(parent)
+        return _MISSING
+
+    def check_path(self, path: str) -> None:
+        """Raises StorageError if the path leads through a file, which is an error even where a missing file is none."""
+        if self._why_missing(path) == _NO_FOLDER:
+            raise self.error(path, _NO_FOLDER)
 
     def created(self, path: str) -> VirtualFile:
         """The file, created if need be."""
@@ -179,6 +197,7 @@ class VirtualFiles:
     def remove(self, path: str) -> None:
         if path in self.folders:
             raise self.error(path, "is a directory")
+        self.check_path(path)
         file = self.files.pop(path, None)
         if file is not None:
             self._journal.append(_Entry(_REMOVE, path, "", file))
@@ -187,10 +206,11 @@ class VirtualFiles:
         if source in self.folders:
             self._rename_folder(source, target)
             return
+        self._check_parent(source)
+        self._check_parent(target, source)
         file = self.file(source)
         if target in self.folders:
-            raise self.error(source, f"{target} is a directory")
-        self._check_parent(target)
+            raise self.error(source, "directory not empty" if source.startswith(f"{target}/") else "is a directory")
         if source != target:
             entry = _Entry(_RENAME, source, target, file)
             entry.make(self.files)
@@ -199,7 +219,10 @@ class VirtualFiles:
     def _rename_folder(self, source: str, target: str) -> None:
         """Durable at once: what a real disk might bring back is only a folder that was given up."""
         if self.exists(target):
-            raise self.error(source, f"{target} exists")
+            raise self.error(source, "file exists")
+        self._check_parent(target, source)
+        if target.startswith(f"{source}/"):
+            raise self.error(source, "invalid argument")
 
         def renamed(path: str) -> str:
             return target + path[len(source) :] if path == source or path.startswith(f"{source}/") else path
@@ -240,7 +263,7 @@ class VirtualFiles:
         elif path in self.folders:
             self._sync_folder(path)
         else:
-            raise self.error(path, "no such file or folder to sync")
+            raise self.error(path, self._why_missing(path))
         self.changes += 1
 
     def _sync_folder(self, folder: str) -> None:
@@ -279,16 +302,17 @@ class VirtualFiles:
 
     def list(self, folder: str) -> list[str]:
         if folder in self.files:
-            raise self.error(folder, "not a directory")
+            raise self.error(folder, _NO_FOLDER)
+        self.check_path(folder)
         return names_in(folder, self.files, self.folders)
 
     def size(self, path: str) -> int:
         return _FOLDER_SIZE if path in self.folders else self.file(path).size
 
-    def _check_parent(self, path: str) -> None:
-        parent = _parent(path)
-        if parent not in self.folders:
-            raise self.error(path, "not a directory" if parent in self.files else "no such file or directory")
+    def _check_parent(self, path: str, reported: str = "") -> None:
+        """Raises StorageError, which names ``reported`` or else ``path``, unless the parent folder exists."""
+        if _parent(path) not in self.folders:
+            raise self.error(reported or path, self._why_missing(path))
 
     # ---- what happens to them
 
@@ -386,7 +410,7 @@ class DurableView:
         if content is None:
             file = self._files.get(path)
             if file is None:
-                raise self._error(path, "is a directory" if path in self._folders else "no such file or directory")
+                raise self._error(path, "is a directory" if path in self._folders else _MISSING)
             content = self._read[path] = file.durable()
         return content
 
