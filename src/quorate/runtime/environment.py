@@ -46,7 +46,7 @@ class Connection(Protocol):
         by then ends the connection: the peer may have been told to expect it."""
 
     def close(self) -> None:
-        """Send what is queued, then close. ``closed`` is still reported."""
+        """Send what is queued, then close and report ``closed``. A peer that takes nothing for 30 s is dropped."""
 
     def abort(self) -> None:
         """Close at once; queued data is lost. ``closed`` is still reported."""
@@ -71,7 +71,10 @@ class Handler(Protocol):
         """Whatever bytes have come; frame boundaries mean nothing to the stream."""
 
     def writing_paused(self) -> None:
-        """The peer reads slowly: the connection's queue passed its high-water mark."""
+        """The peer reads slowly: the connection's queue passed its high-water mark.
+
+        This is the one event that comes within a call: within the ``write`` or ``send_file`` that passed the mark.
+        """
 
     def writing_resumed(self) -> None: ...
 

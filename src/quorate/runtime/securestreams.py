@@ -16,8 +16,6 @@ from quorate.runtime.streams import Stream, explain
 
 HANDSHAKE_SECONDS = 10.0
 """A client whose handshake takes longer is dropped."""
-SHUTDOWN_SECONDS = 30.0
-"""After we have closed a connection, the peer has so long to take more of the rest, or to close it, too."""
 _HANDSHAKE: Final = b"\x16"
 """The first byte of every connection with TLS."""
 _RECORD: Final = 1 << 14
@@ -32,14 +30,11 @@ class SecureStream(Stream):
     __slots__ = (
         "_context",
         "_incoming",
-        "_loop",
         "_outgoing",
         "_peer_closed",
         "_plain_too",
-        "_reading",
         "_server",
         "_settled",
-        "_timer",
         "_tls",
     )
 
@@ -54,19 +49,16 @@ class SecureStream(Stream):
     ) -> None:
         """``server``: the host that we connect to; None if we accept. ``plain_too``: the client may do without TLS."""
         super().__init__(accept, admission)
-        self._loop = asyncio.get_running_loop()
         self._context = context
         self._server = server
         self._plain_too = plain_too
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls: ssl.SSLObject | None = None
         """None before the first byte, and with a client that does without TLS."""
-        self._reading = True
         self._peer_closed = False
         """Its close_notify came while reading was paused. As without TLS, the handler first finishes the requests that it holds."""
         self._settled = asyncio.Event()
         """The handshake is over, well or badly."""
-        self._timer: asyncio.TimerHandle | None = None
 
     @property
     def encrypted(self) -> bool:
@@ -111,9 +103,7 @@ class SecureStream(Stream):
 
     def _settle(self) -> None:
         self._settled.set()
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self._cancel_timer()
 
     # ---- in
 
@@ -158,12 +148,7 @@ class SecureStream(Stream):
             Stream.data_received(self, text)
         self._broken(error)
 
-    def pause_reading(self) -> None:
-        self._reading = False
-        super().pause_reading()
-
     def resume_reading(self) -> None:
-        self._reading = True
         super().resume_reading()
         if self._incoming.pending or self._peer_closed:
             self._loop.call_soon(self._catch_up)
@@ -239,18 +224,6 @@ class SecureStream(Stream):
         self._stop_sending()
         self._linger()
         self._transport.close()
-
-    def _linger(self) -> None:
-        if self._timer is None:
-            self._timer = self._loop.call_later(SHUTDOWN_SECONDS, self._lingered, self.queued())
-
-    def _lingered(self, queued: int) -> None:
-        """``queued``: the bytes that waited for the peer when its time began."""
-        self._timer = None
-        if self.queued() < queued:
-            self._linger()
-        else:
-            self.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._settle()

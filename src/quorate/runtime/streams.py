@@ -24,6 +24,8 @@ _log = logging.getLogger(__name__)
 
 WRITE_HIGH_WATER = 1 << 20
 WRITE_LOW_WATER = 1 << 18
+SHUTDOWN_SECONDS = 30.0
+"""After we have closed a connection, the peer has so long to take more of the rest, or (with TLS) to close it, too."""
 KEEPALIVE = {"TCP_KEEPIDLE": 60, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 3}
 """The kernel asks a peer that has been silent for a minute, and gives the connection up after half a minute without an answer.
 By name, because ``quorate.testing`` must load on systems that lack one of them."""
@@ -45,11 +47,15 @@ class Stream(asyncio.BaseProtocol):
         "_accept",
         "_admission",
         "_closed",
+        "_early",
         "_entered",
         "_handler",
+        "_loop",
         "_paused",
+        "_reading",
         "_send",
         "_sending",
+        "_timer",
         "_transport",
         "certificate",
         "local",
@@ -70,6 +76,10 @@ class Stream(asyncio.BaseProtocol):
         self._closed = False
         self._paused = False
         """The handler was told that writing is paused."""
+        self._reading = True
+        self._early = b""
+        """Bytes that came although reading was paused: uvloop ignores a pause made within ``connection_made``."""
+        self._timer: asyncio.TimerHandle | None = None
         self._sending: Sending | None = None
         """What waits for a file to be sent, and that file; ``write`` adds to it."""
         self.peer = _NOWHERE
@@ -87,6 +97,7 @@ class Stream(asyncio.BaseProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         stream = cast(asyncio.Transport, transport)
+        self._loop = asyncio.get_running_loop()
         self._transport = stream
         self.peer = address_of(stream.get_extra_info("peername"))
         self.local = address_of(stream.get_extra_info("sockname"))
@@ -116,12 +127,21 @@ class Stream(asyncio.BaseProtocol):
         except Exception as error:
             self.failed(error)
 
-    def eof_received(self) -> None:
-        """The connection is closed then."""
+    def eof_received(self) -> bool:
+        """The connection is closed then, unless reading is paused: the end is read again after the pause."""
+        if not (self._reading or self._closed):
+            return True
+        if self.queued():
+            self._linger()
+        return False
 
     def data_received(self, data: bytes) -> None:
         handler = self._handler
         if self._closed or handler is None:
+            return
+        if not self._reading:
+            self._early += data
+            self.pause_reading()
             return
         try:
             handler.received(data)
@@ -151,6 +171,7 @@ class Stream(asyncio.BaseProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._closed = True
+        self._cancel_timer()
         if self._entered and self._admission is not None:
             self._entered = False
             self._admission.leave(self.peer[0])
@@ -195,12 +216,32 @@ class Stream(asyncio.BaseProtocol):
             self._closed = True
             self.write = _discard
             self.reason = self.reason or "closed here"
+            if self.queued():
+                self._linger()
             if self._sending is None:
                 self._finish(self._transport)
 
     def _finish(self, transport: asyncio.Transport) -> None:
         """The transport has got the last byte."""
         transport.close()
+
+    def _linger(self) -> None:
+        """Abort the closing connection once the peer has taken nothing for ``SHUTDOWN_SECONDS``."""
+        if self._timer is None:
+            self._timer = self._loop.call_later(SHUTDOWN_SECONDS, self._lingered, self.queued())
+
+    def _lingered(self, queued: int) -> None:
+        """``queued``: the bytes that waited for the peer when its time began."""
+        self._timer = None
+        if self.queued() < queued:
+            self._linger()
+        else:
+            self.abort()
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
 
     def abort(self) -> None:
         self._closed = True
@@ -210,12 +251,24 @@ class Stream(asyncio.BaseProtocol):
             self._transport.abort()
 
     def pause_reading(self) -> None:
+        self._reading = False
         if not self._closed and self._transport is not None:
             self._transport.pause_reading()
 
     def resume_reading(self) -> None:
-        if not self._closed and self._transport is not None:
+        self._reading = True
+        if self._closed or self._transport is None:
+            return
+        if self._early:
+            self._loop.call_soon(self._deliver_early)
+        else:
             self._transport.resume_reading()
+
+    def _deliver_early(self) -> None:
+        if self._reading and self._early:
+            data, self._early = self._early, b""
+            self.resume_reading()
+            Stream.data_received(self, data)
 
     def queued(self) -> int:
         if self._transport is None:

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Protocol
 
-from quorate.errors import RemoteProtocolError, StorageError, UsageError
+from quorate.errors import RemoteProtocolError, StorageError, UnavailableError, UsageError
 from quorate.runtime.environment import Handler
 from quorate.simulation import trace as kinds
 from quorate.simulation.machine import Machine, SimulatedEnvironment
@@ -23,6 +23,8 @@ HIGH_WATER = 1 << 20
 LOW_WATER = 1 << 18
 KERNEL_BUFFER = 1 << 17
 """Bytes that the network takes before they count as queued."""
+SHUTDOWN = 30 * SECOND
+"""A closing connection is aborted when its peer has taken nothing for this long."""
 _SYN_RETRY = SECOND
 
 
@@ -68,9 +70,14 @@ class Network:
     # ---- what processes ask for
 
     def listen(self, environment: SimulatedEnvironment, port: int, accept: Callable[[], Handler]) -> "_Listener":
-        key = (environment.machine.address, port)
+        host = environment.machine.address
+        if not 0 <= port <= 65535:
+            raise UsageError(f"cannot listen on {host}:{port}: a port is a number from 0 to 65535")
+        if port == 0:
+            self._ports = port = self._ports + 1
+        key = (host, port)
         if key in self._listeners:
-            raise UsageError(f"cannot listen at {key[0]}:{port}: the address is in use")
+            raise UnavailableError(f"cannot listen on {host}:{port}: address already in use")
         listener = self._listeners[key] = _Listener(self, environment, port, accept)
         return listener
 
@@ -79,7 +86,7 @@ class Network:
     ) -> None:
         attempt = _Attempt(self, environment, host, port, handler)
         self.scheduler.after(self.delay(), attempt.arrive)
-        self.scheduler.after(timeout_ms * MILLISECOND, attempt.fail, "timed out")
+        self.scheduler.after(timeout_ms * MILLISECOND, attempt.fail, f"no connection within {timeout_ms} ms")
 
     # ---- what the world does to it
 
@@ -234,12 +241,14 @@ class End:
     __slots__ = (
         "_arrived",
         "_broken_off",
+        "_draining",
         "_flying",
         "_handler",
         "_inbox",
         "_network",
         "_outstanding",
         "_reading",
+        "_reason",
         "_sending",
         "_writing",
         "connected",
@@ -292,6 +301,10 @@ class End:
         """Bytes written here and not taken by the other end's process."""
         self._broken_off = False
         """Nothing more gets to this end."""
+        self._draining = False
+        """Closed by this end, which waits for the network to take what is queued."""
+        self._reason = ""
+        """Why this end closed the connection, if it did."""
         self._reading = True
         self._writing = True
         self._sending: deque[bytes | tuple[File, int, int]] = deque()
@@ -303,21 +316,23 @@ class End:
     certificate = b""
 
     def write(self, data: bytes) -> None:
-        if not self.open:
+        if not self.open or not data:
             return
         self._queue(len(data))
         if self._sending:
             self._sending.append(data)
         else:
             self._send(data)
+        self._pause_writing()
 
     def send_file(self, file: File, offset: int, length: int) -> None:
-        if not self.open:
+        if not self.open or not length:
             return
         self._queue(length)
         self._sending.append((file, offset, length))
         if len(self._sending) == 1:
             self._go_on()
+        self._pause_writing()
 
     def _go_on(self) -> None:
         while self._sending:
@@ -344,12 +359,17 @@ class End:
     def _queue(self, size: int) -> None:
         self.machine.effect()
         self._outstanding += size
+
+    def _pause_writing(self) -> None:
         if self._writing and self._outstanding > HIGH_WATER + KERNEL_BUFFER:
             self._writing = False
             assert self._handler is not None
-            self._network.scheduler.after(
-                0, self.machine.enter, self.environment, self._guarded, self._handler.writing_paused
-            )
+            self._guarded(self._handler.writing_paused)
+
+    def _resume_writing(self) -> None:
+        if not self._writing and self.queued() <= LOW_WATER and self.open and self._handler is not None:
+            self._writing = True
+            self._guarded(self._handler.writing_resumed)
 
     def _send(self, data: bytes) -> None:
         network = self._network
@@ -373,12 +393,24 @@ class End:
                 self._sending.append(_FIN)
             else:
                 self.transmit(_FIN)
-            self.environment.call_soon(self._closed_here)
+            self._reason = "closed here"
+            if self.queued():
+                self._draining = True
+                self._linger(self.queued() + 1)
+            else:
+                self.environment.call_soon(self._closed_here)
+
+    def _linger(self, queued_before: int) -> None:
+        if self._draining and self.queued() < queued_before:
+            self.environment.call_at(self.environment.now() + SHUTDOWN, partial(self._linger, self.queued()))
+        else:
+            self.abort()
 
     def abort(self) -> None:
-        if self.open:
+        if self.open or self._draining:
             self.machine.effect()
-            self.open = False
+            self.open = self._draining = False
+            self._reason = self._reason or "dropped here"
             self._sending.clear()
             self.other.sever("connection reset by peer")
             self.environment.call_soon(self._closed_here)
@@ -459,19 +491,21 @@ class End:
                 self._guarded(self._handler.connected, self)
             return
         if not self.open:
-            if data is _FIN:
+            if data is not _FIN:
+                self.other._passed(len(data))
+            elif self._draining:
+                self._closed_here()
+            else:
                 self._finish()
-            return
-        if not self._reading and data is not _FIN:
+        elif self._inbox or not self._reading:
             self._inbox.append(data)
-            return
-        if data is _FIN:
-            self._read_inbox()
-            self._lost("closed by the peer")
-            return
-        self._received(data)
+        else:
+            self._received(data)
 
     def _received(self, data: bytes) -> None:
+        if data is _FIN:
+            self._lost("closed by the peer")
+            return
         network = self._network
         network.trace.fold(data, network.scheduler.now)
         self.other._passed(len(data))
@@ -485,12 +519,11 @@ class End:
     def _passed(self, count: int) -> None:
         """The other end's process has taken this many bytes."""
         self._outstanding -= count
-        if not self._writing and self._outstanding <= LOW_WATER + KERNEL_BUFFER:
-            self._writing = True
-            if self.open and self._handler is not None:
-                self._network.scheduler.after(
-                    0, self.machine.enter, self.environment, self._guarded, self._handler.writing_resumed
-                )
+        if self._draining:
+            if not self.queued():
+                self._network.scheduler.after(0, self.machine.enter, self.environment, self._closed_here)
+        elif not self._writing and self.queued() <= LOW_WATER:
+            self._network.scheduler.after(0, self.machine.enter, self.environment, self._resume_writing)
 
     # ---- the end
 
@@ -537,6 +570,8 @@ class End:
     def _broken(self, reason: str) -> None:
         if self.open:
             self._lost(reason)
+        elif self._draining:
+            self._closed_here()
 
     def _lost(self, reason: str) -> None:
         """The other end is gone."""
@@ -554,10 +589,15 @@ class End:
             self.other.sever("closed by the peer", whole=True)
 
     def _closed_here(self) -> None:
+        self._draining = False
+        if self._inbox:
+            # closing a socket with unread data resets the connection (RFC 2525, 2.17)
+            self._inbox.clear()
+            self.other.sever("connection reset by peer")
         handler = self._handler
         if handler is not None:
             self._handler = None
-            handler.closed("closed here")
+            handler.closed(self._reason)
         self._finish()
 
     def _finish(self) -> None:
@@ -576,4 +616,5 @@ class End:
                 self.other.machine.name,
                 f"broke the protocol: {error}",
             )
+            self._reason = self._reason or f"broke the protocol: {error}"
             self.abort()

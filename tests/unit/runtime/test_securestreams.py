@@ -14,7 +14,7 @@ import trustme
 from tests.unit.runtime.test_network import Bench, Recorder, bench
 from tests.unit.runtime.test_sending import CONTENT, contexts
 
-from quorate.runtime import securestreams, tls
+from quorate.runtime import securestreams, streams, tls
 from quorate.runtime.environment import Connection
 
 __all__ = ["bench"]
@@ -189,7 +189,7 @@ def test_a_silent_client_is_dropped(bench: Bench, call: Call, monkeypatch: pytes
 
 
 def test_a_peer_that_ignores_our_close_is_dropped(bench: Bench, call: Call, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(securestreams, "SHUTDOWN_SECONDS", 0.01)
+    monkeypatch.setattr(streams, "SHUTDOWN_SECONDS", 0.01)
     server = Recorder()
     caller = call(server)
     caller.greet()

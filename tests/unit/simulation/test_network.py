@@ -40,13 +40,13 @@ def test_a_machine_without_power_does_not_answer() -> None:
     world.run(2400)
     assert world.client.events == []
     world.run(200)
-    assert world.client.events == ["closed: timed out"]
+    assert world.client.events == ["closed: no connection within 2500 ms"]
 
 
 def test_one_address_one_listener() -> None:
     world = TwoMachines()
     env = world.listen()
-    with pytest.raises(UsageError, match=f"10.0.0.2:{PORT}: the address is in use"):
+    with pytest.raises(UsageError, match=f"10.0.0.2:{PORT}: address already in use"):
         env.listen("", PORT, lambda: world.server)
 
 
