@@ -222,8 +222,9 @@ class Disks(RuleBasedStateMachine):
         self.same(lambda world: world.disk.list(path))
         self.same(lambda world: world.disk.read(path, offset, length))
         self.same(lambda world: world.disk.room() > 0)
-        if path not in self.simulated.files.folders:  # the size of a folder depends on the file system
+        if path not in self.simulated.files.folders:  # a folder's size and time depend on the file system
             self.same(lambda world: world.disk.size(path))
+            self.same(lambda world: world.disk.modified_ms(path) > 0)
 
     @rule(path=paths)
     def hold(self, path: str) -> None:
