@@ -58,10 +58,12 @@ def change(
     recovering: bool | None = None,
     crashed: Collection[int] = (),
     directories: Mapping[int, bytes] | None = None,
+    new_epoch: bool = False,
 ) -> PartitionState | None:
     """The partition with these values, and with all that follows from them; None if nothing changes.
 
     ``crashed``: brokers that may have lost records, and are eligible no more. ``directories``: of replicas that moved on their broker.
+    ``new_epoch``: begin a leader epoch even if the leader stays.
     """
     target = _Target(old, isr, replicas, adding, removing)
     target.complete_reassignment()
@@ -79,7 +81,7 @@ def change(
     new = PartitionState(
         leader,
         # a replica that is no longer one must not be believed by a leader that has not heard of it
-        old.leader_epoch + (leader != old.leader or not set(old.replicas) <= set(target.replicas)),
+        old.leader_epoch + (new_epoch or leader != old.leader or not set(old.replicas) <= set(target.replicas)),
         old.partition_epoch + 1,
         target.isr,
         target.replicas,

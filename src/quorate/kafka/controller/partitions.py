@@ -4,7 +4,7 @@ from quorate.kafka.controller.changes import Election
 from quorate.kafka.controller.draft import Draft, result
 from quorate.kafka.controller.image import Topic
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
-from quorate.kafka.replication.state import PartitionState
+from quorate.kafka.replication.state import DAMAGED, PartitionState
 
 ANY_EPOCH = -1
 PREFERRED, UNCLEAN = 0, 1
@@ -41,18 +41,21 @@ def _alter(draft: Draft, broker: int, topic: Topic, wanted: Message) -> Message:
     members = members or [(member, ANY_EPOCH) for member in wanted["new_isr"]]
     isr = tuple(member for member, _ in members)
     recovering = wanted["leader_recovery_state"] == 1
-    _check(state, broker, wanted, isr, recovering)
+    damaged = wanted["leader_recovery_state"] == DAMAGED
+    _check(state, broker, wanted, isr, recovering, damaged)
     for member, epoch in members:
         known = draft.image.brokers.get(member)
         if known is None or not known.active or epoch not in (ANY_EPOCH, known.epoch):
             raise KafkaError(ErrorCode.INELIGIBLE_REPLICA)
         if member not in state.isr and not known.is_online(state):
             raise KafkaError(ErrorCode.INELIGIBLE_REPLICA)
-    rules = draft.rules(topic, state)
-    new = draft.change(topic, number, state, rules, isr=isr, recovering=recovering) or state
-    if new.leader != broker:
-        # the end of a reassignment took the lead from it: it has to learn who leads
-        raise KafkaError(ErrorCode.NEW_LEADER_ELECTED)
+    if damaged:
+        new = _remove_damaged(draft, topic, number, broker, isr)
+    else:
+        new = draft.change(topic, number, state, draft.rules(topic, state), isr=isr, recovering=recovering) or state
+        if new.leader != broker:
+            # the end of a reassignment took the lead from it: it has to learn who leads
+            raise KafkaError(ErrorCode.NEW_LEADER_ELECTED)
     return {
         "partition_index": number,
         "error_code": ErrorCode.NONE,
@@ -64,7 +67,30 @@ def _alter(draft: Draft, broker: int, topic: Topic, wanted: Message) -> Message:
     }
 
 
-def _check(state: PartitionState, broker: int, wanted: Message, isr: tuple[int, ...], recovering: bool) -> None:
+def _remove_damaged(draft: Draft, topic: Topic, number: int, broker: int, successor: tuple[int, ...]) -> PartitionState:
+    """Take a damaged replica out of the ISR and the eligible replicas, unless no other replica could lead then.
+
+    A leader that is alone in sync may name its ``successor``. A new leader epoch begins in any case, so that the leader
+    forgets how far the damaged replica had come.
+    """
+    state = topic.partitions[number]
+    isr = tuple(replica for replica in state.isr if replica != broker) or successor
+    eligible = [replica for replica in state.elr if replica != broker]
+    if draft.unclean(topic):
+        # while they are away, any replica would be elected
+        eligible = [replica for replica in eligible if draft.is_active(replica)]
+    if not isr and not eligible:
+        raise KafkaError(ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE)
+    rules = draft.rules(topic, state, Election.ONLINE)
+    recovering = state.recovering and broker != state.leader
+    new = draft.change(topic, number, state, rules, isr=isr, recovering=recovering, crashed=(broker,), new_epoch=True)
+    assert new is not None
+    return new
+
+
+def _check(
+    state: PartitionState, broker: int, wanted: Message, isr: tuple[int, ...], recovering: bool, damaged: bool
+) -> None:
     """The order matters: it tells a leader what to do next. Source: ``validateAlterPartitionData``."""
     leader_epoch, partition_epoch = wanted["leader_epoch"], wanted["partition_epoch"]
     if leader_epoch > state.leader_epoch or partition_epoch > state.partition_epoch:
@@ -72,14 +98,14 @@ def _check(state: PartitionState, broker: int, wanted: Message, isr: tuple[int, 
         error = ErrorCode.NOT_CONTROLLER
     elif leader_epoch < state.leader_epoch:
         error = ErrorCode.FENCED_LEADER_EPOCH
-    elif broker != state.leader:
+    elif broker != state.leader and (isr or not damaged or broker not in state.replicas):
         error = ErrorCode.INVALID_REQUEST
     elif partition_epoch < state.partition_epoch:
         error = ErrorCode.INVALID_UPDATE_VERSION
     elif (
         len(set(isr)) < len(isr)
         or not set(isr) <= set(state.replicas)
-        or broker not in isr
+        or (broker in isr or len(isr) > 1 if damaged else broker not in isr)
         or (recovering and (len(isr) > 1 or not state.recovering))
     ):
         error = ErrorCode.INVALID_REQUEST

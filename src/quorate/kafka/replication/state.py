@@ -5,6 +5,9 @@ UNASSIGNED = bytes(15) + b"\x01"
 LOST = bytes(15) + b"\x02"
 """Ids of directories that stand for none: before they were known, not chosen yet, gone."""
 
+DAMAGED = 2
+"""A ``leader_recovery_state`` of AlterPartition that Kafka does not have: the sender's replica lacks records."""
+
 
 class PartitionState:
     """Numbers of brokers throughout. Never changed once it is in an image: a change makes another object.
