@@ -126,6 +126,12 @@ class LogBench:
         while self.scheduler.now < end:
             self.scheduler.step()
 
+    def truncate(self, log: PartitionLog, offset: int) -> None:
+        """Truncate, and wait until that has taken effect in memory."""
+        log.truncate(offset)
+        while log.truncating:
+            assert self.scheduler.step()
+
     # ---- what the log holds
 
     def fetch(

@@ -41,6 +41,9 @@ class Epochs:
         lower = [known for known, _ in self.entries if known <= epoch]
         return lower[-1] if lower else epoch, next(start for known, start in self.entries if known > epoch)
 
+    def epoch_of(self, offset: int) -> int:
+        return max((epoch for epoch, start in self.entries if start <= offset), default=-1)
+
     def truncate(self, end: int) -> None:
         self.entries = [entry for entry in self.entries if entry[1] < end]
 
@@ -52,6 +55,11 @@ class Log:
         self.start_offset = 0
         self.high_watermark = 0
         self.durable_offset = 0
+        self.damaged = self.incomplete = self.truncating = False
+        self.repair_offset = 0
+
+    def accept_loss(self) -> None:
+        self.damaged = self.incomplete = False
 
     @property
     def end_offset(self) -> int:

@@ -50,6 +50,7 @@ class Coordinators:
             Markers(env, image, self._peers),
         )
         self._marking = Marking(env, replicas, self.groups, settings.commit_timeout)
+        replicas.recovered = self._recovered
 
     def handlers(self) -> dict[Api, Handler]:
         return {
@@ -62,6 +63,10 @@ class Coordinators:
     def metadata_changed(self, image: Image, delta: Delta) -> None:
         self.groups.metadata_changed(image, delta)
         self.transactions.metadata_changed(image, delta)
+
+    def _recovered(self) -> None:
+        self.groups.shards.update()
+        self.transactions.shards.update()
 
     def stop(self) -> None:
         """Requests that wait are answered with NOT_COORDINATOR."""

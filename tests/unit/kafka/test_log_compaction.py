@@ -18,11 +18,11 @@ from quorate.storage.disk import Truncate
 CODECS = {"none": 0, "gzip": 1, "snappy": 2, "lz4": 3, "zstd": 4}
 
 
-def compacted(bench: LogBench, cleaned: dict[tuple[str, int], int]) -> bool:
+def compacted(bench: LogBench) -> bool:
     """One pass."""
 
     def clean() -> object:
-        return clean_dirtiest(bench.directory.logs, cleaned, bench.env.wall_ms())
+        return clean_dirtiest(bench.directory.logs.values(), bench.env.wall_ms())
 
     def ask(done: object) -> None:
         def steps() -> object:
@@ -61,14 +61,13 @@ def test_only_the_newest_record_of_a_key_stays(codec: str) -> None:
         write(bench, *records, attributes=CODECS[codec])
     before = everything(bench)
     active = bench.log().segment.base
-    cleaned: dict[tuple[str, int], int] = {}
-    assert compacted(bench, cleaned)
-    assert cleaned == {("t", 0): active}
+    assert compacted(bench)
+    assert bench.log().cleaned_offset == active
     newest = {key: offset for offset, (key, _) in before.items() if offset < active}
     assert everything(bench) == {
         offset: pair for offset, pair in before.items() if offset >= active or newest[pair[0]] == offset
     }
-    assert not compacted(bench, cleaned)
+    assert not compacted(bench)
     bench.stop()
     bench.start()
     assert everything(bench).keys() == {offset for offset in before if offset >= active} | set(newest.values())
@@ -81,8 +80,7 @@ def test_tombstones_stay_until_consumers_have_seen_them() -> None:
     write(bench, Record(b"a", b"x" * 100, START_MS))
     write(bench, Record(b"a", None, START_MS + 1), Record(b"b", b"y", START_MS + 7))
     write(bench, Record(b"c", b"z" * 150, START_MS))
-    cleaned: dict[tuple[str, int], int] = {}
-    assert compacted(bench, cleaned)
+    assert compacted(bench)
     assert everything(bench) == {1: (b"a", None), 2: (b"b", b"y"), 3: (b"c", b"z" * 150)}
     batch, *_ = whole_batches(bench.fetch(bench.log(), 1))
     assert batch.attributes & DELETE_HORIZON
@@ -92,7 +90,7 @@ def test_tombstones_stay_until_consumers_have_seen_them() -> None:
     bench.settle(61_000)
     write(bench, Record(b"d", b"w" * 150, START_MS))
     write(bench, Record(b"e", b"w" * 150, START_MS))
-    assert compacted(bench, cleaned)
+    assert compacted(bench)
     assert everything(bench).keys() == {2, 3, 4, 5}
 
 
@@ -101,20 +99,21 @@ def test_the_last_sequence_of_a_producer_stays() -> None:
     write(bench, Record(b"a", b"x" * 100, START_MS), producer_id=9, producer_epoch=2, base_sequence=0)
     for _ in range(4):
         write(bench, Record(b"a", b"x" * 100, START_MS))
-    assert compacted(bench, {})
+    assert compacted(bench)
     first, *rest = bench.all_batches(bench.log())
     assert (first.producer_id, first.producer_epoch, first.base_sequence, first.count) == (9, 2, 0, 0)
-    assert (first.base_offset, first.last_offset, len(rest)) == (0, 0, 2)
+    assert (first.base_offset, first.last_offset) == (0, 0)
+    assert [each.count for each in rest] == [0, 0, 1, 1], "each segment keeps its last batch"
 
 
 @pytest.mark.parametrize("known", [True, False])
 @pytest.mark.parametrize("lost", [2, 3])
 def test_a_hole_behind_what_was_compacted_is_damage(known: bool, lost: int) -> None:
-    """The end of a segment was lost with the power, or all of it, and the next one was not."""
+    """The end of a segment is lost, and the next segment is not. Only a loss of power before the sync explains that."""
     bench = LogBench(cleanup_policy="compact", segment_bytes=400, min_cleanable_dirty_ratio=0.01)
     for number in range(9):
         write(bench, Record(b"%d" % (number % 2), b"x" * 100, START_MS))
-    assert compacted(bench, bench.directory._cleaned)
+    assert compacted(bench)
     log = bench.log()
     first = len(log.segments)
     while len(log.segments) < first + 4:
@@ -122,10 +121,15 @@ def test_a_hole_behind_what_was_compacted_is_damage(known: bool, lost: int) -> N
     damaged = log.segments[-lost]
     assert log.segments[-lost + 1].base == damaged.base + 2, "it has two batches of the same size"
     bench.wait(lambda done: bench.disk.submit([Truncate(damaged.path, damaged.size // 2)], done))
+    synced = log.recovery_point > damaged.base
+    assert synced == (lost == 3)
     bench.crash()
     bench.known = known
     bench.start()
-    assert bench.log().end_offset == damaged.base + 1
+    found = bench.log()
+    assert found.damaged
+    assert found.end_offset == (log.end_offset if synced else damaged.base + 1)
+    assert not synced or (found.damage is not None and found.damage.offset == damaged.base + 1)
 
 
 @pytest.mark.parametrize("known", [True, False])
@@ -134,7 +138,7 @@ def test_gaps_between_segments_are_no_damage(known: bool) -> None:
     bench = LogBench(cleanup_policy="compact", segment_bytes=250, min_cleanable_dirty_ratio=0.01)
     for number in range(9):
         write(bench, Record(b"%d" % (number % 2), b"x" * 100, START_MS))
-    assert compacted(bench, bench.directory._cleaned)
+    assert compacted(bench)
     before = everything(bench)
     bench.known = known
     for _ in range(2):
@@ -159,7 +163,6 @@ class Keys:
             file_delete_delay_ms=10,
         )
         self.newest: dict[bytes, tuple[int, bytes | None]] = {}
-        self.cleaned: dict[tuple[str, int], int] = {}
 
     def write(self) -> None:
         records = []
@@ -206,7 +209,7 @@ def test_a_crash_in_the_midst_of_a_compaction_loses_nothing(power: bool, monkeyp
                     keys.bench.settle(20)
                 keys.crash(power)
                 keys.check()
-                compacted(keys.bench, keys.cleaned)
+                compacted(keys.bench)
                 keys.check()
         except BaseException as error:
             error.add_note(f"seed {seed}")
@@ -342,7 +345,7 @@ def test_transactions() -> None:
                 for producer in [*keys.open]:
                     keys.end(producer)
                 keys.check()
-                compacted(keys.bench, keys.cleaned)
+                compacted(keys.bench)
                 keys.check()
         except BaseException as error:
             error.add_note(f"seed {seed}")
@@ -355,7 +358,7 @@ def test_tombstones_may_stay_for_ever() -> None:
     write(bench, Record(b"a", b"x" * 100, START_MS))
     write(bench, Record(b"a", None, START_MS + 1))
     write(bench, Record(b"c", b"z" * 150, START_MS))
-    assert compacted(bench, {})
+    assert compacted(bench)
     assert everything(bench) == {1: (b"a", None), 2: (b"c", b"z" * 150)}
 
 
@@ -368,9 +371,8 @@ def test_a_log_that_cannot_be_compacted_does_not_hold_up_the_others(monkeypatch:
         bench.settle(5)
         log.high_watermark = log.written_offset
     monkeypatch.setattr("quorate.kafka.log.sieve.MOST_OPENED", 10)
-    cleaned: dict[tuple[str, int], int] = {}
-    assert [compacted(bench, cleaned) for _ in range(2)] == [False, True]
-    assert cleaned["u", 0] == 2
+    assert [compacted(bench) for _ in range(2)] == [False, True]
+    assert bench.log("u").cleaned_offset == 2
 
 
 @pytest.mark.parametrize("deep", [False, True])
@@ -385,7 +387,7 @@ def test_a_cut_while_compacted_segments_get_their_names(deep: bool) -> None:
         write(bench, record, producer_id=7, producer_epoch=0, base_sequence=number)
 
     def steps() -> Steps:
-        yield from clean_dirtiest(bench.directory.logs, {}, bench.env.wall_ms())
+        yield from clean_dirtiest(bench.directory.logs.values(), bench.env.wall_ms())
 
     log.volume.run(steps())
     for _ in range(10_000):

@@ -130,7 +130,7 @@ def test_files_go_later() -> None:
     assert "00000000000000000000.log.deleted" in names
     assert "00000000000000000000.index" not in names
     bench.settle(61_000)
-    assert not [name for name in bench.disk.list("t-0") if name.endswith(".deleted")]
+    assert not [name for name in bench.disk.list("t-0") if name.endswith(".log.deleted")]
 
 
 def test_a_deleted_topic_goes_later() -> None:

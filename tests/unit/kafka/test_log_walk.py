@@ -115,14 +115,9 @@ class Walk:
 
     def truncate(self) -> None:
         offset = self.random.choice(self.model)[0] if self.model else 0
-        written = self.log.written_offset
-        self.log.truncate(offset)
+        self.bench.truncate(self.log, offset)
         self.model = [each for each in self.model if each[1] < offset]
-        end = self.model[-1][1] + 1 if self.model else 0
-        if self.log.end_offset < end:
-            # what was not written yet could not be looked at
-            assert self.log.end_offset >= min(written, end)
-            self.model = [each for each in self.model if each[1] < self.log.end_offset]
+        assert not self.model or self.model[-1][1] < self.log.end_offset <= offset
         self._cut()
 
     def truncate_fully(self) -> None:

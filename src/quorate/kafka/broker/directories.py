@@ -245,7 +245,11 @@ class Move:
         except KafkaError as error:
             self._failed(error)
             return
-        if copy.end_offset < source.written_offset:
+        if source.damaged:
+            self._failed(KafkaError(ErrorCode.CORRUPT_MESSAGE, "its log is damaged"))
+        elif copy.truncating:
+            self._later(self._go_on, _LOOK)
+        elif copy.end_offset < source.written_offset:
             source.read(copy.end_offset, _PIECE, source.written_offset, self._found)
         elif copy.written_offset < (source.end_offset if self._detached else source.written_offset):
             self._later(self._go_on, _LOOK)
@@ -290,7 +294,7 @@ class Move:
         """The source may have been cut, as a follower's log is, and have gone on otherwise. Raises KafkaError."""
         source, copy = self.source, self.copy
         latest = copy.epochs.latest
-        if latest < 0:
+        if latest < 0 or copy.truncating:
             return
         epoch, end = source.epochs.end_of(latest, source.end_offset)
         if epoch != latest:

@@ -17,6 +17,7 @@ from quorate.kafka.broker.request import Handler, Part, Request
 from quorate.kafka.broker.sessions import FINAL_EPOCH, Interest, Session, Sessions
 from quorate.kafka.log import Slice
 from quorate.kafka.log.committed import read_committed
+from quorate.kafka.log.damage import DamageError
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
 from quorate.kafka.protocol.claims import check_offset
 from quorate.kafka.protocol.fetch import Fetched, FetchPartition, FetchRequest, FetchResponse, read_fetch, write_fetched
@@ -245,7 +246,9 @@ class Fetching:
             below = log.written_offset
             self._telling |= session.eager and partition.high_watermark != interest.told_high_watermark
         else:
-            check = partition.check_leader if self._request.header.version < _FROM_FOLLOWERS else partition.check_epoch
+            check = (
+                partition.check_leader if self._request.header.version < _FROM_FOLLOWERS else partition.check_readable
+            )
             check(asked.current_leader_epoch)
             diverging = partition.parted(asked.fetch_offset, asked.last_fetched_epoch)
             below = min(partition.high_watermark, log.written_offset)
@@ -292,24 +295,32 @@ class Fetching:
         request = self._asked
         # an offset of the metadata; the leader refuses every later fetch with a lower one
         check_offset("broker epoch", request.replica_epoch, -1, self._api.env.wall_ms)
-        diverging = replica.partition.fetched(
-            self._api.env.now(),
-            request.replica_id,
-            request.replica_epoch,
-            asked.fetch_offset,
-            asked.last_fetched_epoch,
-            asked.current_leader_epoch,
-            asked.log_start_offset,
-        )
-        replica.drain()
-        return diverging
+        try:
+            return replica.partition.fetched(
+                self._api.env.now(),
+                request.replica_id,
+                request.replica_epoch,
+                asked.fetch_offset,
+                asked.last_fetched_epoch,
+                asked.current_leader_epoch,
+                asked.log_start_offset,
+            )
+        finally:
+            replica.drain()
 
     def _read(self, result: Slice | KafkaError) -> None:
         interest, self._awaited = self._awaited, None
         if interest is None or self.over:
             return
         if isinstance(result, KafkaError):
-            self._found[interest] = Fetched(interest.asked.topic, interest.asked.partition, result.code)
+            code = result.code
+            if (
+                isinstance(result, DamageError)
+                and interest.replica is not None
+                and interest.replica.partition.replaceable
+            ):
+                code = ErrorCode.KAFKA_STORAGE_ERROR  # clients look for the leader again, which will be another replica
+            self._found[interest] = Fetched(interest.asked.topic, interest.asked.partition, code)
             self._telling = True
             if interest.replica is not None and result.code not in EXPECTED:
                 interest.replica.traffic.failed_fetches += 1

@@ -300,7 +300,7 @@ class Fetcher:
             place = self._places.get(key)
             if place is None or place.position is None:
                 continue  # not followed here any more
-            if place.position.offset != place.replica.log.end_offset:
+            if place.position.offset != place.replica.log.end_offset and not place.replica.log.damaged:
                 # a second answer with the same records
                 self._changed[key] = self._forgotten[key] = None
                 continue
@@ -383,6 +383,9 @@ def _act(replica: PartitionReplica, position: FetchPosition, row: Fetched) -> bo
     )
     if action == Action.WAIT:
         return False
+    if action == Action.REPAIR:
+        own.repair()
+        return False
     if action == Action.APPEND:
         assert not isinstance(row.records, int)
         if row.records:
@@ -398,7 +401,7 @@ def _act(replica: PartitionReplica, position: FetchPosition, row: Fetched) -> bo
     else:
         own.truncate_fully(offset)
     replica.followed()
-    return True
+    return not own.truncating
 
 
 def _name(replica: PartitionReplica) -> tuple[str, int]:

@@ -14,13 +14,16 @@ from quorate.kafka.log import Appended, ClientBatch, PartitionLog
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.varints import Data
 from quorate.kafka.replication import Partition
-from quorate.kafka.replication.contract import HighWatermark, ProposeIsr
+from quorate.kafka.replication.contract import HighWatermark, Poll, ProposeIsr
 from quorate.kafka.replication.state import PartitionState
+from quorate.runtime.environment import MILLISECOND
 
 if TYPE_CHECKING:
     from quorate.kafka.broker.replicas import Replicas
 
 log = getLogger(__name__)
+
+_POLL = 100 * MILLISECOND
 
 Answered = Callable[[Appended | KafkaError], None]
 
@@ -82,6 +85,7 @@ class PartitionReplica:
     __slots__ = (
         "_committing",
         "_hub",
+        "_polling",
         "_storing",
         "consumers",
         "deletions",
@@ -106,7 +110,9 @@ class PartitionReplica:
         """Appends with acks=1, until the file has them."""
         self._committing: deque[_Write] = deque()
         """Appends with acks=-1, until all in-sync replicas have them."""
+        self._polling = False
         log.changed = self.stored
+        log.damage_found = self.tick
 
     # ---- as the leader
 
@@ -177,13 +183,33 @@ class PartitionReplica:
         for event in self.partition.drain():
             if isinstance(event, HighWatermark):
                 moved = True
-            else:
-                assert isinstance(event, ProposeIsr)
+            elif isinstance(event, ProposeIsr):
                 self._hub.propose(self, event)
+            elif isinstance(event, Poll):
+                self._poll_later()
+            else:
+                self._hub.env.call_soon(self._hub.recovered)
         if moved:
             self._committed()
         if self.deletions and self.partition.leading:
             self._deleted()
+
+    def tick(self) -> None:
+        """Let the core act on the time, and on damage that the log has found."""
+        if not (self.gone or self._hub.stopped):
+            self.partition.tick(self._hub.env.now())
+            self.drain()
+            if not self.partition.leading:
+                self._hub.stored(self)  # it may have a position to fetch from now
+
+    def _poll_later(self) -> None:
+        def poll() -> None:
+            self._polling = False
+            self.tick()
+
+        if not self._polling:
+            self._polling = True
+            self._hub.env.call_at(self._hub.env.now() + _POLL, poll)
 
     def _deleted(self) -> None:
         low = self.partition.low_watermark()
@@ -214,8 +240,15 @@ class PartitionReplica:
     # ---- the metadata
 
     def state_changed(self, state: PartitionState) -> None:
-        if self.partition.state_changed(self._hub.env.now(), state, self._hub.image.broker_epoch):
+        partition, own = self.partition, self.log
+        if state.leader_epoch > partition.leader_epoch:
+            own.cancel_truncation()  # the leader that asked for it is gone
+        if partition.state_changed(self._hub.env.now(), state, self._hub.image.broker_epoch):
             self.abandon(KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))
+            if partition.recovering:
+                log.warning("%s: this leader may have lost records; it compares logs with its followers", own.folder)
+        if own.set_aside and partition.broker in state.isr and not own.damaged:
+            own.discard_set_aside()
         for reader in self.followers:
             reader.noted()
         self.drain()

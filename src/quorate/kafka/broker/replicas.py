@@ -15,7 +15,7 @@ from quorate.kafka.log import LogDirectory
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.replication import Partition
 from quorate.kafka.replication.contract import ProposeIsr
-from quorate.kafka.replication.state import PartitionState
+from quorate.kafka.replication.state import DAMAGED, PartitionState
 from quorate.runtime.environment import MILLISECOND, Environment, Timer
 
 log = getLogger(__name__)
@@ -49,6 +49,8 @@ class Replicas:
         self.broker_epoch: Callable[[], int] = lambda: -1
         self.follow: Callable[[PartitionReplica], None] = lambda replica: None
         self.stored: Callable[[PartitionReplica], None] = lambda replica: None
+        self.recovered: Callable[[], None] = lambda: None
+        """Called when a replica begins to serve as the leader later than the metadata said so."""
         self.all: dict[tuple[str, int], PartitionReplica] = {}
         self.traffic = TrafficByTopic()
         self.isr_shrinks = 0
@@ -65,7 +67,7 @@ class Replicas:
         self._due: dict[tuple[str, int], None] = {}
         """Partitions that may not be as the image says."""
         self._scheduled = False
-        self._stopped = False
+        self.stopped = False
         self._detached: dict[tuple[str, int], tuple[bytes, Partition]] = {}
         """Partitions that are not served for a moment, with their topics' ids. What their leader knows of its followers, and has asked the controllers for, outlasts that."""
         self._timer: Timer | None = env.call_at(env.now() + lag_time // 2, self._tick)
@@ -140,7 +142,7 @@ class Replicas:
 
     def when_settled(self, done: Callable[[], None]) -> None:
         """Call ``done`` when every log belongs to a replica and has the image's settings; never after ``stop``."""
-        if self._stopped:
+        if self.stopped:
             return
         if self._registered and not self._due and not self._detached:
             done()
@@ -175,7 +177,7 @@ class Replicas:
 
     def _later(self) -> None:
         self._scheduled = False
-        if not self._stopped:
+        if not self.stopped:
             self._go_on()
 
     def _update(self, key: tuple[str, int]) -> None:
@@ -290,7 +292,7 @@ class Replicas:
                         {"broker_id": broker, "broker_epoch": own_epoch if broker == self.broker else epoch}
                         for broker, epoch in proposal.isr
                     ],
-                    "leader_recovery_state": 0,
+                    "leader_recovery_state": DAMAGED if proposal.damaged else 0,
                     "partition_epoch": proposal.partition_epoch,
                 }
             )
@@ -330,13 +332,12 @@ class Replicas:
         now = self.env.now()
         for replica in list(self.all.values()):
             if replica.partition.leading:
-                replica.partition.tick(now)
-                replica.drain()
+                replica.tick()
         self._timer = self.env.call_at(now + self._lag_time // 2, self._tick)
 
     def stop(self) -> None:
         """Nothing waits any more."""
-        self._stopped = True
+        self.stopped = True
         if self._timer is not None:
             self._timer.cancel()
         for replica in self.all.values():

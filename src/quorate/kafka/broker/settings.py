@@ -53,6 +53,7 @@ class TopicConfigs:
             for row in definitions.topic_entries(image.config(TOPIC, topic), cluster, config.get)
             if row["value"] is not None
         }
-        return TopicSettings(
-            LogSettings(values, topic in image.topics), ReplicationSettings(values["min.insync.replicas"], self._lag)
+        replication = ReplicationSettings(
+            values["min.insync.replicas"], self._lag, values["unclean.leader.election.enable"]
         )
+        return TopicSettings(LogSettings(values, topic in image.topics), replication)

@@ -10,6 +10,9 @@ from quorate.kafka.config.security import Security
 
 PLAINTEXT = "PLAINTEXT"
 
+OWN_NUMBERS = {"quorate.log.scrub.bytes.per.second": (4 << 20, 0), "quorate.log.scrub.interval.ms": (3_600_000, 1)}
+"""Numeric settings that Kafka does not have, each with its default and its minimum."""
+
 
 class Listener:
     """``protocol``: PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL. ``host`` "" binds all addresses; ``advertised``: (host, port) that others are told, None if it is the same."""
@@ -103,7 +106,9 @@ class ServerConfig:
 
     def get(self, name: str) -> Any:
         """The value of a broker's setting by Kafka's name (``num.partitions``): of the file, else the default. Raises KeyError for a name that is none."""
-        return self.values[name] if name in self.values else definitions.broker()[name].default
+        if name in self.values:
+            return self.values[name]
+        return OWN_NUMBERS[name][0] if name in OWN_NUMBERS else definitions.broker()[name].default
 
     def logins(self) -> tuple[Login | None, Login | None]:
         """By which this node logs in at brokers and at controllers, where they ask for it. Raises ConfigError."""

@@ -11,7 +11,7 @@ from quorate import properties
 from quorate.errors import ConfigError
 from quorate.kafka.config import definitions, security
 from quorate.kafka.config.served import IGNORED_PREFIXES, REFUSED, SERVED
-from quorate.kafka.config.server import PLAINTEXT, Listener, ServerConfig
+from quorate.kafka.config.server import OWN_NUMBERS, PLAINTEXT, Listener, ServerConfig
 from quorate.kafka.protocol import KafkaError
 from quorate.properties import Property
 
@@ -20,7 +20,7 @@ PROTOCOLS = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 NODE_MAX = 0xFFFE
 METRICS = "quorate.metrics.address"
 VALIDATION = "quorate.produce.validation"
-_OWN = (METRICS, VALIDATION)
+_OWN = (METRICS, VALIDATION, *OWN_NUMBERS)
 """The settings that Kafka does not have. Apache Kafka ignores them, so both start from the same file."""
 _DEFAULT_PORT = 9092
 
@@ -69,6 +69,8 @@ class _File:
         secrets = {}
         known = definitions.broker()
         for name, found in self._found.items():
+            if name in OWN_NUMBERS:
+                values[name] = self._own_number(name)
             if name in _OWN:
                 continue
             definition = known.get(name)
@@ -148,6 +150,12 @@ class _File:
         name = "node.id" if self._text("node.id") or not text else "broker.id"
         if not text.isdigit() or int(text) > NODE_MAX:
             raise self._wrong(name, f"invalid value {text!r}, expected a number from 0 to {NODE_MAX}")
+        return int(text)
+
+    def _own_number(self, name: str) -> int:
+        text, (_, least) = self._text(name), OWN_NUMBERS[name]
+        if not (text.isascii() and text.isdigit() and least <= int(text) < 1 << 40):
+            raise self._wrong(name, f"invalid value {text!r}, expected a number from {least} to {(1 << 40) - 1}")
         return int(text)
 
     def _validation(self) -> str:

@@ -55,9 +55,12 @@ class Shards(Generic[S]):
 
     def metadata_changed(self, delta: Delta) -> None:
         """To be told after the replicas. A registration of this broker may be what gives it its replicas, so changes of brokers count too."""
+        if delta.everything or delta.brokers or delta.deleted or self._topic.name in delta.topics:
+            self.update()
+
+    def update(self) -> None:
+        """Load the partitions that this broker has begun to lead, and close those that it leads no more."""
         name = self._topic.name
-        if not (delta.everything or delta.brokers or delta.deleted or name in delta.topics):
-            return
         topic = self._image.topics.get(name)
         for number in sorted({*self.led, *range(0 if topic is None else len(topic.partitions))}):
             replica = self._replicas.find(name, number)

@@ -12,7 +12,8 @@ module                        what it does
 ``reading`` ``searching``     older batches by offset, records by time; ``committed`` adds aborted transactions
 ``cutting`` ``retention``     what is removed: the end, the beginning, all; what is too old or too much
 ``cleaner`` ``sieve``         compaction: which log and which keys; what stays of a batch; ``copying`` writes it
-``loading`` ``scanning``      opening a folder, after a clean stop or a crash
+``loading`` ``recovery``      opening a folder, after a clean stop or a crash; ``manifest`` says what it must hold
+``scanning`` ``scrubber``     verifying batches, for a reader or in the background; ``damage`` is what they find
 ``volume``                    the disk that all logs of a directory share, and work on it that takes several steps
 ``checkpoints`` ``identity``  small files beside the partitions; ``names`` and ``aborted`` are formats, too
 ============================  ==================================================================================

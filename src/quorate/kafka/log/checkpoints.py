@@ -4,7 +4,9 @@ Each begins with its version, 0, and the number of entries; then comes one entry
 """
 
 from collections.abc import Callable, Iterable, Mapping
+from typing import Any
 
+from quorate.errors import StorageError
 from quorate.kafka.log.names import TEMPORARY
 from quorate.kafka.log.volume import Steps, Volume
 from quorate.storage.disk import Operation, Remove, Rename, Sync, Write
@@ -13,10 +15,13 @@ from quorate.storage.disk import Operation, Remove, Rename, Sync, Write
 class SmallFile:
     """Written by way of a temporary file. Of contents that come while one is written, only the newest is written."""
 
-    __slots__ = ("_newest", "_next", "_overtaken", "_path", "_volume", "_writing")
+    __slots__ = ("_newest", "_next", "_overtaken", "_path", "_run", "_volume", "_waiting", "_writing")
 
-    def __init__(self, volume: Volume, path: str) -> None:
+    def __init__(self, volume: Volume, path: str, run: Callable[[Steps], object] | None = None) -> None:
+        """``run`` starts the steps that write the file; by default the volume does."""
         self._volume = volume
+        self._run = run or volume.run
+        self._waiting: list[Callable[[Any], None]] = []
         self._path = path
         self._newest: bytes | None = None
         self._next: bytes | None = None
@@ -30,14 +35,30 @@ class SmallFile:
         self._newest = self._next = content
         if not self._writing:
             self._writing = True
-            self._volume.run(self._save())
+            self._run(self._save())
+
+    def saved(self, go_on: Callable[[Any], None]) -> None:
+        """A step: wait until the newest content is durable."""
+        if self._writing:
+            self._waiting.append(go_on)
+        else:
+            self._volume.disk.submit((), go_on)  # it may have been overtaken
 
     def _save(self) -> Steps:
-        while self._next is not None:
-            content, self._next = self._next, None
-            self._overtaken = False
-            yield from replace(self._volume, self._path, content, lambda: self._overtaken)
-        self._writing = False
+        failed: StorageError | None = None
+        try:
+            while self._next is not None:
+                content, self._next = self._next, None
+                self._overtaken = False
+                yield from replace(self._volume, self._path, content, lambda: self._overtaken)
+        except StorageError as error:
+            failed = error
+            self._volume.fail(error)
+        finally:
+            self._writing = False
+            waiting, self._waiting = self._waiting, []
+            for go_on in waiting:
+                go_on(failed)
 
     def overtake(self, content: bytes) -> tuple[str, bytes]:
         """The content is written by another way at once (``first``): what is under way here must not replace it. Returns path and content."""
@@ -47,7 +68,7 @@ class SmallFile:
         return self._path, content
 
 
-def first(contents: Iterable[tuple[str, bytes]]) -> list[Operation]:
+def first(contents: Iterable[tuple[str, bytes]], folder: str = "") -> list[Operation]:
     """Operations by which files have these contents, durably, before what is submitted behind them is carried out. Everything waits for that."""
     operations: list[Operation] = []
     renames: list[Operation] = []
@@ -56,7 +77,7 @@ def first(contents: Iterable[tuple[str, bytes]]) -> list[Operation]:
         operations += Remove(urgent), Write(urgent, 0, [content]), Sync(urgent)
         renames.append(Rename(urgent, path))
     # the removal has nothing to remove, but the disk syncs before it goes on
-    return [*operations, *renames, Sync(""), Remove(TEMPORARY)]
+    return [*operations, *renames, Sync(folder), Remove(TEMPORARY)]
 
 
 def replace(volume: Volume, path: str, content: bytes, overtaken: Callable[[], bool] = lambda: False) -> Steps:

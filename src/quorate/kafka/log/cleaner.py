@@ -4,20 +4,22 @@ A pass reads the *dirty* part of a log, which was written since the last pass, a
 ``sieve`` says. The active segment is never touched, nor anything beyond the last stable offset.
 """
 
-from collections.abc import Generator, Mapping, MutableMapping
+from collections.abc import Generator, Iterable
 from functools import partial
 from itertools import pairwise
 from logging import getLogger
 from typing import Any, Final
 
 from quorate.errors import StorageError
-from quorate.kafka.log.aborted import ENTRY_SIZE, unpack_aborted
+from quorate.kafka.log.aborted import unpack_aborted
 from quorate.kafka.log.copying import Copy
-from quorate.kafka.log.names import ABORTED, path_of
+from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.producers import Aborted
+from quorate.kafka.log.reading import check_end, read_aborted, scan_of
 from quorate.kafka.log.scanning import Scan
 from quorate.kafka.log.segment import MOST_OFFSETS, Segment
+from quorate.kafka.log.settings import LogSettings
 from quorate.kafka.log.sieve import Keys, Sieve, Transactions
 from quorate.kafka.log.volume import Step, Steps
 from quorate.kafka.protocol import KafkaError
@@ -32,16 +34,14 @@ _TURN: Final = 2 * MILLISECOND
 """Work between two turns of the loop."""
 
 
-def clean_dirtiest(
-    logs: Mapping[tuple[str, int], PartitionLog], cleaned: MutableMapping[tuple[str, int], int], now_ms: int
-) -> Generator[Step, Any, bool]:
-    """Compact the log that has the most to gain; False if none has enough. ``cleaned``: up to which offset each log was compacted."""
+def clean_dirtiest(logs: Iterable[PartitionLog], now_ms: int) -> Generator[Step, Any, bool]:
+    """Compact the log that has the most to gain; False if none has enough. Damaged logs are left as they are."""
     best: tuple[float, PartitionLog, int, int] | None = None
-    for key, partition in logs.items():
-        if partition.settings.compact and len(partition.segments) > 1 and not partition.uncleanable:
-            dirty = cleaned.get(key, 0)
-            if not partition.start_offset <= dirty <= partition.end_offset:
-                dirty = partition.start_offset
+    for partition in logs:
+        if partition.settings.compact and len(partition.segments) > 1:
+            if partition.uncleanable or partition.damaged or partition.truncating:
+                continue
+            dirty = max(partition.cleaned_offset, partition.start_offset)
             end = _cleanable_end(partition, now_ms)
             ratio = _ratio(partition, dirty, end, now_ms)
             if ratio > 0 and (best is None or ratio > best[0]):
@@ -49,12 +49,7 @@ def clean_dirtiest(
     if best is None:
         return False
     _, partition, dirty, end = best
-    key = (partition.topic, partition.partition)
-    cleaned.setdefault(key, dirty)
-    done = yield partition.work(_clean(partition, dirty, end, now_ms))
-    if done is not None:
-        cleaned[key] = done
-    return done is not None
+    return bool((yield partition.work(_clean(partition, dirty, end, now_ms))))
 
 
 def _ended(partition: PartitionLog) -> list[tuple[Segment, int]]:
@@ -108,69 +103,101 @@ class _Turns:
             self._began = env.now()
 
 
-def _clean(partition: PartitionLog, dirty: int, end: int, now_ms: int) -> Generator[Step, Any, int | None]:
-    """Returns up to which offset the log is compacted now, None if it was cut meanwhile or cannot be read."""
-    cuts = partition.cuts
+def _clean(partition: PartitionLog, dirty: int, end: int, now_ms: int) -> Generator[Step, Any, bool]:
+    """Returns whether the pass was completed. It is not if the log was cut meanwhile, or cannot be read."""
     partition.compacting = True
+    cleaning = _Cleaning(partition)
     try:
-        # recovery takes gaps behind the recovery point for damage, and goes by the checkpoint
         yield partial(partition.flushed, end)
-        if cuts != partition.cuts or partition.gone:
-            return None
-        yield partition.volume.submit(*partition.volume.checkpoint_first())
-        return (yield from _compact(partition, dirty, end, now_ms))
-    except StorageError:
-        if cuts == partition.cuts:
+        yield from cleaning.run(dirty, end, now_ms)
+    except _InterruptedError:
+        return False
+    except (StorageError, KafkaError) as error:
+        if cleaning.cuts != partition.cuts:
+            return False  # what was to be read is gone
+        if isinstance(error, StorageError):
             raise
-        return None  # what was to be read is gone
-    except KafkaError as error:
-        if cuts == partition.cuts:
+        if isinstance(error, DamageError):
+            partition.report(error.damage)
+        else:
             # it would stay the dirtiest log, and no other would get its turn
             partition.uncleanable = True
             log.error("%s is not compacted until the next start: %s", partition.folder, error)
-        return None
+        return False
     finally:
         partition.compacting = False
+    return True
 
 
-def _compact(partition: PartitionLog, dirty: int, end: int, now_ms: int) -> Generator[Step, Any, int | None]:
-    cuts = partition.cuts
-    turns = _Turns(partition)
-    aborted = yield from _aborted(partition)
-    keys = yield from _note_keys(partition, dirty, end, aborted, turns)
-    sieve = Sieve(
-        keys, Transactions(aborted), partition.producers.states, now_ms, partition.settings.delete_retention_ms
-    )
-    before = partition.size
-    for group in _groups(partition, keys.end):
-        copy = Copy(partition, group[0])
+class _InterruptedError(Exception):
+    """The log was cut or closed during a pass, or its settings have changed."""
+
+
+def _rules(settings: LogSettings) -> tuple[bool, int, int]:
+    """The settings that decide which records a pass removes."""
+    return settings.compact, settings.min_compaction_lag_ms, settings.delete_retention_ms
+
+
+class _Cleaning:
+    """One pass. ``cuts`` is the log's count of cuts, as far as this pass has made them."""
+
+    def __init__(self, partition: PartitionLog) -> None:
+        self._partition = partition
+        self._turns = _Turns(partition)
+        self._rules = _rules(partition.settings)
+        self.cuts = partition.cuts
+
+    def _check(self) -> None:
+        partition = self._partition
+        if self.cuts != partition.cuts or partition.closing or self._rules != _rules(partition.settings):
+            raise _InterruptedError
+
+    def run(self, dirty: int, end: int, now_ms: int) -> Steps:
+        partition = self._partition
+        self._check()
+        aborted: list[Aborted] = []
+        for segment in [segment for segment in partition.segments if segment.aborted]:
+            yield from read_aborted(partition, segment, lambda entries: aborted.extend(unpack_aborted(entries)))
+        self._check()
+        keys = yield from _note_keys(partition, dirty, end, aborted, self._turns)
+        sieve = Sieve(
+            keys, Transactions(aborted), partition.producers.states, now_ms, partition.settings.delete_retention_ms
+        )
+        before = partition.size
+        for group in _groups(partition, keys.end):
+            copy = Copy(partition, group[0])
+            try:
+                yield from self._copy(group, sieve, copy)
+            except (_InterruptedError, StorageError, KafkaError):
+                yield from copy.give_up()
+                raise
+            self.cuts = yield from copy.replace(group)
+            partition.save_manifest()
+        # before anyone notes that this part is clean: a tombstone may go only if what it deletes has gone
+        yield partition.volume.flush(partition.folder)
+        self._check()
+        partition.cleaned_offset = keys.end
+        partition.save_manifest()
+        log.info(
+            "%s: compacted up to offset %d, from %d to %d bytes", partition.folder, keys.end, before, partition.size
+        )
+
+    def _copy(self, group: list[Segment], sieve: Sieve, copy: Copy) -> Steps:
+        partition = self._partition
+        self._check()
+        sieve.segment_end = partition.following(group[-1])
         for segment in group:
-            scan = Scan(partition.volume, segment.path, 0, segment.size, checked=True)
+            scan = scan_of(partition, segment)
             yield from scan.next()
             while (batch := scan.batch) is not None:
                 data, at = yield from _whole(partition, scan, batch)
                 yield from copy.add(sieve.sift(data, at, batch))
-                yield from turns.rest()
+                yield from self._turns.rest()
                 yield from scan.next()
+            check_end(partition, segment, scan)
         yield from copy.end(sieve.aborted)
         sieve.aborted = []
-        if cuts != partition.cuts:
-            yield from copy.give_up()
-            return None
-        cuts = yield from copy.replace(group)
-    # before anyone notes that this part is clean: a tombstone may go only if what it deletes has gone
-    yield partition.volume.flush(partition.folder)
-    log.info("%s: compacted up to offset %d, from %d to %d bytes", partition.folder, keys.end, before, partition.size)
-    return keys.end
-
-
-def _aborted(partition: PartitionLog) -> Generator[Step, Any, list[Aborted]]:
-    """All aborted transactions that the log still has to tell of."""
-    found: list[Aborted] = []
-    for segment in [segment for segment in partition.segments if segment.aborted]:
-        path = path_of(segment.folder, segment.base, ABORTED)
-        found += unpack_aborted((yield partition.volume.read(path, 0, segment.aborted * ENTRY_SIZE)))
-    return found
+        self._check()
 
 
 def _whole(partition: PartitionLog, scan: Scan, batch: Batch) -> Generator[Step, Any, tuple[bytes, int]]:
@@ -188,19 +215,20 @@ def _note_keys(
     segments = [segment for segment, following in _ended(partition) if dirty < following <= end]
     transactions = Transactions([entry for entry in aborted if entry.last_offset >= segments[0].base])
     for segment in segments:
-        scan = Scan(partition.volume, segment.path, 0, segment.size, checked=True)
+        scan = scan_of(partition, segment)
         yield from scan.next()
         while (batch := scan.batch) is not None:
             data, at = yield from _whole(partition, scan, batch)
             if batch.control:
                 transactions.end(data, at, batch)
-            elif not transactions.is_aborted(batch):
+            elif not transactions.is_aborted(batch) and batch.last_offset >= dirty:
                 if len(keys) + batch.count > _MOST_KEYS and len(keys):
                     keys.end = batch.base_offset
                     return keys
                 keys.add(data, at, batch)
             yield from turns.rest()
             yield from scan.next()
+        check_end(partition, segment, scan)
     keys.end = end
     return keys
 

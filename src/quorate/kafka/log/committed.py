@@ -4,10 +4,9 @@ from collections.abc import Callable, Generator
 from functools import partial
 from typing import Any, Final
 
-from quorate.kafka.log.aborted import ENTRY_SIZE, unpack_aborted
-from quorate.kafka.log.names import ABORTED, path_of
+from quorate.kafka.log.aborted import unpack_aborted
 from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.reading import Slice, steady
+from quorate.kafka.log.reading import Slice, read_aborted, steady
 from quorate.kafka.log.volume import Step, Steps
 from quorate.kafka.protocol import KafkaError
 
@@ -59,15 +58,20 @@ def _tell(
 def _look(log: PartitionLog, offset: int, below: int, part: Slice) -> Generator[Step, Any, Aborted]:
     following = yield lambda go_on: part.file.read(part.position + part.length, _OFFSET, go_on)
     end = min(below, int.from_bytes(following)) if len(following) == _OFFSET else below
-    found = []
-    for segment in log.segments[log.segment_of(offset) :]:
-        if not segment.aborted:
-            continue
-        content = yield log.volume.read(path_of(segment.folder, segment.base, ABORTED), 0, segment.aborted * ENTRY_SIZE)
-        for entry in unpack_aborted(content):
-            if entry.last_offset >= offset and entry.first_offset < end:
+    found: Aborted = []
+    complete = False
+
+    def take(entries: bytes) -> None:
+        nonlocal complete
+        for entry in unpack_aborted(entries, offset):
+            if complete:
+                return
+            if entry.first_offset < end:
                 found.append((entry.producer_id, entry.first_offset))
-            if entry.last_stable_offset >= end:
-                # Whatever was aborted later began behind what is read.
-                return found
+            # a transaction that was aborted later began behind what is read
+            complete = entry.last_stable_offset >= end
+
+    for segment in log.segments[log.segment_of(offset) :]:
+        if segment.aborted and not complete:
+            yield from read_aborted(log, segment, take)
     return found

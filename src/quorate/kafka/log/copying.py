@@ -8,7 +8,8 @@ from quorate.kafka.log.cutting import remove
 from quorate.kafka.log.names import ABORTED, CLEANED, INDEX, LOG, SWAP, TIME_INDEX, path_of
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.producers import Aborted
-from quorate.kafka.log.segment import RECENT, Segment
+from quorate.kafka.log.scanning import index_batch
+from quorate.kafka.log.segment import Segment
 from quorate.kafka.log.volume import Step, Steps
 from quorate.kafka.protocol.batches import read_batch
 from quorate.storage.disk import Allocate, Operation, Remove, Rename, Write
@@ -34,11 +35,7 @@ class Copy:
             return
         batch = read_batch(content)
         segment = self._segment
-        if not segment.size:
-            segment.first_time = batch.max_timestamp
-        segment.add(batch.last_offset, batch.size, batch.max_timestamp)
-        if len(segment.lasts) > RECENT:
-            segment.condense(RECENT // 2)
+        index_batch(segment, segment.size, batch)
         self._buffer.append(content)
         self._buffered += len(content)
         if self._buffered >= _WRITE:
@@ -56,13 +53,12 @@ class Copy:
         segment, volume = self._segment, self._partition.volume
         yield from self._write()
         indexes = segment.finish()
+        if aborted:
+            indexes.append(segment.add_aborted(pack_aborted(aborted)))
+            self._paths.append(path_of(segment.folder, segment.base, ABORTED))
         for operation in indexes:
             assert isinstance(operation, Allocate | Write)
             operation.path += CLEANED
-        if aborted:
-            segment.aborted = len(aborted)
-            self._paths.append(path_of(segment.folder, segment.base, ABORTED))
-            indexes.append(Write(self._paths[-1] + CLEANED, 0, [pack_aborted(aborted)]))
         yield volume.submit(*indexes)
         for path in self._paths:
             yield volume.flush(path + CLEANED)
@@ -86,7 +82,8 @@ class Copy:
         if number < len(partition.segments):
             segment.recent_from = partition.segments[number].base
         partition.segments.insert(number, segment)
+        cuts = partition.cuts
         yield partition.volume.submit(*operations)
         partition.changing = None
         partition.cuts += 1
-        return partition.cuts
+        return cuts + 1

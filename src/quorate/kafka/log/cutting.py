@@ -1,104 +1,170 @@
-"""Removing the beginning, the end, or all of a log that runs."""
+"""Removes the beginning, the end, or all of a running log."""
 
-from collections.abc import Iterable
+from collections.abc import Generator, Iterable
+from functools import partial
+from logging import getLogger
+from typing import Any, NamedTuple
 
 from quorate.errors import StorageError
-from quorate.kafka.log.aborted import ENTRY_SIZE, unpack_aborted
+from quorate.kafka.log.aborted import ENTRY_SIZE, count_before
+from quorate.kafka.log.damage import Damage, DamageError
 from quorate.kafka.log.files import LogFiles
-from quorate.kafka.log.names import ABORTED, DELETED, INDEX, SNAPSHOT, TIME_INDEX, path_of
+from quorate.kafka.log.names import ABORTED, DELETED, INDEX, SNAPSHOT, TIME_INDEX, damaged_path, path_of
 from quorate.kafka.log.producers import ProducerStates
-from quorate.kafka.log.reading import locate
+from quorate.kafka.log.reading import read_aborted, seek, steady
 from quorate.kafka.log.scanning import reopen, restore_producers
 from quorate.kafka.log.segment import INDEX_ENTRY, TIME_ENTRY, Segment
-from quorate.kafka.log.volume import Steps, Volume, at_once
+from quorate.kafka.log.volume import Step, Steps, Volume
+from quorate.kafka.protocol import KafkaError
 from quorate.storage.disk import Allocate, Operation, Remove, Rename, Truncate
+
+logger = getLogger(__name__)
+
+
+class _Plan(NamedTuple):
+    """``kept`` takes the place of the segment ``number``. ``producers`` is None if the log's own can be cut."""
+
+    number: int
+    kept: Segment
+    producers: ProducerStates | None
 
 
 def truncate(log: LogFiles, offset: int) -> None:
-    """Remove the batch that has ``offset``, and all behind it. Raises StorageError.
+    """Remove the batch that has ``offset``, and all behind it.
 
-    Mostly that is among recent batches. Where it is not, some of the files is read at once: leaders have changed, and this follower has to go far back.
+    Usually that is among the recent batches, and takes effect at once. Otherwise ``log.truncation`` is set while the
+    files are read in steps, and nothing changes until the last of them.
     """
-    known = log.producers.cut_end(offset)
     number = log.segment_of(offset)
-    if not known or offset < log.segments[number].recent_from:
-        # what the disk has not confirmed yet cannot be read: the leader sends it again
-        offset = min(offset, log.written_offset)
-        number = log.segment_of(offset)
-    operations = remove(log, log.segments[:number:-1])
     segment = log.segments[number]
-    if offset <= segment.base or segment is log.changing:
-        # the segment begins anew; so does a compacted one whose file has not got its name yet, and cannot be read
-        end = segment.base
-        log.volume.forget(segment)
-        log.segments[number] = Segment(log.folder, end, segment.interval)
-        operations.append(Truncate(segment.path, 0))
-        operations += [Remove(path_of(log.folder, end, suffix)) for suffix in (INDEX, TIME_INDEX, ABORTED)]
-    elif offset >= segment.recent_from:
+    if offset >= segment.recent_from and segment is log.segment:
         position = segment.find(offset)
-        segment.cut(position)
-        end = segment.lasts[-1] + 1 if segment.lasts else segment.recent_from
-        operations.append(Truncate(segment.path, position))
+        end = segment.end_before(position)
+        if (not segment.aborted or log.producers.last_marker >= 0) and log.producers.can_cut(end):
+            segment.cut(position)
+            _apply(log, _Plan(number, segment, None), [])
+            return
+    _begin(log, offset, repair=False)
+
+
+def repair(log: LogFiles) -> None:
+    """Set aside the segments from ``log.repair_offset`` on, so that the leader's records can take their place."""
+    if log.damage is None:
+        log.repaired()
     else:
-        end = _reopen(log, number, offset, operations)
-    if log.segments[number].aborted:
-        _cut_aborted(log, log.segments[number], end, operations)
-    before = log.ended(end)
+        _begin(log, log.segments[log.segment_of(log.repair_offset)].base, repair=True)
+
+
+def _begin(log: LogFiles, offset: int, *, repair: bool) -> None:
+    log.truncation = log.run(_truncate(log, offset, repair))
+
+
+def _truncate(log: LogFiles, offset: int, repair: bool) -> Steps:
+    yield log.volume.pause
+    damage = log.damage
+    try:
+        plan = yield from steady(log, partial(_plan, log, offset))
+    except KafkaError:
+        plan = None  # the log has damage before the offset, or its directory has failed
+    log.truncation = None
+    if plan is not None and damage is log.damage:
+        operations = _set_aside(log, plan.number) if repair else []
+        if plan.kept.size:
+            for suffix, size in (
+                (INDEX, plan.kept.saved * INDEX_ENTRY.size),
+                (TIME_INDEX, plan.kept.saved_times * TIME_ENTRY.size),
+                (ABORTED, plan.kept.aborted * ENTRY_SIZE),
+            ):
+                path = path_of(log.folder, plan.kept.base, suffix)
+                operations += (Truncate(path, size),) if size or suffix != ABORTED else (Remove(path),)
+        _apply(log, plan, operations)
+        if repair:
+            log.repaired()
+    log.changed()
+
+
+def _plan(log: LogFiles, offset: int) -> Generator[Step, Any, _Plan]:
+    """Read what the log will need when it ends before ``offset``. Raises DamageError."""
+    volume, number = log.volume, log.segment_of(offset)
+    old = log.segments[number]
+    kept = Segment(log.folder, old.base, old.interval)
+    yield volume.submit(*(old.finish() if offset > old.base else ()))
+    if offset > old.base:
+        scan = yield from seek(log, old, offset)
+        yield from reopen(volume, kept, scan.position)
+        yield from read_aborted(
+            log, old, lambda entries: kept.add_aborted(entries[: count_before(entries, kept.end) * ENTRY_SIZE])
+        )
+    if log.producers.can_cut(kept.end):
+        return _Plan(number, kept, None)
+    damages: list[Damage] = []
+    producers = yield from restore_producers(volume, [*log.segments[:number], kept], log.snapshots, kept.end, damages)
+    if damages:
+        raise DamageError(damages[0])
+    return _Plan(number, kept, producers)
+
+
+def _set_aside(log: LogFiles, number: int) -> list[Operation]:
+    """Rename the files of the segment ``number`` and those behind it, and leave empty ones for ``_apply`` to remove."""
+    operations: list[Operation] = []
+    now = log.volume.env.wall_ms()
+    for segment in reversed(log.segments[number:]):
+        if segment.size and log.volume.disk.exists(segment.path):
+            log.set_aside.append(damaged_path(segment.path, now))
+            operations.append(Rename(segment.path, log.set_aside[-1]))
+        operations.append(Allocate(segment.path, 0))
+    logger.warning(
+        "%s: offsets from %d on are fetched from the leader again; the old segments are set aside as *%s",
+        *(log.folder, log.segments[number].base, damaged_path("", now)),
+    )
+    return operations
+
+
+def _apply(log: LogFiles, plan: _Plan, operations: list[Operation]) -> None:
+    """Make ``plan.kept`` the last segment."""
+    kept, end = plan.kept, plan.kept.end
+    operations += remove(log, log.segments[: plan.number : -1])
+    log.volume.forget(log.segments[plan.number])
+    log.segments[plan.number] = kept
+    operations.append(Truncate(kept.path, kept.size))
+    if not kept.size:
+        operations += [Remove(path_of(log.folder, kept.base, suffix)) for suffix in (INDEX, TIME_INDEX, ABORTED)]
     log.epochs.cut_end(end)
+    before = log.ended(end)
     for snapshot in [snapshot for snapshot in log.snapshots if snapshot > end]:
         log.snapshots.remove(snapshot)
         operations.append(Remove(path_of(log.folder, snapshot, SNAPSHOT)))
-    if not (known and log.producers.cut_end(end)):  # the log may end before the offset that was asked for
-        log.producers = at_once(restore_producers(log.volume, log.folder, log.segments, log.snapshots, end))
+    if plan.producers is None:
+        log.producers.cut_end(end)
+    else:
+        log.producers = plan.producers
+    _submit(log, before + operations)
 
+
+def _submit(log: LogFiles, operations: list[Operation]) -> None:
+    """Until the operations are carried out, the files of the last segment still have what was cut."""
     last = log.segment
-    last.unsettled = True
+    last.unsettled += 1
 
     def settled(error: StorageError | None) -> None:
-        last.unsettled = False
+        last.unsettled -= 1
         log.volume.check(error)
 
-    log.volume.disk.submit(before + operations, settled)
-
-
-def _reopen(log: LogFiles, number: int, offset: int, operations: list[Operation]) -> int:
-    """Go on in an earlier place of this segment, which ends there: the offset."""
-    old = log.segments[number]
-    position, _ = at_once(locate(log, old, offset))
-    segment = Segment(log.folder, old.base, old.interval)
-    segment.aborted = old.aborted
-    end = at_once(reopen(log.volume, segment, position))
-    log.volume.forget(old)
-    log.segments[number] = segment
-    operations.append(Truncate(segment.path, position))
-    for suffix, size in (
-        (INDEX, segment.saved * INDEX_ENTRY.size),
-        (TIME_INDEX, segment.saved_times * TIME_ENTRY.size),
-    ):
-        path = path_of(log.folder, old.base, suffix)
-        operations += Allocate(path, 0), Truncate(path, size)
-    return end
-
-
-def _cut_aborted(log: LogFiles, segment: Segment, end: int, operations: list[Operation]) -> None:
-    path = path_of(log.folder, segment.base, ABORTED)
-    if log.volume.disk.exists(path):
-        entries = unpack_aborted(log.volume.disk.read(path, 0, segment.aborted * ENTRY_SIZE))
-        segment.aborted = len([entry for entry in entries if entry.last_offset < end])
-        operations.append(Truncate(path, segment.aborted * ENTRY_SIZE))
+    log.volume.disk.submit(operations, settled)
 
 
 def truncate_fully(log: LogFiles, start: int) -> None:
     """Remove everything; the log goes on at ``start``."""
+    log.cancel_truncation()
     operations = remove(log, log.segments[::-1])
     operations += [Remove(path_of(log.folder, snapshot, SNAPSHOT)) for snapshot in log.snapshots]
     log.snapshots.clear()
     log.segments.append(Segment(log.folder, start, log.settings.index_interval_bytes))
+    log.epochs.cut_end(0)
     before = log.restarted(start)
     operations.append(Allocate(log.segment.path, 0))
-    log.epochs.cut_end(0)
     log.producers = ProducerStates()
-    log.volume.disk.submit(before + operations, log.volume.check)
+    _submit(log, before + operations)
 
 
 def remove(log: LogFiles, segments: Iterable[Segment]) -> list[Operation]:
@@ -116,8 +182,15 @@ def remove(log: LogFiles, segments: Iterable[Segment]) -> list[Operation]:
         log.volume.forget(segment)
     if gone:
         log.cuts += 1
-        log.volume.run(discard_later(log.volume, gone, log.settings.file_delete_delay_ms))
+        log.run(_discard_segments(log, gone))
     return operations
+
+
+def _discard_segments(log: LogFiles, paths: list[str]) -> Steps:
+    yield log.volume.sleep(log.settings.file_delete_delay_ms)
+    # until the manifest has the new start offset, these files are the evidence that the segments were not lost
+    yield log.manifest.saved
+    yield from discard_later(log.volume, paths, 0)
 
 
 def discard_later(volume: Volume, paths: Iterable[str], delay_ms: int) -> Steps:

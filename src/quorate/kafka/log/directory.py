@@ -36,6 +36,7 @@ from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.producers import ProducerStates
 from quorate.kafka.log.retention import delete_old_segments
 from quorate.kafka.log.schedule import DEFAULT_SCHEDULE, Schedule
+from quorate.kafka.log.scrubber import Scrubber
 from quorate.kafka.log.segment import Segment
 from quorate.kafka.log.settings import FOREVER, LogSettings
 from quorate.kafka.log.volume import Run, Step, Steps, Volume
@@ -49,6 +50,8 @@ Offsets = dict[tuple[str, int], int]
 _METADATA_TOPIC: Final = "__cluster_metadata"
 """Kafka's controllers have their log among the others."""
 _METADATA_PARTITION: Final = (_METADATA_TOPIC, 0)
+_RECENT_MS: Final = 5_000
+"""A batch is served without verification for at most twice this time after it was appended."""
 
 
 class LogDirectory:
@@ -95,7 +98,7 @@ class LogDirectory:
         self._start_offsets = SmallFile(self._volume, START_OFFSETS)
         self._cleaned_offsets = SmallFile(self._volume, CLEANED_OFFSETS)
         self._metadata_offset = SmallFile(self._volume, METADATA_OFFSET)
-        self._cleaned: Offsets = {}
+        self.scrubber = Scrubber(self._volume, self.logs, schedule.scrub_rate)
         self._deleted: list[tuple[PartitionLog, str]] = []
         """Logs that were deleted or set aside in this turn of the loop, with the new names of their folders."""
         self._opening: Run | None = None
@@ -130,10 +133,13 @@ class LogDirectory:
             (self._save_high_watermarks, schedule.high_watermarks, schedule.high_watermarks),
             (self._save_recovery_points, schedule.recovery_points, schedule.recovery_points),
             (self._save_start_offsets, schedule.start_offsets, schedule.start_offsets),
+            (self._age, _RECENT_MS, _RECENT_MS),
             (self._expire_producers, schedule.initial_delay, schedule.producer_check),
         ):
             self._volume.run(self._repeat(work, delay, interval))
         self._volume.run(self._retain())
+        if schedule.scrub_rate:
+            self._volume.run(self.scrubber.run(schedule.initial_delay, schedule.scrub_interval))
         if self._clean:
             self._volume.run(self._compact())
 
@@ -148,7 +154,7 @@ class LogDirectory:
         )
         if PROPERTIES not in names:
             yield from replace(volume, PROPERTIES, pack_identity(self.identity, self._env.wall_ms()))
-        recovery_points, starts, high_watermarks, self._cleaned = (
+        recovery_points, starts, high_watermarks, cleaned = (
             self._read_offsets(name) for name in (RECOVERY_POINTS, START_OFFSETS, HIGH_WATERMARKS, CLEANED_OFFSETS)
         )
         self.metadata_offset = self._read_offsets(METADATA_OFFSET).get(_METADATA_PARTITION, -1)
@@ -161,11 +167,11 @@ class LogDirectory:
                 log.info("%s was set aside earlier; remove the folder when its records are not needed", name)
             elif key is not None and key[0] != _METADATA_TOPIC:
                 known = Known(
-                    epoch is not None,
+                    epoch is not None and key in recovery_points,
                     recovery_points.get(key, 0),
                     starts.get(key, 0),
                     high_watermarks.get(key, 0),
-                    self._cleaned.get(key, -1),
+                    cleaned.get(key, -1),
                 )
                 loaded = self.logs[key] = yield from load(volume, *key, self._settings(key[0]), known)
                 lowered = lowered or loaded.recovery_point < known.recovery_point
@@ -249,7 +255,6 @@ class LogDirectory:
         if self.logs.get(key) is not partition:
             return ""
         del self.logs[key]
-        self._cleaned.pop(key, None)
         partition.retire()
         if not self._deleted:
             self._env.call_soon(self._delete)
@@ -274,6 +279,9 @@ class LogDirectory:
 
     def _pack(self, name: str) -> bytes:
         return pack_offsets({key: getattr(partition, name) for key, partition in self.logs.items()})
+
+    def _pack_cleaned(self) -> bytes:
+        return pack_offsets({key: each.cleaned_offset for key, each in self.logs.items() if each.cleaned_offset >= 0})
 
     def _save_high_watermarks(self) -> None:
         now = self._env.now()
@@ -300,7 +308,7 @@ class LogDirectory:
                 self._high_watermarks.overtake(self._pack("high_watermark")),
                 self._recovery_points.overtake(self._pack("recovery_point")),
                 self._start_offsets.overtake(self._pack("start_offset")),
-                self._cleaned_offsets.overtake(pack_offsets(self._cleaned)),
+                self._cleaned_offsets.overtake(self._pack_cleaned()),
             ]
         )
 
@@ -342,6 +350,10 @@ class LogDirectory:
     def _active(self) -> bool:
         return self._opened and not self.offline
 
+    def _age(self) -> None:
+        for partition in self.logs.values():
+            partition.age()
+
     def _expire_producers(self) -> None:
         for partition in self.logs.values():
             partition.producers.expire(self._env.now() // MILLISECOND, self._schedule.producer_expiration)
@@ -350,8 +362,8 @@ class LogDirectory:
         yield self._volume.sleep(self._schedule.initial_delay)
         while self._volume.error is None:
             now = yield from self._confirmed_time()
-            cleaned = self._active and (yield from clean_dirtiest(self.logs, self._cleaned, now))
+            cleaned = self._active and (yield from clean_dirtiest(self.logs.values(), now))
             if cleaned:
-                self._cleaned_offsets.save(pack_offsets(self._cleaned))
+                self._cleaned_offsets.save(self._pack_cleaned())
             else:
                 yield self._volume.sleep(self._schedule.cleaner_backoff)

@@ -55,6 +55,11 @@ class LeaderEpochs:
         at = bisect_right(self._starts, offset)
         return self._epochs[at - 1] if at else -1
 
+    def next_start(self, offset: int, default: int) -> int:
+        """Where the first epoch that begins after ``offset`` does so; ``default`` if there is none."""
+        at = bisect_right(self._starts, offset)
+        return self._starts[at] if at < len(self._starts) else default
+
     def cut_end(self, end: int) -> None:
         """The log ends at ``end`` now: epochs that begin there or later are gone."""
         while self._starts and self._starts[-1] >= end:

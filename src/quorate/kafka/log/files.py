@@ -9,28 +9,35 @@ from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Generator
 from functools import partial
+from logging import getLogger
 from typing import Any
 
 from quorate.errors import StorageError
-from quorate.kafka.log.checkpoints import pack_epochs, replace
+from quorate.kafka.log.checkpoints import SmallFile, first, pack_epochs, replace
+from quorate.kafka.log.damage import Damage
 from quorate.kafka.log.epochs import LeaderEpochs
-from quorate.kafka.log.names import EPOCHS, METADATA, SEGMENT_FILES, SNAPSHOT, path_of
+from quorate.kafka.log.manifest import Manifest, pack_manifest, summarize
+from quorate.kafka.log.names import EPOCHS, MANIFEST, METADATA, SEGMENT_FILES, SNAPSHOT, path_of
 from quorate.kafka.log.producers import ProducerStates
 from quorate.kafka.log.segment import FULL, INDEX_ENTRY, MOST_OFFSETS, UNKNOWN, UNSAVED, Segment
 from quorate.kafka.log.settings import FOREVER, LogSettings
 from quorate.kafka.log.volume import Result, Run, Step, Steps, Volume
 from quorate.storage.disk import Allocate, MakeFolder, Operation, Piece, Remove, Write
 
+logger = getLogger(__name__)
+
 
 class LogFiles:
     """``folder``: of the partition. ``segments``: at least one; the last one is appended to."""
 
     __slots__ = (
+        "_aged_to",
         "_ends",
         "_flush_to",
         "_flushing",
         "_loose",
         "_next_flush",
+        "_reported",
         "_settings",
         "_syncing",
         "_unused",
@@ -38,25 +45,34 @@ class LogFiles:
         "_works",
         "changed",
         "changing",
+        "cleaned_offset",
+        "closing",
         "compacting",
         "cuts",
+        "damage",
+        "damage_found",
         "durable_offset",
         "end_offset",
         "epochs",
+        "expected_end",
         "flushed_at",
         "folder",
         "gone",
         "high_watermark",
+        "manifest",
         "producers",
         "recovery_point",
         "segment",
         "segment_bytes",
         "segments",
+        "set_aside",
         "snapshots",
         "start_offset",
         "synced",
         "touched",
+        "truncation",
         "volume",
+        "written_from",
         "written_offset",
     )
 
@@ -108,6 +124,24 @@ class LogFiles:
         """Its segments are being read for a compaction, and none must be deleted because of its age."""
         self.gone = False
         """It was deleted, and its folder has another name."""
+        self.closing = False
+        self.cleaned_offset = -1
+        """The log is compacted up to this offset; -1 if it never was."""
+        self.written_from = 0
+        """Quorate wrote the log from this offset on. Before it, Kafka's cleaner may have left gaps between segments."""
+        self.damage: Damage | None = None
+        """The known damage with the lowest offset."""
+        self.expected_end = -1
+        """If not -1, records were lost from the end, and offsets before this one must not be given to new records."""
+        self.damage_found: Callable[[], None] = lambda: None
+        """Set by the replica. Called, never from within a call to the log, when ``damage`` has changed."""
+        self.set_aside: list[str] = []
+        """The files that repairs have set aside since this process began."""
+        self.truncation: Run | None = None
+        """Set while a truncation reads the files. Nothing may be appended meanwhile."""
+        self.manifest = SmallFile(volume, f"{folder}/{MANIFEST}", self.run)
+        self._reported: set[tuple[str, int]] = set()
+        self._aged_to = 0
         self._works: list[Run] = []
         """What writes to the folder beside appends."""
         self._ends: deque[int] = deque()
@@ -158,12 +192,102 @@ class LogFiles:
         """Index of the segment that has the offset."""
         return max(bisect_right(self.segments, offset, key=_base) - 1, 0)
 
+    def following(self, segment: Segment) -> int:
+        """The first offset of the next segment; for the last segment, the end of the log."""
+        number = self.segment_of(segment.base) + 1
+        return self.segments[number].base if number < len(self.segments) else self.end_offset
+
+    def raise_start(self, offset: int) -> None:
+        """Move the log start offset up to ``offset``."""
+        if offset > self.start_offset:
+            self.start_offset = offset
+            self.epochs.cut_start(offset)
+            if self.damage is not None and self.damage.end <= offset:
+                self.damage = None
+            self.volume.started()
+            self.save_manifest()
+
+    # ---- damage
+
+    @property
+    def incomplete(self) -> bool:
+        """Whether records were lost from the end of the log."""
+        return self.expected_end >= 0
+
+    @property
+    def damaged(self) -> bool:
+        """Whether the log lacks records that it had, anywhere."""
+        return self.damage is not None or self.expected_end >= 0
+
+    @property
+    def truncating(self) -> bool:
+        return self.truncation is not None
+
+    @property
+    def repair_offset(self) -> int:
+        """The offset from which a repair fetches the leader's records again.
+
+        A compacted log is fetched in full: the leader may have dropped the tombstone of a record that we would keep.
+        """
+        if self.damage is None:
+            return self.end_offset
+        if self._settings.compact:
+            return self.start_offset
+        return max(self.segments[self.segment_of(self.damage.offset)].base, self.start_offset)
+
+    def report(self, damage: Damage) -> None:
+        """Record damage that a reader has found. Each place is logged once."""
+        if damage.end <= self.start_offset:
+            return
+        if (damage.path, damage.position) not in self._reported:
+            self._reported.add((damage.path, damage.position))
+            logger.error("%s", damage)
+        if self.damage is None or damage.offset < self.damage.offset:
+            self.damage = damage
+            self.volume.env.call_soon(lambda: self.damage_found())
+
+    def report_incomplete(self, reason: str, expected_end: int = 0) -> None:
+        """Record that the log is shorter than it was. The caller saves the manifest."""
+        segment = self.segment
+        logger.error("%s ends at byte %d, offset %d, but %s", segment.path, segment.size, self.end_offset, reason)
+        self.expected_end = max(expected_end, self.end_offset)
+
+    def repaired(self) -> None:
+        """The log is a valid prefix of what it had, and this replica no longer counts as in sync."""
+        self.damage, self.expected_end = None, -1
+        self._reported.clear()
+        self.save_manifest()
+
+    def cancel_truncation(self) -> None:
+        """Give up a truncation that is still reading. It has changed nothing yet."""
+        if self.truncation is not None:
+            self.truncation.stop()
+            self.truncation = None
+
+    def save_manifest(self) -> None:
+        """Write the manifest in the background; ``manifest.saved`` waits for it."""
+        self.manifest.save(self._pack_manifest())
+
+    def _pack_manifest(self) -> bytes:
+        return pack_manifest(
+            Manifest(
+                self.start_offset,
+                self.recovery_point,
+                self.cleaned_offset,
+                self.written_from,
+                self.expected_end,
+                tuple(self.epochs.entries()),
+                tuple(map(summarize, self.segments)),
+            )
+        )
+
     # ---- work beside appends
 
-    def run(self, steps: Steps) -> None:
+    def run(self, steps: Steps) -> Run:
         """Take steps that write to the folder: they end when the log is deleted."""
         begun = self.volume.run(steps)  # which may run others
         self._works = [work for work in (*self._works, begun) if not work.over]
+        return begun
 
     def work(self, steps: Generator[Step, Any, Result]) -> Step:
         """A step: as ``run``, with the result of the steps; None if the log was deleted."""
@@ -175,12 +299,15 @@ class LogFiles:
             finally:
                 go_on(result)
 
-        return lambda go_on: self.run(told(go_on))
+        def begin(go_on: Callable[[Any], None]) -> None:
+            self.run(told(go_on))
+
+        return begin
 
     def retire(self) -> None:
         """The log is deleted: nothing must be written to its folder any more."""
         self.gone = True
-        self.changed = lambda: None
+        self.changed = self.damage_found = lambda: None
         for work in self._works:
             work.stop()
 
@@ -204,6 +331,8 @@ class LogFiles:
         self.volume.disk.submit([Write(path, position, content)], self._written)
         if self._unused:
             self._unused = False
+            # an empty manifest says that the log is ours
+            self.volume.disk.submit([Allocate(f"{self.folder}/{MANIFEST}", 0)], self.volume.check)
             self.run(self._settle())
 
     def _settle(self) -> Steps:
@@ -277,7 +406,11 @@ class LogFiles:
             ):
                 return segment
             # without a gap to the segment before, also where the leader's log has one: recovery takes gaps for damage
-            segment = self.roll(self.end_offset if last - self.end_offset <= MOST_OFFSETS else first)
+            if last - self.end_offset <= MOST_OFFSETS:
+                segment = self.roll(self.end_offset)
+            else:
+                self.written_from = first
+                segment = self.roll(first)
 
     def largest_time(self, segment: Segment) -> int:
         """The segment's highest timestamp (ms) or, if no batch has one, the modification time of its file.
@@ -292,6 +425,7 @@ class LogFiles:
 
     def roll(self, base: int) -> Segment:
         """Begin a new segment; what is in the others gets synced."""
+        self.touched = True
         operations = self.segment.finish()
         segment = Segment(self.folder, base, self._settings.index_interval_bytes)
         operations += self.snapshot(base)
@@ -321,6 +455,15 @@ class LogFiles:
         if len(segment.offsets) >= UNSAVED:
             self.volume.disk.submit(segment.save(), self.volume.check)
 
+    def age(self) -> None:
+        """Called every few seconds. Batches from before the last call are no longer recent, so reads verify them."""
+        segment = self.segment
+        if segment.lasts:
+            segment.condense(bisect_left(segment.lasts, min(self._aged_to, self.written_offset)))
+            if len(segment.offsets) >= UNSAVED:
+                self.volume.disk.submit(segment.save(), self.volume.check)
+        self._aged_to = self.written_offset
+
     # ---- cut
 
     def ended(self, end: int) -> list[Operation]:
@@ -333,7 +476,16 @@ class LogFiles:
         self._ends = deque([min(each, end) for each in self._ends])
         self.high_watermark = min(self.high_watermark, end)
         self.cuts += 1
-        return self._lower(min(self.start_offset, end))
+        if self.damage is not None and self.damage.offset >= end:
+            self.damage = None
+        base = self.segment.base
+        lowered = base < max(self.recovery_point, self.cleaned_offset) or end < max(
+            self.start_offset, self.written_from
+        )
+        self.recovery_point = self._flush_to = min(self.recovery_point, base)
+        self.cleaned_offset = min(self.cleaned_offset, base)
+        self.start_offset, self.written_from = min(self.start_offset, end), min(self.written_from, end)
+        return self._checkpoint_first() if lowered else []
 
     def restarted(self, start: int) -> list[Operation]:
         """There is one empty segment. Operations that must come before that."""
@@ -344,16 +496,14 @@ class LogFiles:
         self.high_watermark = start
         self._loose.append((start, self.folder))
         self.cuts += 1
-        return self._lower(start)
-
-    def _lower(self, start: int) -> list[Operation]:
-        """The log starts at ``start``, and its last segment is not synced any more. If a checkpoint says more, it must be corrected before anything is written there."""
-        base = self.segment.base
-        lowered = base < self.recovery_point or start < self.start_offset
-        self.recovery_point = min(self.recovery_point, base)
-        self._flush_to = self.recovery_point
         self.start_offset = start
-        return self.volume.checkpoint_first() if lowered else []
+        self.recovery_point = self._flush_to = self.written_from = 0
+        self.cleaned_offset, self.damage = -1, None
+        return self._checkpoint_first()
+
+    def _checkpoint_first(self) -> list[Operation]:
+        """Corrects the manifest and the checkpoints, before a cut makes them promise more than the log has."""
+        return self.volume.checkpoint_first() + first([self.manifest.overtake(self._pack_manifest())], self.folder)
 
     # ---- the recovery point
 
@@ -377,6 +527,8 @@ class LogFiles:
                 yield from self._flush_before(target)
                 if cuts == self.cuts:
                     self.recovery_point = target
+                    self.save_manifest()
+                    yield self.manifest.saved
         except StorageError as error:
             failed = error
             self.volume.fail(error)
@@ -414,7 +566,10 @@ class LogFiles:
 
     def close(self) -> Steps:
         """Make everything durable, and the indexes whole, so that the next start has nothing to recover."""
+        self.closing = True
+        self.cancel_truncation()
         if not self.touched or not self.end_offset:
+            yield self.manifest.saved
             return  # a log that never had a record has nothing to lose
         yield self.volume.submit(*self.segment.finish(), *self.snapshot(self.end_offset))
         yield partial(self.flushed, self.segment.base)
@@ -425,6 +580,8 @@ class LogFiles:
         yield from self._tighten(self.end_offset + 1)
         yield self.volume.flush(self.folder)
         self.recovery_point = self.segment.base
+        self.save_manifest()
+        yield self.manifest.saved
 
 
 def _base(segment: Segment) -> int:

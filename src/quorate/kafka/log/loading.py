@@ -1,22 +1,27 @@
-"""Opening one partition's folder, as Kafka's LogLoader does it: ours, or one that Kafka wrote.
+"""Opens one partition's folder, as Kafka's LogLoader does: ours, or one that Kafka wrote.
 
-1. What a compaction or a deletion has left half done is ended or undone (``.deleted``, ``.cleaned``, ``.swap``).
-2. After a clean stop, indexes and checkpoints are believed. After any other end, every batch from the recovery point's segment on is read and its CRC checked. The log ends before
-   the first one that is damaged; what is behind it is removed. Indexes, leader epochs and producers' states are made anew from what was read.
+1. A compaction or a deletion that was interrupted is completed or undone (``.deleted``, ``.cleaned``, ``.swap``).
+2. Synced segments are compared with the manifest, or trusted if the folder has none.
+3. From the first segment that is not synced or does not match, ``recovery`` reads every batch.
+4. The end of the log is compared with all evidence of where it was. A shorter log is *incomplete*.
 
-The leader epochs from there on are taken from the batches alone. Kafka keeps those of the checkpoint file, which may be of batches that were lost.
+Leader epochs behind the recovery point are taken from the batches alone. Kafka keeps those of the checkpoint file,
+which may be of batches that were lost.
 """
 
 from collections.abc import Generator
+from contextlib import suppress
 from functools import partial
+from itertools import pairwise
 from logging import getLogger
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from quorate.kafka.log.aborted import ENTRY_SIZE as ABORTED_ENTRY_SIZE
-from quorate.kafka.log.aborted import pack_aborted
 from quorate.kafka.log.checkpoints import unpack_epochs
+from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.epochs import LeaderEpochs
 from quorate.kafka.log.identity import id_from, id_text
+from quorate.kafka.log.manifest import Manifest, Summary, unpack_manifest
 from quorate.kafka.log.names import (
     ABORTED,
     CLEANED,
@@ -24,6 +29,7 @@ from quorate.kafka.log.names import (
     EPOCHS,
     INDEX,
     LOG,
+    MANIFEST,
     METADATA,
     SEGMENT_FILES,
     SNAPSHOT,
@@ -36,93 +42,82 @@ from quorate.kafka.log.names import (
 )
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.producers import ProducerStates
-from quorate.kafka.log.scanning import Scan, recover, reopen, restore_producers
+from quorate.kafka.log.reading import missing
+from quorate.kafka.log.recovery import Recovery
+from quorate.kafka.log.scanning import Scan, file_size, first_time, reopen, restore_producers
 from quorate.kafka.log.segment import INDEX_ENTRY, TIME_ENTRY, Segment
 from quorate.kafka.log.settings import LogSettings
 from quorate.kafka.log.volume import Step, Steps, Volume
-from quorate.storage.disk import Allocate, Operation, Remove, Rename, Truncate, Write
+from quorate.storage.disk import Allocate, Operation, Remove, Rename
 
 log = getLogger(__name__)
 
 _NOWHERE: Final = 1 << 63
 
 
-class Known:
-    """What the directory's checkpoints say of a log. ``clean``: the process before this one ended as it should. ``cleaned``: up to which offset the log was compacted, -1 for never."""
+class Known(NamedTuple):
+    """What the directory's checkpoints say of a log. They have no checksums, so the log's manifest takes precedence."""
 
-    __slots__ = ("clean", "cleaned", "high_watermark", "recovery_point", "start_offset")
-
-    def __init__(self, clean: bool, recovery_point: int, start_offset: int, high_watermark: int, cleaned: int) -> None:
-        self.clean = clean
-        self.cleaned = cleaned
-        self.recovery_point = recovery_point
-        self.start_offset = start_offset
-        self.high_watermark = high_watermark
-
-
-Loading = Generator[Step, Any, PartitionLog]
+    clean: bool
+    """The log was closed cleanly in this directory."""
+    recovery_point: int
+    start_offset: int
+    high_watermark: int
+    cleaned: int
+    """The log was compacted up to this offset; -1 for never."""
 
 
-def load(volume: Volume, topic: str, partition: int, settings: LogSettings, known: Known) -> Loading:
-    """Raises StorageError."""
+def load(
+    volume: Volume, topic: str, partition: int, settings: LogSettings, known: Known
+) -> Generator[Step, Any, PartitionLog]:
+    """Open the log, and repair its files where a crash explains their state. Raises StorageError."""
     folder = folder_of(topic, partition)
     names = volume.disk.list(folder)
-    if any(name.endswith((DELETED, CLEANED, SWAP, TEMPORARY)) for name in names):
+    if any(name.endswith((CLEANED, SWAP, TEMPORARY)) for name in names):
         yield from _end_what_was_begun(volume, folder, names)
         names = volume.disk.list(folder)
-    epochs = _read_epochs(volume, folder)
-    snapshots = _bases(names, SNAPSHOT)
-    segments = [Segment(folder, base, settings.index_interval_bytes) for base in _bases(names, LOG)]
-    repairs: list[Operation] = []
-    damaged = _first_to_recover(segments, names, known, epochs)
-    epochs = epochs or LeaderEpochs()
-    for number in range(min(damaged, len(segments) - 1)):
-        yield from _trust(volume, segments[number], segments[number + 1].base)
-    if damaged < len(segments):
-        # what is read again may not be synced, nor what is repaired
-        recovery_point = min(known.recovery_point, segments[damaged].base)
-        dense_from = recovery_point
-        if known.cleaned >= 0:
-            # Compaction leaves gaps between segments, but never behind the recovery point (``cleaner``). Kafka's may, up to where its checkpoint says.
-            dense_from = max(known.recovery_point, known.cleaned) if known.recovery_point else _NOWHERE
-        producers = yield from _recover(volume, segments, damaged, snapshots, epochs, dense_from, repairs)
-        end = segments[-1].recent_from if not segments[-1].lasts else segments[-1].lasts[-1] + 1
-    elif segments:
-        recovery_point = segments[-1].base
-        end = yield from reopen(volume, segments[-1], volume.disk.size(segments[-1].path))
-        segments[-1].aborted = _size(volume, segments[-1], ABORTED) // ABORTED_ENTRY_SIZE
-        producers = ProducerStates()
-        if snapshots:  # or Kafka's producers never needed any
-            producers = yield from restore_producers(volume, folder, segments, snapshots, end)
-    if not segments or end < known.start_offset:
-        for segment in segments:
-            log.warning("%s: removed, the log starts at %d", segment.path, known.start_offset)
-            repairs += [Remove(path_of(folder, segment.base, suffix)) for suffix in SEGMENT_FILES]
-        recovery_point = end = known.start_offset
-        segments = [Segment(folder, end, settings.index_interval_bytes)]
-        producers = ProducerStates()
-        repairs += [Remove(path_of(folder, snapshot, SNAPSHOT)) for snapshot in snapshots]
-        snapshots = []
-        repairs.append(Allocate(segments[0].path, 0))
-    useful = {segment.base for segment in segments} | {max([each for each in snapshots if each <= end], default=end)}
-    for snapshot in [snapshot for snapshot in snapshots if snapshot not in useful]:
-        snapshots.remove(snapshot)
-        repairs.append(Remove(path_of(folder, snapshot, SNAPSHOT)))
-    if repairs:
-        yield volume.submit(*repairs)
+    file_epochs = _read_epochs(volume, folder)
+    stored = _read_manifest(volume, folder)
+    manifest = stored or Manifest(
+        known.start_offset, known.recovery_point, known.cleaned, _NOWHERE, epochs=tuple(file_epochs or ())
+    )
+    bases = _bases(names, LOG)
+    start = yield from _start_offset(volume, folder, manifest, known, names, bases)
+    segments = [Segment(folder, base, settings.index_interval_bytes) for base in bases]
+    snapshots, epochs = _bases(names, SNAPSHOT), LeaderEpochs([*manifest.epochs])
+    synced = _NOWHERE if known.clean else manifest.recovery_point
+    trusted = 0
+    if stored is not None or file_epochs is not None:
+        trusted = yield from _open_synced(volume, segments, stored, synced)
+    recovery = Recovery(volume, segments, snapshots, epochs, synced, manifest.written_from)
+    if trusted < len(segments):
+        yield from recovery.run(trusted)
+    elif segments and (snapshots or stored):  # Kafka writes no snapshot for a log without producers
+        recovery.producers = yield from restore_producers(
+            volume, segments, snapshots, segments[-1].end, recovery.damages
+        )
+    recovery_point = min(synced, segments[min(trusted, len(segments) - 1)].base) if segments else start
+    if not segments or segments[-1].end < start:
+        recovery.drop(0)
+        recovery.operations += [Remove(path_of(folder, snapshot, SNAPSHOT)) for snapshot in snapshots]
+        recovery.operations.append(Allocate(path_of(folder, start, LOG), 0))
+        recovery.producers, recovery_point = ProducerStates(), start
+        segments.append(Segment(folder, start, settings.index_interval_bytes))
+        snapshots.clear()
+    end = segments[-1].end
+    operations = recovery.operations + _remove_unused(folder, names, bases, segments, snapshots)
+    if operations:
+        yield volume.submit(*operations)
     if settings.flush_messages == 1:
         # a process that was killed leaves what it wrote, but maybe not synced
-        for segment in segments[damaged:]:
-            yield volume.flush(segment.path)
-        for path in (f"{folder}/{METADATA}", folder, ""):
+        for path in (*(segment.path for segment in segments[trusted:]), f"{folder}/{METADATA}", folder, ""):
             yield volume.flush(path)
-    first = Scan(volume, segments[0].path, 0, segments[0].size)
-    yield from first.next()
-    if first.batch is not None and first.batch.max_timestamp < volume.env.wall_ms() - volume.producer_expiration_ms:
-        producers.forgotten = True  # one that was silent since then would be in no snapshot
+    if 0 <= (yield from first_time(volume, segments[0])) < volume.env.wall_ms() - volume.producer_expiration_ms:
+        recovery.producers.forgotten = True  # one that was silent since then would be in no snapshot
+    start = max(start, segments[0].base)
     epochs.cut_end(end)
-    start = max(known.start_offset, segments[0].base)
     epochs.cut_start(start)
+    epochs.saved = epochs.entries() == (file_epochs or [])
     loaded = PartitionLog(
         volume,
         topic,
@@ -135,13 +130,14 @@ def load(volume: Volume, topic: str, partition: int, settings: LogSettings, know
         recovery_point,
         max(start, min(known.high_watermark, end)),
         epochs,
-        producers,
+        recovery.producers,
         snapshots,
     )
-    loaded.touched = damaged < len(segments) or bool(repairs)
-    if known.cleaned >= 0 and recovery_point < loaded.segment.base:
-        # the next start must not take the gaps for damage
-        yield partial(loaded.flushed, loaded.segment.base)
+    loaded.written_from = min(manifest.written_from, end)
+    loaded.cleaned_offset = min(manifest.cleaned_offset, segments[-1].base)
+    loaded.touched = trusted < len(segments) or bool(operations) or stored is None or not epochs.saved
+    _report(loaded, manifest, known, recovery)
+    yield from _settle(loaded, manifest, stored is None, names)
     return loaded
 
 
@@ -149,97 +145,138 @@ def _bases(names: list[str], suffix: str) -> list[int]:
     return sorted([base for name in names if name.endswith(suffix) and (base := base_of(name)) is not None])
 
 
-def _first_to_recover(segments: list[Segment], names: list[str], known: Known, epochs: LeaderEpochs | None) -> int:
-    """The number of the first segment whose indexes cannot be believed; as many as there are if all can."""
-    first = len(segments)
-    if epochs is None:
-        first = 0
-    elif not known.clean:
-        first = max(first - 1, 0)
-        while first and segments[first].base > known.recovery_point:
-            first -= 1
-    present = set(names)
-    for number, segment in enumerate(segments[:first]):
-        if not all(f"{segment.base:020d}{suffix}" in present for suffix in (INDEX, TIME_INDEX)):
-            log.warning("%s has no index: this segment and those behind it are read", segment.path)
-            return number
-    return first
+def _start_offset(
+    volume: Volume, folder: str, manifest: Manifest, known: Known, names: list[str], bases: list[int]
+) -> Generator[Step, Any, int]:
+    """The log start offset. If the first segments are lost, an empty one takes their place in ``bases``.
 
-
-def _trust(volume: Volume, segment: Segment, following: int) -> Steps:
-    """A segment that others follow."""
-    disk = volume.disk
-    segment.size = disk.size(segment.path)
-    segment.recent_from = following
-    saved, times, aborted = (_size(volume, segment, suffix) for suffix in (INDEX, TIME_INDEX, ABORTED))
-    segment.aborted = aborted // ABORTED_ENTRY_SIZE
-    count = times // TIME_ENTRY.size
-    newest, relative = -1, 0
-    if count:
-        last = yield volume.read(
-            path_of(segment.folder, segment.base, TIME_INDEX), (count - 1) * TIME_ENTRY.size, TIME_ENTRY.size
-        )
-        newest, relative = TIME_ENTRY.unpack(last)
-    segment.restore(saved // INDEX_ENTRY.size, 0, count, newest, segment.base + relative)
-
-
-def _size(volume: Volume, segment: Segment, suffix: str) -> int:
-    path = path_of(segment.folder, segment.base, suffix)
-    return volume.disk.size(path) if volume.disk.exists(path) else 0
-
-
-def _recover(
-    volume: Volume,
-    segments: list[Segment],
-    first: int,
-    snapshots: list[int],
-    epochs: LeaderEpochs,
-    dense_from: int,
-    repairs: list[Operation],
-) -> Generator[Step, Any, ProducerStates]:
-    """Read the segments from ``first`` on. Those behind a damaged one are taken out of ``segments``.
-
-    ``dense_from``: behind this offset each segment begins where the last one ends. Else a part was lost when the disk failed, and what follows has to come from the leader again.
+    The loss is then a gap like any other. As a higher start offset, it would spread to the followers.
     """
-    base, folder = segments[first].base, segments[first].folder
-    epochs.cut_end(base)
-    for snapshot in [snapshot for snapshot in snapshots if snapshot > base]:
+    if not bases:
+        return manifest.start_offset
+    start = max(manifest.start_offset, known.start_offset if known.start_offset <= bases[0] else 0)
+    first = manifest.segments[0].base if manifest.segments else _NOWHERE
+    deleted = any(first <= base < bases[0] for base in _bases(names, LOG + DELETED))
+    if max(start, first) < bases[0] and not deleted:
+        bases.insert(0, max(start, first))
+        yield volume.submit(Allocate(path_of(folder, bases[0], LOG), 0))
+    return start
+
+
+def _open_synced(
+    volume: Volume, segments: list[Segment], manifest: Manifest | None, synced: int
+) -> Generator[Step, Any, int]:
+    """Open segments from their indexes, up to the first one that has to be read in full. Returns its number."""
+    summaries = {summary.base: summary for summary in manifest.segments} if manifest else {}
+    for number, segment in enumerate(segments):
+        following = segments[number + 1].base if number + 1 < len(segments) else _NOWHERE
+        if following > synced:
+            return number
+        opened = Segment(segment.folder, segment.base, segment.interval)
+        summary = summaries.get(segment.base)
+        problem = yield from _open_segment(volume, opened, following, summary)
+        if problem or (manifest is not None and summary is None):
+            if problem and opened.size:
+                log.warning("%s: %s; the log is read from this segment on", segment.path, problem)
+            return number
+        segments[number] = opened
+    return len(segments)
+
+
+def _open_segment(
+    volume: Volume, segment: Segment, following: int, summary: Summary | None
+) -> Generator[Step, Any, str]:
+    """Fill in a new ``segment`` without reading all of it. Returns why it cannot be trusted; empty if it can."""
+    folder, base = segment.folder, segment.base
+    segment.size = size = volume.disk.size(segment.path)
+    if not all(volume.disk.exists(path_of(folder, base, suffix)) for suffix in (INDEX, TIME_INDEX)):
+        return "an index is missing"
+    entries = file_size(volume, segment, INDEX) // INDEX_ENTRY.size
+    times = file_size(volume, segment, TIME_INDEX) // TIME_ENTRY.size
+    if aborted := file_size(volume, segment, ABORTED) // ABORTED_ENTRY_SIZE:
+        segment.add_aborted((yield volume.read(path_of(folder, base, ABORTED), 0, aborted * ABORTED_ENTRY_SIZE)))
+    if summary is not None:
+        if size != summary.size:
+            return f"it has {size} bytes, expected {summary.size}"
+        if (entries, times, segment.aborted_crc) != (summary.index_entries, summary.time_entries, summary.aborted_crc):
+            return "an index differs from the manifest"
+    if following == _NOWHERE:
+        try:
+            yield from reopen(volume, segment, size)
+        except DamageError as error:
+            return error.damage.reason
+        if summary is not None and segment.end != summary.end:
+            return f"it ends at offset {segment.end}, expected {summary.end}"
+        if summary is not None and segment.highest_time()[0] != summary.max_time:
+            return "the time index differs from the manifest"
+        if segment.saved != entries:
+            return "the index disagrees with the log"
+        segment.condense(len(segment.lasts))
+        segment.restore_times(times)
+    elif summary is not None:
+        segment.recent_from = summary.end
+        segment.restore(entries, 0, times, summary.max_time, summary.max_time_offset)
+    else:
+        newest, relative = -1, 0
+        if times:
+            last = yield volume.read(path_of(folder, base, TIME_INDEX), (times - 1) * TIME_ENTRY.size, TIME_ENTRY.size)
+            newest, relative = TIME_ENTRY.unpack(last)
+        segment.recent_from = following
+        segment.restore(entries, 0, times, newest, base + relative)
+    return ""
+
+
+def _remove_unused(
+    folder: str, names: list[str], bases: list[int], segments: list[Segment], snapshots: list[int]
+) -> list[Operation]:
+    """Removes indexes without a segment, and the snapshots that no later start needs."""
+    operations: list[Operation] = []
+    present = set(bases)
+    for name in names:
+        if name.endswith((INDEX, TIME_INDEX, ABORTED)) and (base := base_of(name)) is not None and base not in present:
+            operations.append(Remove(f"{folder}/{name}"))
+    end = segments[-1].end
+    useful = {segment.base for segment in segments} | {max([each for each in snapshots if each <= end], default=end)}
+    for snapshot in [snapshot for snapshot in snapshots if snapshot not in useful]:
         snapshots.remove(snapshot)
-        repairs.append(Remove(path_of(folder, snapshot, SNAPSHOT)))
-    producers = yield from restore_producers(volume, folder, segments[:first], snapshots, base)
-    end = base
-    for number in range(first, len(segments)):
-        segment = segments[number]
-        if segment.base < end or (number > first and max(end, dense_from) < segment.base):
-            # it was cut off, and that was lost with the power; or something is missing before it
-            _drop(segments, number, repairs)
-            break
-        size = volume.disk.size(segment.path)
-        if number > first:
-            snapshots.append(segment.base)
-            repairs.append(Write(path_of(folder, segment.base, SNAPSHOT), 0, [producers.pack()]))
-        aborted = yield from recover(volume, segment, size, epochs, producers)
-        repairs += [Remove(path_of(folder, segment.base, suffix)) for suffix in (INDEX, TIME_INDEX, ABORTED)]
-        if aborted:
-            repairs.append(Write(path_of(folder, segment.base, ABORTED), 0, [pack_aborted(aborted)]))
-            segment.aborted = len(aborted)
-        if segment.size < size:
-            log.warning("%s: cut at byte %d of %d, where no whole batch begins", segment.path, segment.size, size)
-            repairs.append(Truncate(segment.path, segment.size))
-            _drop(segments, number + 1, repairs)
-            break
-        end = segment.lasts[-1] + 1 if segment.lasts else segment.recent_from
-    for segment in segments[first:-1]:
-        repairs += segment.finish()
-    return producers
+        operations.append(Remove(path_of(folder, snapshot, SNAPSHOT)))
+    return operations
 
 
-def _drop(segments: list[Segment], number: int, repairs: list[Operation]) -> None:
-    """The log ends before the segment of this number."""
-    for segment in segments[number:]:
-        log.warning("%s: removed, the log ends before it", segment.path)
-        repairs += [Remove(path_of(segment.folder, segment.base, suffix)) for suffix in SEGMENT_FILES]
-    del segments[number:]
+def _report(loaded: PartitionLog, manifest: Manifest, known: Known, recovery: Recovery) -> None:
+    """Tell the log of its damage, and whether it is shorter than it was."""
+    for damage in recovery.damages:
+        loaded.report(damage)
+    for segment, following in pairwise(loaded.segments):
+        if loaded.written_from <= segment.end < following.base:
+            loaded.report(missing(segment, segment.end, following.base))
+    durable = 0
+    if manifest.segments:
+        durable = manifest.segments[-1].end if known.clean else manifest.recovery_point
+    # A loss of power takes records that were never synced, and their offsets are used again, as in Kafka.
+    expected = max(durable, manifest.expected_end, known.high_watermark if recovery.tail_damaged else 0)
+    reached = max(expected, known.high_watermark)
+    if loaded.end_offset < reached:
+        loaded.report_incomplete(f"it had reached offset {reached}", expected)
+    elif recovery.lost or manifest.expected_end >= 0:
+        loaded.report_incomplete("records may be missing from its end", expected)
+
+
+def _settle(loaded: PartitionLog, manifest: Manifest, adopted: bool, names: list[str]) -> Steps:
+    """Save in the manifest what this start has found. Only then remove the files of deleted segments."""
+    volume = loaded.volume
+    if loaded.recovery_point < loaded.segment.base:
+        yield partial(loaded.flushed, loaded.segment.base)
+    elif (
+        loaded.incomplete
+        or (adopted and loaded.end_offset)
+        or loaded.recovery_point < manifest.recovery_point
+        or loaded.start_offset != manifest.start_offset
+    ):
+        loaded.save_manifest()
+        yield loaded.manifest.saved
+    if deleted := [name for name in names if name.endswith(DELETED) and name != MANIFEST]:
+        yield volume.submit(*[Remove(f"{loaded.folder}/{name}") for name in deleted])
 
 
 def _end_what_was_begun(volume: Volume, folder: str, names: list[str]) -> Steps:
@@ -250,19 +287,20 @@ def _end_what_was_begun(volume: Volume, folder: str, names: list[str]) -> Steps:
     for name in names:
         if name.endswith(SWAP) and (unfinished is None or (base_of(name) or 0) < unfinished):
             swaps.append(name)
-        elif name.endswith((DELETED, CLEANED, SWAP, TEMPORARY)):
+        elif name.endswith((CLEANED, SWAP, TEMPORARY)):
             operations.append(Remove(f"{folder}/{name}"))
     replaced = [name for name in swaps if name.endswith(LOG + SWAP)]
     if replaced:
         begin = min([base_of(name) or 0 for name in replaced])
         end = begin
         for name in replaced:
-            path = f"{folder}/{name}"
-            scan = Scan(volume, path, 0, volume.disk.size(path))
-            yield from scan.next()
-            while scan.batch is not None:
-                end = max(end, scan.batch.next_offset)
-                yield from scan.next()
+            segment = Segment(folder, base_of(name) or 0, 0)
+            segment.path += SWAP
+            scan = Scan(volume, segment, volume.disk.size(segment.path))
+            while scan.position < scan.end:
+                with suppress(DamageError):  # recovery reports it when the file has its final name
+                    yield from scan.next()
+            end = max(end, scan.following)
         for name in names:
             base = base_of(name)
             if name.endswith((*SEGMENT_FILES, SNAPSHOT)) and base is not None and begin <= base < end:
@@ -271,13 +309,21 @@ def _end_what_was_begun(volume: Volume, folder: str, names: list[str]) -> Steps:
     yield volume.submit(*operations)
 
 
-def _read_epochs(volume: Volume, folder: str) -> LeaderEpochs | None:
-    """None if the file is damaged."""
+def _read_epochs(volume: Volume, folder: str) -> list[tuple[int, int]] | None:
+    """None if the file is missing or damaged."""
     path = f"{folder}/{EPOCHS}"
+    return unpack_epochs(volume.disk.read(path)) if volume.disk.exists(path) else None
+
+
+def _read_manifest(volume: Volume, folder: str) -> Manifest | None:
+    """None if Apache Kafka has used the folder last, or if the file is damaged."""
+    path = f"{folder}/{MANIFEST}"
     if not volume.disk.exists(path):
-        return LeaderEpochs()
-    entries = unpack_epochs(volume.disk.read(path))
-    return None if entries is None else LeaderEpochs(entries)
+        return None
+    manifest = unpack_manifest(volume.disk.read(path))
+    if manifest is None:
+        log.warning("%s is damaged, and is written anew", path)
+    return manifest
 
 
 def pack_topic_id(topic_id: bytes) -> bytes:

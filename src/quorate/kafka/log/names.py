@@ -20,6 +20,8 @@ TEMPORARY: Final = ".tmp"
 
 EPOCHS: Final = "leader-epoch-checkpoint"
 METADATA: Final = "partition.metadata"
+MANIFEST: Final = "quorate-manifest" + DELETED
+"""Apache Kafka removes files with this suffix when it opens a log. So a manifest never outlives Kafka's changes."""
 
 CLEAN_SHUTDOWN: Final = ".kafka_cleanshutdown"
 HIGH_WATERMARKS: Final = "replication-offset-checkpoint"
@@ -61,6 +63,11 @@ def parse_folder(folder: str) -> tuple[str, int] | None:
 
 def path_of(folder: str, base: int, suffix: str) -> str:
     return f"{folder}/{base:020d}{suffix}"
+
+
+def damaged_path(path: str, now_ms: int) -> str:
+    """The name under which a segment's file, or a part of it, is set aside."""
+    return f"{path}.{now_ms}.damaged"
 
 
 def base_of(name: str) -> int | None:

@@ -5,15 +5,17 @@ An append changes everything in memory at once and hands the disk one write. Bat
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable
+from logging import getLogger
 from typing import Final
 
 from quorate.errors import StorageError
 from quorate.kafka.log import cutting
+from quorate.kafka.log.aborted import pack_aborted
 from quorate.kafka.log.epochs import LeaderEpochs
 from quorate.kafka.log.files import LogFiles
 from quorate.kafka.log.names import folder_of
 from quorate.kafka.log.producers import ProducerStates, read_marker
-from quorate.kafka.log.reading import NOTHING, Slice, find
+from quorate.kafka.log.reading import NOTHING, Slice, find, missing
 from quorate.kafka.log.searching import TimeOffset, first_since, highest, search
 from quorate.kafka.log.segment import MOST_OFFSETS, RECENT, Segment
 from quorate.kafka.log.settings import LogSettings
@@ -31,6 +33,8 @@ from quorate.kafka.protocol.batches import (
 )
 from quorate.kafka.protocol.claims import check_offset
 from quorate.kafka.protocol.varints import Data
+
+logger = getLogger(__name__)
 
 _PLACED: Final = PLACE.size
 _unpack_header: Final = HEADER.unpack_from
@@ -227,7 +231,7 @@ class PartitionLog(LogFiles):
             self.end_offset = last + 1
             end = at + size
             if aborted is not None:
-                self.volume.disk.submit([segment.abort(aborted)], self.volume.check)
+                self.volume.disk.submit([segment.add_aborted(pack_aborted([aborted]))], self.volume.check)
             if len(segment.lasts) > RECENT:
                 self.condense()
         if writing is not None:
@@ -295,19 +299,46 @@ class PartitionLog(LogFiles):
     # ---- cutting
 
     def truncate(self, offset: int) -> None:
-        """Remove what is at ``offset`` and behind. A batch that contains it goes as a whole. Raises KafkaError."""
+        """Remove what is at ``offset`` and behind. A batch that contains it goes as a whole. Raises KafkaError.
+
+        If ``truncating`` is true afterwards, the log is unchanged so far, and ``changed`` is called when it is cut.
+        """
         if self.volume.error is not None:
             raise self.volume.failure()
+        self.cancel_truncation()
         if offset >= self.end_offset:
             self.epochs.cut_end(self.end_offset)  # an epoch that began here as a leader, but without any record
         elif offset < self.segments[0].base:
             self.truncate_fully(offset)
         else:
-            try:
-                cutting.truncate(self, offset)
-            except StorageError as error:
-                self.volume.fail(error)
-                raise self.volume.failure() from None
+            cutting.truncate(self, offset)
+
+    def repair(self) -> None:
+        """Truncate a damaged log to ``repair_offset`` or before, and set the rest aside. Otherwise as ``truncate``."""
+        if self.volume.error is not None:
+            raise self.volume.failure()
+        cutting.repair(self)
+
+    def discard_set_aside(self) -> None:
+        """Delete the files that ``repair`` has set aside: the replica is in sync again."""
+        paths, self.set_aside = self.set_aside, []
+        logger.info("%s is repaired and in sync; %d files that were set aside are deleted", self.folder, len(paths))
+        self.run(cutting.discard_later(self.volume, paths, self.settings.file_delete_delay_ms))
+
+    def accept_loss(self) -> None:
+        """No replica has the records that this incomplete log lost: continue without them.
+
+        If their offsets are known, they stay unused, so that consumers get an error there and not other records.
+        """
+        end, expected = self.end_offset, self.expected_end
+        self.expected_end = -1
+        logger.error("%s: no replica has the lost records; the log continues at offset %d", self.folder, expected)
+        if expected > end:
+            short = self.segment
+            self.end_offset = self.written_offset = self.durable_offset = expected
+            self.roll(expected)
+            self.report(missing(short, end, expected))
+        self.save_manifest()
 
     def truncate_fully(self, start: int) -> None:
         """Remove everything; the log goes on at ``start``. Raises KafkaError."""
@@ -324,7 +355,4 @@ class PartitionLog(LogFiles):
             raise self.volume.failure()
         if offset > self.high_watermark:
             raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE)
-        if offset > self.start_offset:
-            self.start_offset = offset
-            self.epochs.cut_start(offset)
-            self.volume.started()
+        self.raise_start(offset)

@@ -105,11 +105,13 @@ class Producer:
 class ProducerStates:
     """``states``: by producer id."""
 
-    __slots__ = ("_completed", "_open", "forgotten", "states")
+    __slots__ = ("_completed", "_open", "forgotten", "last_marker", "states")
 
     def __init__(self) -> None:
         self.forgotten = False
         """Whether some were silent for so long that they are not known any more."""
+        self.last_marker = -1
+        """No transaction marker is behind this offset; -1 if none is known."""
         self.states: dict[int, Producer] = {}
         self._open: dict[int, int] = {}
         """First offset of each open transaction, in their order: its producer."""
@@ -204,7 +206,7 @@ class ProducerStates:
             state = self.states[producer_id] = Producer(batch.producer_epoch)
         state.renew(batch.producer_epoch)
         state.coordinator_epoch = marker.coordinator_epoch
-        state.marker = batch.last_offset
+        state.marker = self.last_marker = batch.last_offset
         state.timestamp = marker.timestamp
         state.silent_since = -1
         first, state.transaction = state.transaction, -1
@@ -233,20 +235,29 @@ class ProducerStates:
 
     # ---- the log was cut, or time has passed
 
-    def cut_end(self, end: int) -> bool:
-        """The log ends at ``end`` now. False if what is known does not tell the states at that point: then they must be read from a snapshot and the log."""
+    def restored(self, offset: int) -> None:
+        """These states are those of the snapshot at ``offset``, which does not say where the markers are."""
+        if any(state.coordinator_epoch >= 0 or not state.batches for state in self.states.values()):
+            self.last_marker = offset - 1
+
+    def can_cut(self, end: int) -> bool:
+        """Whether the states at the offset ``end`` follow from these. If not, they must be read from the files."""
+        return self.last_marker < end and all(
+            not state.batches or state.batches[0][3] < end for state in self.states.values()
+        )
+
+    def cut_end(self, end: int) -> None:
+        """The log ends at ``end`` now, and ``can_cut`` has allowed that."""
         for state in self.states.values():
-            if state.transaction >= 0 or state.coordinator_epoch >= 0:
-                return False
             batches = state.batches
             if batches and batches[-1][3] >= end:
-                while batches and batches[-1][3] >= end:
+                while batches[-1][3] >= end:
                     batches.pop()
-                if not batches:
-                    return False
                 _, last, _, _, state.timestamp = batches[-1]
                 state.next_sequence = (last + 1) & 0x7FFFFFFF
-        return True
+                if state.transaction >= end:
+                    del self._open[state.transaction]
+                    state.transaction = -1
 
     def expire(self, now_ms: int, expiration_ms: int = EXPIRATION_MS) -> None:
         """Forget who is silent for too long; to be called from time to time. ``now_ms``: of a clock that nobody sets."""

@@ -50,7 +50,4 @@ def _delete(partition: PartitionLog, wanted: Callable[[Segment, int], bool]) -> 
     log.info("%s: %d segments are deleted, from offset %d on", partition.folder, len(gone), gone[0].base)
     start = partition.segments[len(gone)].base
     partition.volume.disk.submit(remove(partition, gone), partition.volume.check)
-    if start > partition.start_offset:
-        partition.start_offset = start
-        partition.epochs.cut_start(start)
-        partition.volume.started()
+    partition.raise_start(start)

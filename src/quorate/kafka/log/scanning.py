@@ -1,85 +1,240 @@
-"""Reading a segment's file from one batch to the next: to recover it, and to learn what its producers did."""
+"""Reads a segment's file batch by batch, and verifies each one. All code that reads old batches uses ``Scan``."""
 
+import re
+from bisect import bisect_left
 from collections.abc import Generator, Iterable
+from logging import getLogger
 from typing import Any, Final
 
+from quorate.kafka.log.damage import Damage, DamageError
 from quorate.kafka.log.epochs import LeaderEpochs
 from quorate.kafka.log.names import INDEX, SNAPSHOT, TIME_INDEX, path_of
-from quorate.kafka.log.producers import Aborted, ProducerStates, unpack_producers
+from quorate.kafka.log.producers import ProducerStates, unpack_producers
 from quorate.kafka.log.segment import MOST_OFFSETS, RECENT, TIME_ENTRY, Segment, unpack_index
-from quorate.kafka.log.volume import Step, Volume
-from quorate.kafka.protocol.batches import CRC_FROM, HEADER, HEADER_SIZE, LENGTH_END, MAGIC_AT, Batch
+from quorate.kafka.log.volume import Step, Steps, Volume
+from quorate.kafka.protocol.batches import CRC_FROM, HEADER, HEADER_SIZE, LENGTH_END, MAGIC_AT, PREFIX, Batch
 from quorate.kafka.protocol.checksum import crc32c
 
-_CHUNK: Final = 1 << 20
-_FEW: Final = 4096
-"""Bytes to read where only a header is wanted, and the next batches may be small."""
+log = getLogger(__name__)
 
-Reading = Generator[Step, Any, None]
+CHUNK: Final = 1 << 20
+"""The most bytes that one step reads and verifies."""
+_FIRST_CHUNK: Final = 8192
+_SEARCH_CHUNK: Final = 1 << 16
+_CANDIDATE: Final = re.compile(rb"\x02(?<=\x00.{16})", re.DOTALL)
+"""The magic byte of a possible batch, 16 bytes after the first byte of its offset."""
 
 
 class Scan:
-    """Goes through a segment from ``position`` to ``end``, batch by batch.
+    """Goes through a segment from ``position`` to ``end`` (bytes).
 
-    After each ``yield from next()``, ``batch`` is the header of the batch at ``at`` in ``data``, and ``position`` where it is in the file; None at the end, or where no whole
-    batch begins. Of a large batch ``data`` may have only the beginning. ``position`` is then the end of what is valid.
+    After each ``yield from next()``, ``batch`` is the header of the batch at ``at`` in ``data``, and ``position`` is
+    its place in the file. ``batch`` is None at the end. Of a large batch, ``data`` may have only the beginning.
+
+    A batch's CRC does not cover its offset, length and leader epoch. So offsets must also grow, from ``following`` on,
+    and stay below ``limit``. If ``epochs`` is set, each batch from the offset ``written_from`` on must have the leader
+    epoch that it names.
     """
 
-    __slots__ = ("_checked", "_chunk", "_volume", "at", "batch", "data", "end", "path", "position")
+    __slots__ = (
+        "_volume",
+        "at",
+        "batch",
+        "chunk",
+        "data",
+        "end",
+        "epochs",
+        "following",
+        "limit",
+        "path",
+        "position",
+        "written_from",
+    )
 
-    def __init__(self, volume: Volume, path: str, position: int, end: int, *, checked: bool = False) -> None:
-        """``checked``: every byte is read, and a batch with a bad CRC is none."""
+    def __init__(self, volume: Volume, segment: Segment, end: int | None = None, limit: int | None = None) -> None:
         self._volume = volume
-        self._checked = checked
-        self._chunk = _CHUNK if checked else _FEW
-        self.path = path
-        self.position = position
-        self.end = end
+        self.path = segment.path
+        self.position = 0
+        self.end = segment.size if end is None else end
+        self.following = segment.base
+        """The offset after the batches before ``position``."""
+        self.limit = segment.base + MOST_OFFSETS + 1 if limit is None else limit
+        self.epochs: LeaderEpochs | None = None
+        self.written_from = 0
+        self.chunk = _FIRST_CHUNK
+        """Bytes that the next read asks for."""
         self.data = b""
         self.at = 0
         self.batch: Batch | None = None
 
-    def next(self) -> Reading:
-        if self.batch is not None:
-            self.position += self.batch.size
-            self.at += self.batch.size
-            self.batch = None
-        left = self.end - self.position
-        if left < HEADER_SIZE:
+    def next(self, stop: int | None = None) -> Steps:
+        """Go to the next batch. A batch that ends beyond the byte ``stop`` is not read, and ``batch`` is None.
+
+        Raises:
+            DamageError: no valid batch begins here. The next call continues after the damage.
+        """
+        self._pass()
+        if self.position >= self.end:
             return
         if len(self.data) - self.at < HEADER_SIZE:
-            yield from self._fill()
-            if len(self.data) < HEADER_SIZE:
-                return
+            yield from self._fill(HEADER_SIZE)
+        if len(self.data) - self.at < HEADER_SIZE:
+            yield from self._fail("the file ends inside a batch header", 0)
         batch = _header(self.data, self.at)
-        if self.data[self.at + MAGIC_AT] != 2 or not HEADER_SIZE <= batch.size <= left:
+        problem = self._header_problem(self.data, self.at, self.position)
+        if not problem and stop is not None and self.position + batch.size > stop:
             return
-        if batch.control and self.at + batch.size > len(self.data):
-            yield from self._fill()
-        if self._checked and not (yield from self._is_whole(batch)):
-            return
+        if not problem and not (yield from self._is_whole(batch)):
+            problem = "the batch fails its checksum"
+        if not problem and batch.base_offset > self.following and (yield from self._overlaps_next(batch)):
+            problem = f"the batch claims offset {batch.base_offset}, which overlaps the next batch"
+        if not problem and self.epochs is not None and batch.base_offset >= self.written_from:
+            expected = self.epochs.epoch_of(batch.base_offset)
+            if expected >= 0 and batch.leader_epoch not in (expected, -1):
+                problem = f"the batch has leader epoch {batch.leader_epoch}, expected {expected}"
+        if problem:
+            yield from self._fail(problem, batch.size)
         self.batch = batch
 
-    def _fill(self) -> Reading:
-        # large batches are stepped over, small ones come many at once
-        self._chunk = _CHUNK if self._checked or self.at <= len(self.data) else _FEW
-        self.data = yield self._volume.read(self.path, self.position, min(self._chunk, self.end - self.position))
+    def advance(self, below: int, stop: int) -> Steps:
+        """Verify the batches that are before the offset ``below`` and end by the byte ``stop``.
+
+        Afterwards ``position`` is where the last of them ends. Raises DamageError.
+        """
+        while self.batch is not None and self.batch.last_offset < below:
+            epoch = self.batch.leader_epoch
+            self._pass()
+            self._pass_ordinary(epoch, below, stop)
+            if self.following >= below or self.position >= stop:
+                return
+            yield from self.next(stop)
+
+    def _pass(self) -> None:
+        batch = self.batch
+        if batch is not None:
+            self.position += batch.size
+            self.at += batch.size
+            self.following = batch.next_offset
+            self.batch = None
+
+    def _pass_ordinary(self, epoch: int, below: int, stop: int) -> None:
+        """Verify the buffered batches that continue the offsets and the epoch, without an object for each."""
+        if self.epochs is not None:
+            below = min(below, self.epochs.next_start(self.following - 1, below))
+        below = min(below, self.limit)
+        view, at, following = memoryview(self.data), self.at, self.following
+        end = min(len(view), at + stop - self.position)
+        last, unpack = end - HEADER_SIZE, PREFIX.unpack_from
+        while at <= last:
+            offset, length, found, magic, crc, _, delta = unpack(view, at)
+            after = at + length + LENGTH_END
+            if offset != following or found != epoch or magic != 2 or not at + HEADER_SIZE <= after <= end:
+                break
+            if offset + delta >= below or crc32c(view[at + CRC_FROM : after]) != crc:
+                break
+            at, following = after, offset + delta + 1
+        self.position += at - self.at
+        self.at, self.following = at, following
+
+    def _fill(self, least: int) -> Steps:
+        length = min(max(self.chunk, least), CHUNK, self.end - self.position)
+        self.chunk = min(4 * self.chunk, CHUNK)
+        self.data = yield self._volume.read(self.path, self.position, length)
         self.at = 0
+
+    def _header_problem(self, data: bytes, at: int, position: int) -> str:
+        offset, length, _, magic, _, _, delta = PREFIX.unpack_from(data, at)
+        size, left = length + LENGTH_END, self.end - position
+        if magic != 2:
+            return f"the batch has magic {magic}, expected 2"
+        if not HEADER_SIZE <= size <= left:
+            return f"the batch claims {size} bytes, expected {HEADER_SIZE} to {left}"
+        if not self.following <= offset <= offset + delta < self.limit:
+            return (
+                f"the batch claims offsets {offset} to {offset + delta}, expected {self.following} to {self.limit - 1}"
+            )
+        return ""
 
     def _is_whole(self, batch: Batch) -> Generator[Step, Any, bool]:
         """Whether its CRC is right. A wrong length must not make us take memory for it."""
-        if self.at and self.at + batch.size > len(self.data):
-            yield from self._fill()
-        crc = crc32c(memoryview(self.data)[self.at + CRC_FROM : self.at + batch.size])
-        position = self.position + len(self.data) - self.at
-        stop = self.position + batch.size
+        if self.at + batch.size > len(self.data) and (self.at or len(self.data) < CHUNK):
+            yield from self._fill(batch.size)
+        buffered = memoryview(self.data)[self.at + CRC_FROM : self.at + batch.size]
+        start = self.position + CRC_FROM + len(buffered)
+        return (yield from self._crc(start, self.position + batch.size, crc32c(buffered))) == batch.crc
+
+    def _crc(self, position: int, stop: int, crc: int) -> Generator[Step, Any, int]:
+        """Continue ``crc`` over a part of the file. Returns -1 if the file ends before ``stop``."""
         while position < stop:
-            data = yield self._volume.read(self.path, position, min(_CHUNK, stop - position))
+            data = yield self._volume.read(self.path, position, min(CHUNK, stop - position))
             if not data:
-                return False
+                return -1
             crc = crc32c(data, crc)
             position += len(data)
-        return crc == batch.crc
+        return crc
+
+    def _overlaps_next(self, batch: Batch) -> Generator[Step, Any, bool]:
+        """Compaction leaves gaps between batches. After a damaged offset, the next batch is inside the gap."""
+        after = self.at + batch.size
+        header = self.data[after : after + HEADER_SIZE]
+        if len(header) < HEADER_SIZE <= self.end - self.position - batch.size:
+            header = yield self._volume.read(self.path, self.position + batch.size, HEADER_SIZE)
+        if len(header) < HEADER_SIZE or header[MAGIC_AT] != 2:
+            return False
+        return self.following < _header(header, 0).base_offset < batch.next_offset
+
+    def _fail(self, reason: str, size: int) -> Steps:
+        """Move to the next valid batch, or to the end, and raise DamageError. ``size`` is what the header claims."""
+        position = self.position
+        found = None
+        if size >= HEADER_SIZE and (yield from self._batch_at(position + size)) == self.following + self._count():
+            found = position + size  # only the content is damaged, so nothing inside it is taken for a batch
+        start = position + 1
+        while found is None and start + HEADER_SIZE <= self.end:
+            data = yield self._volume.read(self.path, start, min(_SEARCH_CHUNK, self.end - start))
+            if len(data) < HEADER_SIZE:
+                break
+            for match in _CANDIDATE.finditer(data, 0, len(data) - HEADER_SIZE + MAGIC_AT + 1):
+                at = match.start() - MAGIC_AT
+                if not self._header_problem(data, at, start + at) and (yield from self._batch_at(start + at)) >= 0:
+                    found = start + at
+                    break
+            start += len(data) - HEADER_SIZE + 1
+        end = self.limit if found is None else (yield from self._batch_at(found))
+        self.position, self.data, self.at = self.end if found is None else found, b"", 0
+        raise DamageError(Damage(self.path, position, self.following, max(end, self.following + 1), reason))
+
+    def _count(self) -> int:
+        """How many offsets the header at ``position`` claims."""
+        return _header(self.data, self.at).last_offset_delta + 1
+
+    def _batch_at(self, position: int) -> Generator[Step, Any, int]:
+        """The first offset of the valid batch that begins at ``position``; -1 if there is none."""
+        if position + HEADER_SIZE > self.end:
+            return -1
+        header = yield self._volume.read(self.path, position, HEADER_SIZE)
+        if len(header) < HEADER_SIZE or self._header_problem(header, 0, position):
+            return -1
+        batch = _header(header, 0)
+        crc = yield from self._crc(position + CRC_FROM, position + batch.size, 0)
+        return batch.base_offset if crc == batch.crc else -1
+
+    def begin_at(self, position: int, last_offset: int) -> Generator[Step, Any, bool]:
+        """Start at an index entry, if the file agrees that the batch at ``position`` ends with ``last_offset``."""
+        if not 0 <= position <= self.end - HEADER_SIZE:
+            return False
+        length = min(self.chunk, self.end - position)
+        data = yield self._volume.read(self.path, position, length)
+        if len(data) < HEADER_SIZE or self._header_problem(data, 0, position):
+            return False
+        batch = _header(data, 0)
+        # before version 4, Kafka's followers made one entry for several batches, with the last offset of them all
+        if batch.last_offset > last_offset or (
+            batch.last_offset < last_offset and batch.base_offset >= self.written_from
+        ):
+            return False
+        self.position, self.following, self.data, self.at = position, batch.base_offset, data, 0
+        return True
 
 
 def _header(data: bytes, at: int) -> Batch:
@@ -87,97 +242,92 @@ def _header(data: bytes, at: int) -> Batch:
     return Batch(offset, length + LENGTH_END, epoch, *rest)
 
 
-def recover(
-    volume: Volume, segment: Segment, size: int, epochs: LeaderEpochs, producers: ProducerStates
-) -> Generator[Step, Any, list[Aborted]]:
-    """Read the whole segment, whose file has ``size`` bytes: what is valid becomes ``segment.size``. Its indexes, ``epochs`` and ``producers`` grow with it.
-
-    Returns the transactions that were aborted in it.
-    """
-    scan = Scan(volume, segment.path, 0, size, checked=True)
-    aborted: list[Aborted] = []
-    following = segment.base
-    yield from scan.next()
-    while (batch := scan.batch) is not None:
-        if (
-            batch.last_offset_delta < 0
-            or not following <= batch.base_offset <= batch.last_offset <= segment.base + MOST_OFFSETS
-        ):
-            break
-        if 0 <= batch.leader_epoch < epochs.latest:
-            break  # it was cut off before a later leader's batches came, and that was lost with the power
-        following = batch.next_offset
-        if segment.size == 0:
-            segment.first_time = batch.max_timestamp
-        segment.add(batch.last_offset, batch.size, batch.max_timestamp)
-        if len(segment.lasts) > RECENT:
-            segment.condense(RECENT // 2)
-        if batch.leader_epoch > epochs.latest:
-            epochs.assign(batch.leader_epoch, batch.base_offset)
-        ended = producers.add_batch(scan.data, scan.at, batch)
-        if ended is not None:
-            aborted.append(ended)
-        yield from scan.next()
-    return aborted
+def index_batch(segment: Segment, position: int, batch: Batch) -> None:
+    """Add a batch of the file to the segment's indexes. Damaged bytes may lie between it and the batch before."""
+    if position != segment.size:
+        segment.condense(len(segment.lasts))
+        segment.size = position
+    if not position:
+        segment.first_time = batch.max_timestamp
+    segment.add(batch.last_offset, batch.size, batch.max_timestamp)
+    if len(segment.lasts) > RECENT:
+        segment.condense(RECENT // 2)
 
 
 def restore_producers(
-    volume: Volume, folder: str, segments: list[Segment], snapshots: Iterable[int], end: int
+    volume: Volume, segments: list[Segment], snapshots: Iterable[int], end: int, damages: list[Damage]
 ) -> Generator[Step, Any, ProducerStates]:
-    """The producers' states at the offset ``end``, from the newest of ``snapshots`` up to there and the batches since."""
+    """The producers' states at the offset ``end``, from the newest of ``snapshots`` up to there and the batches since.
+
+    Damaged batches are skipped, and appended to ``damages``.
+    """
     found: ProducerStates | None = None
     start = 0
     for snapshot in sorted([snapshot for snapshot in snapshots if snapshot <= end], reverse=True):
-        path = path_of(folder, snapshot, SNAPSHOT)
+        path = path_of(segments[0].folder, snapshot, SNAPSHOT)
         if volume.disk.exists(path):
             content = yield volume.read(path, 0, volume.disk.size(path))
             found = unpack_producers(content, volume.env.wall_ms(), volume.producer_expiration_ms)
             if found is not None:
+                found.restored(snapshot)
                 start = snapshot
                 break
+            log.warning("%s is damaged: the producers' states are read from the log instead", path)
     found = found or ProducerStates()
-    for number, segment in enumerate(segments):
-        if segment.base >= end or (number + 1 < len(segments) and segments[number + 1].base <= start):
+    for segment in segments:
+        if segment.base >= end or segment.end <= start:
             continue
-        scan = Scan(volume, segment.path, 0, segment.size)
-        yield from scan.next()
-        while (batch := scan.batch) is not None and batch.last_offset < end:
-            if batch.base_offset >= start:
-                found.add_batch(scan.data, scan.at, batch)
-            yield from scan.next()
+        scan = Scan(volume, segment)
+        while scan.position < scan.end and scan.following < end:
+            try:
+                yield from scan.next()
+            except DamageError as error:
+                damages.append(error.damage)
+            if scan.batch is not None and start <= scan.batch.base_offset and scan.batch.last_offset < end:
+                found.add_batch(scan.data, scan.at, scan.batch)
     return found
 
 
-def reopen(volume: Volume, segment: Segment, size: int) -> Generator[Step, Any, int]:
-    """Make a segment ready for more appends from its indexes and the end of its file, which has ``size`` valid bytes. Returns the next offset.
+def reopen(volume: Volume, segment: Segment, size: int) -> Steps:
+    """Make a new ``segment`` ready for appends, from its index files and the end of its first ``size`` bytes.
 
-    Entries beyond the end, and the zeros behind the entries in files that Kafka left after a crash, do not count.
+    Index entries beyond ``size`` do not count. Raises DamageError.
     """
-    index, time_index = (path_of(segment.folder, segment.base, suffix) for suffix in (INDEX, TIME_INDEX))
-    disk = volume.disk
-    _, positions = unpack_index((yield volume.read(index, 0, disk.size(index))) if disk.exists(index) else b"")
-    saved = 0
-    while saved < len(positions) and (positions[saved - 1] if saved else 0) < positions[saved] < size:
-        saved += 1
-    position = positions[saved - 1] if saved else 0
-    scan = Scan(volume, segment.path, position, size)
+    offsets, positions = unpack_index((yield from _read_all(volume, segment, INDEX)))
+    saved = bisect_left(positions, size)
+    scan = Scan(volume, segment, size)
+    if saved and not (yield from scan.begin_at(positions[saved - 1], segment.base + offsets[saved - 1])):
+        saved = 0
+    segment.recent_from = scan.following
+    segment.size = scan.position
+    content = (yield from _read_all(volume, segment, TIME_INDEX)) if saved else b""
+    times = bisect_left(
+        range(len(content) // TIME_ENTRY.size),
+        offsets[saved - 1] + 1 if saved else 0,
+        key=lambda number: TIME_ENTRY.unpack_from(content, number * TIME_ENTRY.size)[1],
+    )
+    newest, relative = TIME_ENTRY.unpack_from(content, (times - 1) * TIME_ENTRY.size) if times else (-1, 0)
+    segment.restore(saved, scan.position, times, newest, segment.base + relative)
     yield from scan.next()
-    following = segment.base if scan.batch is None else scan.batch.base_offset
-    segment.recent_from = following
-    segment.size = position
-    while (batch := scan.batch) is not None:
-        segment.add(batch.last_offset, batch.size, batch.max_timestamp)
-        following = batch.next_offset
+    while scan.batch is not None:
+        index_batch(segment, scan.position, scan.batch)
         yield from scan.next()
-    content = (yield volume.read(time_index, 0, disk.size(time_index))) if disk.exists(time_index) else b""
-    times, newest, newest_offset = 0, -1, segment.base
-    for time, relative in TIME_ENTRY.iter_unpack(content[: len(content) // TIME_ENTRY.size * TIME_ENTRY.size]):
-        if time <= newest or segment.base + relative >= following:
-            break
-        times, newest, newest_offset = times + 1, time, segment.base + relative
-    segment.restore(saved, position, times, newest, newest_offset)
-    first = Scan(volume, segment.path, 0, size)
-    yield from first.next()
-    if first.batch is not None:
-        segment.first_time = first.batch.max_timestamp
-    return following
+    segment.first_time = yield from first_time(volume, segment)
+
+
+def first_time(volume: Volume, segment: Segment) -> Generator[Step, Any, int]:
+    """The highest timestamp (ms) in the header of the segment's first batch; -1 if there is none."""
+    header = yield volume.read(segment.path, 0, min(HEADER_SIZE, segment.size))
+    return _header(header, 0).max_timestamp if len(header) == HEADER_SIZE else -1
+
+
+def file_size(volume: Volume, segment: Segment, suffix: str) -> int:
+    """Bytes in one of the segment's files; 0 if it is missing."""
+    path = path_of(segment.folder, segment.base, suffix)
+    return volume.disk.size(path) if volume.disk.exists(path) else 0
+
+
+def _read_all(volume: Volume, segment: Segment, suffix: str) -> Generator[Step, Any, bytes]:
+    size = file_size(volume, segment, suffix)
+    content: bytes = (yield volume.read(path_of(segment.folder, segment.base, suffix), 0, size)) if size else b""
+    return content

@@ -16,6 +16,10 @@ class Schedule(NamedTuple):
     start_offsets: int = 60_000
     producer_check: int = 600_000
     producer_expiration: int = 86_400_000
+    scrub_interval: int = 3_600_000
+    """Between the end of one pass of the scrubber and the next."""
+    scrub_rate: int = 4 << 20
+    """Bytes per second; 0 turns the scrubber off."""
 
 
 def schedule_of(get: Callable[[str], Any]) -> Schedule:
@@ -30,6 +34,8 @@ def schedule_of(get: Callable[[str], Any]) -> Schedule:
         start_offsets=max(1, get("log.flush.start.offset.checkpoint.interval.ms")),
         producer_check=get("producer.id.expiration.check.interval.ms"),
         producer_expiration=get("producer.id.expiration.ms"),
+        scrub_interval=get("quorate.log.scrub.interval.ms"),
+        scrub_rate=get("quorate.log.scrub.bytes.per.second"),
     )
 
 

@@ -1,12 +1,13 @@
 """Finding records by their time. This opens batches, also compressed ones, but only those that must have the record."""
 
+from bisect import bisect_left
 from collections.abc import Callable, Generator
 from typing import Any
 
+from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.files import LogFiles
 from quorate.kafka.log.names import TIME_INDEX, path_of
-from quorate.kafka.log.reading import locate, steady
-from quorate.kafka.log.scanning import Scan
+from quorate.kafka.log.reading import index_mismatch, seek, steady
 from quorate.kafka.log.segment import TIME_ENTRY, Segment
 from quorate.kafka.log.validation import MOST_OPENED
 from quorate.kafka.log.volume import Step, Steps
@@ -40,13 +41,18 @@ def search(log: LogFiles, look: Callable[[], Found], done: Callable[[TimeOffset 
 
 def first_since(log: LogFiles, timestamp: int, start: int) -> Found:
     """The first record at the offset ``start`` or later whose time is ``timestamp`` or later."""
+    found = None
     for segment in log.segments[log.segment_of(start) :]:
         if segment.highest_time()[0] >= timestamp:
             offset = yield from _before(log, segment, timestamp)
             found = yield from _record(log, segment, offset, timestamp, start)
             if found is not None:
-                return found
-    return None
+                break
+    # the times of lost records are unknown, so they may be the ones that were asked for
+    damage = log.damage
+    if damage is not None and damage.end > start and found is not None and found.offset == damage.end:
+        raise DamageError(damage)
+    return found
 
 
 def highest(log: LogFiles) -> Found:
@@ -58,30 +64,45 @@ def highest(log: LogFiles) -> Found:
 
 def _before(log: LogFiles, segment: Segment, timestamp: int) -> Generator[Step, Any, int]:
     """An offset of the segment before which no record is that late."""
-    entries = b"".join(segment.unsaved_times)
+    while segment.unsettled:
+        yield log.volume.submit()
+    cuts, entries = log.cuts, b"".join(segment.unsaved_times)
     path = path_of(segment.folder, segment.base, TIME_INDEX)
-    if segment.saved_times and not segment.unsettled and log.volume.disk.exists(path):
-        entries = (yield log.volume.read(path, 0, segment.saved_times * TIME_ENTRY.size)) + entries
-    offset = segment.base
-    for time, relative in TIME_ENTRY.iter_unpack(entries):
-        if time >= timestamp:
-            break
-        offset = segment.base + relative
-    return offset
+    if segment.saved_times and log.volume.disk.exists(path):
+        saved = yield log.volume.read(path, 0, segment.saved_times * TIME_ENTRY.size)
+        entries = saved[: len(saved) // TIME_ENTRY.size * TIME_ENTRY.size] + entries
+    size = TIME_ENTRY.size
+    count = bisect_left(
+        range(len(entries) // size), timestamp, key=lambda n: TIME_ENTRY.unpack_from(entries, n * size)[0]
+    )
+    if not count:
+        return segment.base
+    time, relative = TIME_ENTRY.unpack_from(entries, (count - 1) * size)
+    offset: int = segment.base + relative
+    if segment.base <= offset < min(segment.end, log.written_offset):
+        batch = (yield from seek(log, segment, offset)).batch
+        if batch is not None and batch.max_timestamp == time:
+            return offset
+    if cuts == log.cuts and not log.written_offset <= offset < segment.end:
+        index_mismatch(log, segment, TIME_INDEX, offset)
+    return segment.base
 
 
 def _record(log: LogFiles, segment: Segment, offset: int, timestamp: int, start: int) -> Found:
     """The first record at ``start`` or later with that time or a later one; batches before ``offset`` have none."""
-    position, _ = yield from locate(log, segment, offset)
-    scan = Scan(log.volume, segment.path, position, segment.size)
-    yield from scan.next()
+    written = log.written_offset
+    if max(offset, start) >= written:
+        return None
+    scan = yield from seek(log, segment, max(offset, start))
     while (batch := scan.batch) is not None:
         if batch.max_timestamp >= timestamp:
             data = yield log.volume.read(segment.path, scan.position, batch.size)
             if len(data) < batch.size:
-                return None  # not written yet, or cut
+                return None  # it was cut meanwhile
             for record in records(data, 0, batch, MOST_OPENED):
                 if record.timestamp >= timestamp and record.offset >= start:
                     return TimeOffset(record.offset, record.timestamp, batch.leader_epoch)
+        if batch.next_offset >= written:
+            break
         yield from scan.next()
     return None

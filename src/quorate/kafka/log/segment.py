@@ -16,9 +16,8 @@ from struct import Struct
 from typing import Final
 
 from quorate.kafka.log.aborted import ENTRY_SIZE as ABORTED_ENTRY_SIZE
-from quorate.kafka.log.aborted import pack_aborted
 from quorate.kafka.log.names import ABORTED, INDEX, LOG, TIME_INDEX, path_of
-from quorate.kafka.log.producers import Aborted
+from quorate.kafka.protocol.checksum import crc32c
 from quorate.storage.disk import Allocate, Operation, Write
 
 RECENT: Final = 512
@@ -40,6 +39,7 @@ class Segment:
         "_indexed",
         "_last_time",
         "aborted",
+        "aborted_crc",
         "base",
         "first_time",
         "folder",
@@ -51,6 +51,7 @@ class Segment:
         "path",
         "positions",
         "recent_from",
+        "reindexed",
         "roll_time",
         "saved",
         "saved_times",
@@ -85,10 +86,14 @@ class Segment:
         self.saved = 0
         """Entries in the index file."""
         self.saved_times = 0
-        self.unsettled = False
-        """It was cut, and the index files may still have entries of what is gone."""
+        self.unsettled = 0
+        """Submissions that cut or replace its files and are not carried out yet."""
+        self.reindexed = False
+        """Whether this process has found a wrong index entry, and has begun to rebuild the indexes."""
         self.aborted = 0
         """Entries in the index of aborted transactions."""
+        self.aborted_crc = 0
+        """The CRC-32C of these entries."""
         self._indexed = 0
         """Position of the newest index entry."""
         self._last_time = -1
@@ -96,6 +101,16 @@ class Segment:
         self.max_time = -1
         """The highest time (ms) of all batches that are not recent, -1 if there is none."""
         self.max_time_offset = base
+
+    @property
+    def end(self) -> int:
+        """The offset after its last batch."""
+        return self.lasts[-1] + 1 if self.lasts else self.recent_from
+
+    def end_before(self, position: int) -> int:
+        """The offset after the batches before ``position``, where a recent batch begins or the file ends."""
+        at = bisect_left(self.positions, position)
+        return self.lasts[at - 1] + 1 if at else self.recent_from
 
     def add(self, last: int, size: int, time: int) -> None:
         """A batch is at the end of the file now."""
@@ -169,11 +184,12 @@ class Segment:
             self.unsaved_times = []
         return operations
 
-    def abort(self, entry: Aborted) -> Operation:
-        """Writes an aborted transaction whose marker has been added."""
+    def add_aborted(self, entries: bytes) -> Operation:
+        """Count packed entries of the transaction index. Returns the write that appends them."""
         position = self.aborted * ABORTED_ENTRY_SIZE
-        self.aborted += 1
-        return Write(path_of(self.folder, self.base, ABORTED), position, [pack_aborted([entry])])
+        self.aborted += len(entries) // ABORTED_ENTRY_SIZE
+        self.aborted_crc = crc32c(entries, self.aborted_crc)
+        return Write(path_of(self.folder, self.base, ABORTED), position, [entries])
 
     def finish(self) -> list[Operation]:
         """Nothing is appended any more: writes that make its indexes whole. The last time entry has the highest time of all."""
@@ -193,6 +209,12 @@ class Segment:
         self.saved_times = times
         self._last_time = self.max_time = max_time
         self.max_time_offset = max_time_offset
+
+    def restore_times(self, times: int) -> None:
+        """The time index has so many entries, and its last one has the highest time of all batches."""
+        self.saved_times = times
+        self.unsaved_times = []
+        self._last_time = self.max_time
 
 
 def pack_index(offsets: "array[int]", positions: "array[int]") -> bytes:
@@ -214,15 +236,3 @@ def _big_endian(values: "array[int]") -> "array[int]":
     if sys.byteorder == "little":
         values.byteswap()
     return values
-
-
-def nearest(offsets: "array[int]", positions: "array[int]", relative: int) -> int:
-    """Where to begin to look for an offset: position of the last entry whose batch is before it, 0 without one."""
-    at = bisect_left(offsets, relative) - 1
-    return positions[at] if at >= 0 else 0
-
-
-def boundary(positions: "array[int]", limit: int, above: int) -> int:
-    """The last of ``positions`` that is not beyond ``limit``; ``above`` if there is none beyond that."""
-    at = bisect_right(positions, limit) - 1
-    return max(positions[at], above) if at >= 0 else above

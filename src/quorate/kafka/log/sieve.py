@@ -3,7 +3,8 @@
 Of the records with one key the newest stays. A tombstone, a record without a value, stays until its batch's *delete horizon* has passed, so that consumers can see it: that is set
 when a pass first meets it. Records of aborted transactions go. The marker that ends a transaction goes, by way of a horizon too, once no batch of that transaction is left.
 
-A batch keeps its range of offsets and sequence numbers when it loses records. It stays without any if it has the last sequence number of a producer, or the last offset of the pass.
+A batch keeps its range of offsets and sequence numbers when it loses records. It stays without any if it has the last sequence number of a producer, or the last offset of the pass or of a segment:
+a gap between two segments always means lost records.
 """
 
 from collections.abc import Mapping
@@ -95,7 +96,16 @@ def _short(key: bytes) -> bytes:
 class Sieve:
     """``aborted``: transactions that consumers must still be told of, since the last time that somebody took them."""
 
-    __slots__ = ("_horizon_ms", "_keys", "_last_markers", "_last_offsets", "_now_ms", "_transactions", "aborted")
+    __slots__ = (
+        "_horizon_ms",
+        "_keys",
+        "_last_markers",
+        "_last_offsets",
+        "_now_ms",
+        "_transactions",
+        "aborted",
+        "segment_end",
+    )
 
     def __init__(
         self,
@@ -112,6 +122,8 @@ class Sieve:
         self._last_offsets = {state.batches[-1][3] for state in producers.values() if state.batches}
         self._last_markers = {(producer, state.epoch) for producer, state in producers.items() if not state.batches}
         self.aborted: list[Aborted] = []
+        self.segment_end = -1
+        """The first offset behind the segment that is being written."""
 
     def sift(self, data: bytes, at: int, batch: Batch) -> bytes:
         """What stays of the batch at ``at``; nothing if all of it goes."""
@@ -140,7 +152,7 @@ class Sieve:
 
     def _is_last(self, batch: Batch) -> bool:
         return (
-            batch.next_offset == self._keys.end
+            batch.next_offset in (self._keys.end, self.segment_end)
             or batch.last_offset in self._last_offsets
             or (batch.control and (batch.producer_id, batch.producer_epoch) in self._last_markers)
         )

@@ -92,7 +92,16 @@ class Volume:
 
     def read(self, path: str, offset: int, length: int) -> Step:
         """The bytes."""
-        return Read(self.disk, path, offset, length)
+
+        def read(go_on: Callable[[Any], None]) -> None:
+            try:
+                file = self.disk.file(path)
+            except StorageError as error:
+                go_on(error)
+            else:
+                file.read(offset, length, go_on)
+
+        return read
 
     def together(self, works: Iterable[Steps]) -> Step:
         """Do all of these side by side; the first error ends nothing but this step."""
@@ -143,38 +152,6 @@ class Volume:
         found = self.indexes.pop(key, None)
         if found is not None:
             self._cached -= len(found[0])
-
-
-class Read:
-    """A step: bytes of a file."""
-
-    __slots__ = ("disk", "length", "offset", "path")
-
-    def __init__(self, disk: LogDisk, path: str, offset: int, length: int) -> None:
-        self.disk = disk
-        self.path = path
-        self.offset = offset
-        self.length = length
-
-    def __call__(self, go_on: Callable[[Any], None]) -> None:
-        try:
-            file = self.disk.file(self.path)
-        except StorageError as error:
-            go_on(error)
-        else:
-            file.read(self.offset, self.length, go_on)
-
-
-def at_once(steps: Generator[Step, Any, Result]) -> Result:
-    """Take steps that only read, and wait for each. Raises StorageError."""
-    try:
-        step = next(steps)
-        while True:
-            assert isinstance(step, Read)
-            step = steps.send(step.disk.read(step.path, step.offset, step.length))
-    except StopIteration as end:
-        result: Result = end.value
-        return result
 
 
 class Run:

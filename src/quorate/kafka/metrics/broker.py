@@ -148,6 +148,12 @@ def _replicas(broker: "Broker") -> Iterator[Family | None]:
     yield counter(f"{prefix}isrexpands_total", "Times that one came back", replicas.isr_expands)
     yield counter(f"{prefix}failedisrupdates_total", "Times that the controller refused", replicas.isr_failures)
     yield gauge("kafka_log_logmanager_offlinelogdirectorycount", "Log directories that failed", len(offline))
+    damaged = sum(row.log.damaged for row in rows)
+    yield gauge("quorate_kafka_damaged_replicas", "Replicas on this broker whose files are damaged", damaged)
+    scrubbers = [directory.scrubber for directory in broker.directories]
+    scrubbed, passes = sum(each.bytes_read for each in scrubbers), sum(each.passes for each in scrubbers)
+    yield counter("quorate_kafka_scrubbed_bytes_total", "Bytes that the scrubber has verified", scrubbed)
+    yield counter("quorate_kafka_scrubber_passes_total", "Passes of the scrubber through a log directory", passes)
     yield from _logs(rows)
     yield from _partitions(led)
 

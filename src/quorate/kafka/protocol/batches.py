@@ -17,6 +17,8 @@ HEADER = Struct(">qiibIhiqqqhii")
 HEADER_SIZE = 61
 PLACE = Struct(">qii")
 """Base offset, length after this field's end, leader epoch."""
+PREFIX = Struct(">qiibIhi")
+"""The header up to the last offset delta."""
 _LENGTH = Struct(">i")
 _UNCHECKED = Struct(">qiibI")
 _CHECKED = Struct(">hiqqqhii")

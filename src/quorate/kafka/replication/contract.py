@@ -14,9 +14,11 @@ Alive = Callable[[int], int | None]
 class ReplicationSettings:
     """What the configs say: ``min.insync.replicas`` of the topic, ``replica.lag.time.max.ms`` of the broker."""
 
-    __slots__ = ("lag_time", "min_insync_replicas")
+    __slots__ = ("lag_time", "min_insync_replicas", "unclean")
 
-    def __init__(self, min_insync_replicas: int = 1, lag_time: int = 30_000_000_000) -> None:
+    def __init__(self, min_insync_replicas: int = 1, lag_time: int = 30_000_000_000, unclean: bool = False) -> None:
+        self.unclean = unclean
+        """The topic's ``unclean.leader.election.enable``."""
         self.min_insync_replicas = min_insync_replicas
         self.lag_time = lag_time
         """Nanoseconds. A follower that was not at the leader's end for so long leaves the in-sync replicas."""
@@ -31,6 +33,9 @@ class Epochs(Protocol):
 
     def end_of(self, epoch: int, log_end: int) -> tuple[int, int]:
         """The largest epoch that is not above ``epoch``, and where it ends; (-1, -1) if it can't be told (KIP-101, KIP-279)."""
+
+    def epoch_of(self, offset: int) -> int:
+        """The leader epoch of the record at ``offset``; -1 if that is not known."""
 
     def assign(self, epoch: int, start: int) -> None:
         """``epoch`` begins at ``start``, if it is newer than all that are known."""
@@ -53,6 +58,25 @@ class Log(Protocol):
     @property
     def durable_offset(self) -> int:
         """What counts as stored: written, and synced where the topic asks for that."""
+
+    @property
+    def damaged(self) -> bool:
+        """Whether it lacks records that it had, anywhere."""
+
+    @property
+    def incomplete(self) -> bool:
+        """Whether it lacks records that it had at its end."""
+
+    @property
+    def repair_offset(self) -> int:
+        """Where a repair of a damaged log begins. The records before it are valid, as far as is known."""
+
+    @property
+    def truncating(self) -> bool:
+        """Whether a truncation is under way."""
+
+    def accept_loss(self) -> None:
+        """Make an incomplete log ready for appends, without the records that it lost."""
 
 
 class FetchPosition:
@@ -95,6 +119,8 @@ class Action(IntEnum):
     """``truncate_fully(offset)``: drop everything, the log starts again there."""
     WAIT = 3
     """Nothing: the answer is late, or an error that new metadata or another try resolves. Ask again after the back-off time."""
+    REPAIR = 4
+    """``repair()``: the leader can serve the log from this offset on. Then ask again."""
 
 
 class HighWatermark:
@@ -110,9 +136,14 @@ class ProposeIsr:
     """Ask the controller for these in-sync replicas with AlterPartition (``leader_recovery_state`` 0), and bring the answer with this object to
     ``Partition.altered``."""
 
-    __slots__ = ("isr", "leader_epoch", "partition_epoch")
+    __slots__ = ("damaged", "isr", "leader_epoch", "partition_epoch")
 
-    def __init__(self, isr: tuple[tuple[int, int], ...], leader_epoch: int, partition_epoch: int) -> None:
+    def __init__(
+        self, isr: tuple[tuple[int, int], ...], leader_epoch: int, partition_epoch: int, damaged: bool = False
+    ) -> None:
+        self.damaged = damaged
+        """This replica lacks records, and asks to leave the ISR and the eligible replicas (``leader_recovery_state``
+        DAMAGED). ``isr`` is then empty, or has the follower that is to lead in our place."""
         self.isr = isr
         """(broker id, broker epoch), for ``new_isr_with_epochs``. The epoch is -1 for a follower that has not asked yet, and for the leader itself:
         there the broker puts its own."""
@@ -120,4 +151,16 @@ class ProposeIsr:
         self.partition_epoch = partition_epoch
 
 
-Event = HighWatermark | ProposeIsr
+class Poll:
+    """Call ``Partition.tick`` again soon: the replica waits for something that may come with no other call."""
+
+    __slots__ = ()
+
+
+class Recovered:
+    """The unclean recovery is over, and this replica serves as the leader."""
+
+    __slots__ = ()
+
+
+Event = HighWatermark | ProposeIsr | Poll | Recovered

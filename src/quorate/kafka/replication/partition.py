@@ -9,6 +9,9 @@ How the broker composes it with the log:
 4. A follower asks ``fetch_position`` for its next Fetch, gives each answer to ``answered``, and does what that says. It has no position while a part of its log
    is not stored yet, as the offset of a fetch promises that everything before it is. So it fetches again when the log's ``changed`` comes.
 5. ``tick`` every ``lag_time / 2``, and when brokers were fenced or unfenced. After any call but the checks: ``drain``.
+6. ``tick`` also when the log has found damage. A damaged replica asks the controller to take it out of the ISR and the
+   eligible replicas, which begins a new leader epoch. Only then does it fetch again, from where its log is still valid,
+   and it truncates when the leader has answered. If no other replica may lead, it stays, and serves what it has.
 """
 
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
@@ -20,15 +23,31 @@ from quorate.kafka.replication.contract import (
     FetchPosition,
     HighWatermark,
     Log,
+    Poll,
     ProposeIsr,
+    Recovered,
     ReplicationSettings,
 )
 from quorate.kafka.replication.leader import Leadership, parted
+from quorate.kafka.replication.recovery import Recovery
 from quorate.kafka.replication.state import PartitionState
 
 
 class Partition:
-    __slots__ = ("_events", "_leadership", "_log", "_promised", "broker", "settings", "state")
+    __slots__ = (
+        "_alive",
+        "_counted",
+        "_events",
+        "_leadership",
+        "_log",
+        "_promised",
+        "_recovery",
+        "_released",
+        "_report",
+        "broker",
+        "settings",
+        "state",
+    )
 
     def __init__(self, broker: int, settings: ReplicationSettings, log: Log) -> None:
         """``broker``: our id. ``log.high_watermark`` is what the checkpoint had."""
@@ -39,6 +58,14 @@ class Partition:
         self._log = log
         self._events: list[Event] = []
         self._leadership: Leadership | None = None
+        self._recovery: Recovery | None = None
+        self._alive: Alive = lambda broker: None
+        self._report: ProposeIsr | None = None
+        """The report of damage that the controller has not answered yet."""
+        self._released: tuple[int, int] | None = None
+        """From this leader epoch on, no leader counts on our records from this offset on."""
+        self._counted = False
+        """Whether this process has led or fetched, so that a leader may count on its records."""
         self._promised = 0
         """The leader's high watermark, which may lie beyond our end."""
         log.high_watermark = max(log.start_offset, min(log.high_watermark, log.end_offset))
@@ -51,17 +78,63 @@ class Partition:
         before = self.state
         if before is not None and state.partition_epoch < before.partition_epoch:
             return False
-        self.state = state
-        if before is not None and state.leader_epoch == before.leader_epoch:
-            if self._leadership is not None:
-                self._leadership.alive = alive
-                self._leadership.adopt(now, state)
-            return False
-        self._promised = 0
-        self._leadership = None
-        if state.leader == self.broker:
-            self._leadership = Leadership(now, self.broker, state, self.settings, alive, self._log, self._events)
-        return True
+        self.state, self._alive = state, alive
+        changed = before is None or state.leader_epoch != before.leader_epoch
+        if changed:
+            self._promised = 0
+            self._leadership = self._recovery = None
+            if state.leader == self.broker:
+                self._recovery = Recovery(now, self.broker)
+                if not (self._log.incomplete or (state.recovering and not self.settings.unclean)):
+                    self._begin_to_lead(now, state)
+        elif self._leadership is not None:
+            self._leadership.alive = alive
+            self._leadership.adopt(now, state)
+        self._heal(now)
+        return changed
+
+    def _begin_to_lead(self, now: int, state: PartitionState) -> None:
+        self._recovery, self._counted = None, True
+        self._leadership = Leadership(now, self.broker, state, self.settings, self._alive, self._log, self._events)
+
+    def _heal(self, now: int) -> None:
+        """Take the next step of an unclean recovery, or of the way out of the ISR for a damaged log."""
+        state, log = self.state, self._log
+        if state is None or self._report is not None or not (log.damaged or self._recovery is not None):
+            return
+        candidates = {*state.isr, *state.elr}
+        if self.settings.unclean:
+            # the controller would not wait for them, but elect any replica
+            candidates = {
+                replica for replica in candidates if replica == self.broker or self._alive(replica) is not None
+            }
+        if self._recovery is not None and (candidates == {self.broker} or not log.damaged):
+            self._recover(now, state, self._recovery)
+        elif self.broker in candidates:
+            self._released = None
+            if len(candidates) > 1:
+                self._report_damage(state, ())
+        elif not self._counted:
+            self._released = (state.leader_epoch, log.repair_offset)
+        elif state.leader >= 0 and (self._released is None or self._released[1] != log.repair_offset):
+            # the leader may be about to add us, by a fetch from before the damage was found
+            self._report_damage(state, ())
+
+    def _recover(self, now: int, state: PartitionState, recovery: Recovery) -> None:
+        best = recovery.choose(now, state, self._log, self._alive, self.settings.unclean)
+        if best is None:
+            self._events.append(Poll())
+        elif best != self.broker:
+            self._report_damage(state, ((best, self._alive(best) or 0),))
+        else:
+            if self._log.incomplete:
+                self._log.accept_loss()
+            self._begin_to_lead(now, state)
+            self._events.append(Recovered())
+
+    def _report_damage(self, state: PartitionState, successor: tuple[tuple[int, int], ...]) -> None:
+        self._report = ProposeIsr(successor, state.leader_epoch, state.partition_epoch, damaged=True)
+        self._events.append(self._report)
 
     def settings_changed(self, now: int, settings: ReplicationSettings) -> None:
         self.settings = settings
@@ -87,6 +160,7 @@ class Partition:
         if self._leadership is not None:
             self._leadership.shrink(now)
             self._leadership.advance(now)
+        self._heal(now)
 
     def drain(self) -> list[Event]:
         """What happened since the last call."""
@@ -102,6 +176,17 @@ class Partition:
     @property
     def leading(self) -> bool:
         return self._leadership is not None
+
+    @property
+    def recovering(self) -> bool:
+        """Whether this broker is the elected leader, but still compares its log with those of its followers."""
+        return self._recovery is not None
+
+    @property
+    def replaceable(self) -> bool:
+        """Whether another replica leads, or may lead in our place."""
+        state = self.state
+        return state is not None and any(replica != self.broker for replica in (*state.isr, *state.elr))
 
     @property
     def leader_epoch(self) -> int:
@@ -125,6 +210,15 @@ class Partition:
                 )
             if leader_epoch > ours:
                 raise KafkaError(ErrorCode.UNKNOWN_LEADER_EPOCH, f"leader epoch {leader_epoch} is not known here yet")
+
+    def check_readable(self, leader_epoch: int) -> None:
+        """For a consumer that may read from any replica.
+
+        Raises KafkaError: as ``check_epoch``; NOT_LEADER_OR_FOLLOWER if we do not lead, and our log may lack records.
+        """
+        self.check_epoch(leader_epoch)
+        if self._leadership is None and (self._recovery is not None or self._log.damaged):
+            raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER, "this broker's replica is being repaired")
 
     def check_leader(self, leader_epoch: int = -1) -> None:
         """Raises KafkaError: as ``check_epoch``, then NOT_LEADER_OR_FOLLOWER."""
@@ -169,6 +263,9 @@ class Partition:
         -1 stands for an epoch that the request does not have. Raises KafkaError: as ``check_leader``; UNKNOWN_LEADER_EPOCH if ``follower`` is no
         replica as far as we know; NOT_LEADER_OR_FOLLOWER if that broker has started again since.
         """
+        if self._recovery is not None and leader_epoch == self.leader_epoch:
+            self._recovery.fetched(follower, broker_epoch, fetch_offset, last_fetched_epoch)
+            self._heal(now)
         return self._lead(leader_epoch).fetched(
             now, follower, broker_epoch, fetch_offset, last_fetched_epoch, log_start
         )
@@ -202,9 +299,15 @@ class Partition:
 
     def altered(self, now: int, proposal: ProposeIsr, answer: PartitionState | ErrorCode) -> None:
         """The controller's answer to AlterPartition. Of the state, what the answer carries counts: leader epoch, partition epoch, isr, recovering."""
-        if self._leadership is not None:
+        if proposal is self._report:
+            self._report = None
+            if isinstance(answer, PartitionState):
+                self._released = (answer.leader_epoch, self._log.repair_offset)
+            self._events.append(Poll())
+        elif self._leadership is not None:
             self._leadership.altered(now, proposal, answer)
             self.state = self._leadership.state
+            self._heal(now)
 
     def _lead(self, leader_epoch: int = -1) -> Leadership:
         if leader_epoch >= 0:
@@ -216,11 +319,25 @@ class Partition:
     # follower
 
     def fetch_position(self) -> FetchPosition | None:
-        """None if there is nothing to ask: we lead, there is no leader, or a part of our log is not stored yet."""
+        """None if there is nothing to ask: we lead, there is no leader, a part of our log is not stored yet, or it is being truncated.
+
+        A damaged log asks from where it is still valid, and only when no leader counts on the rest any more.
+        """
         state, log = self.state, self._log
         if state is None or state.leader in (-1, self.broker) or log.durable_offset < log.end_offset:
             return None
+        if log.truncating or (log.damaged and not self._may_repair(log.repair_offset)):
+            return None
+        self._counted = True
+        if log.damaged:
+            offset = log.repair_offset
+            return FetchPosition(offset, log.epochs.epoch_of(offset - 1), state.leader_epoch)
+        self._released = None
         return FetchPosition(log.end_offset, log.epochs.latest, state.leader_epoch)
+
+    def _may_repair(self, offset: int) -> bool:
+        released = self._released
+        return released is not None and released[0] <= self.leader_epoch and released[1] == offset
 
     def answered(
         self,
@@ -235,9 +352,13 @@ class Partition:
         if (
             self._leadership is not None
             or position.leader_epoch != self.leader_epoch
-            or position.offset != log.end_offset
             or error not in (ErrorCode.NONE, ErrorCode.OFFSET_OUT_OF_RANGE)
+            or log.truncating
         ):
+            return Action.WAIT, 0
+        if log.damaged and self._may_repair(position.offset) and position.offset == log.repair_offset:
+            return self._cut(Action.REPAIR, position.offset)
+        if log.damaged or position.offset != log.end_offset:
             return Action.WAIT, 0
         if error == ErrorCode.OFFSET_OUT_OF_RANGE:
             return self._out_of_range(log_start, diverging)

@@ -1,0 +1,29 @@
+"""Damage in a partition's files: where it is, and the error that a reader gets."""
+
+from typing import NamedTuple
+
+from quorate.kafka.protocol import ErrorCode, KafkaError
+
+
+class Damage(NamedTuple):
+    """Bytes from ``position`` in the file ``path`` that do not hold what was written.
+
+    The offsets from ``offset`` up to, but not including, ``end`` are affected.
+    """
+
+    path: str
+    position: int
+    offset: int
+    end: int
+    reason: str
+
+    def __str__(self) -> str:
+        return f"{self.path} is damaged at byte {self.position}, offset {self.offset}: {self.reason}"
+
+
+class DamageError(KafkaError):
+    """CORRUPT_MESSAGE: the requested records are in a damaged part of the log."""
+
+    def __init__(self, damage: Damage) -> None:
+        super().__init__(ErrorCode.CORRUPT_MESSAGE, str(damage))
+        self.damage = damage

@@ -1,0 +1,76 @@
+"""The manifest of a partition's folder: a checksummed record of what the other files must contain.
+
+Kafka's formats cannot show that a segment is missing, shortened or replaced by an old copy, and its indexes and
+checkpoints have no checksums. The manifest adds that evidence, and it moves with the folder. docs/formats.md describes
+the file.
+"""
+
+import json
+from typing import Final, NamedTuple
+
+from quorate.kafka.log.segment import Segment
+from quorate.kafka.protocol.checksum import crc32c
+
+_VERSION: Final = 0
+
+
+class Summary(NamedTuple):
+    """One segment. ``size`` is in bytes, ``end`` is the offset after its last batch, ``max_time`` is in milliseconds."""
+
+    base: int
+    size: int
+    end: int
+    max_time: int
+    max_time_offset: int
+    index_entries: int
+    time_entries: int
+    aborted_crc: int
+
+
+class Manifest(NamedTuple):
+    """The defaults describe a new log, for which the file is empty."""
+
+    start_offset: int = 0
+    recovery_point: int = 0
+    """The segments before this offset are synced."""
+    cleaned_offset: int = -1
+    """The log is compacted up to this offset; -1 if it never was."""
+    written_from: int = 0
+    """Quorate wrote the log from this offset on: there, each segment ends where the next one begins."""
+    expected_end: int = -1
+    """If not -1, records were lost from the end of the log, which reached at least this offset."""
+    epochs: tuple[tuple[int, int], ...] = ()
+    """Leader epochs, each with its first offset."""
+    segments: tuple[Summary, ...] = ()
+
+
+def summarize(segment: Segment) -> Summary:
+    return Summary(
+        segment.base,
+        segment.size,
+        segment.end,
+        *segment.highest_time(),
+        segment.saved,
+        segment.saved_times,
+        segment.aborted_crc,
+    )
+
+
+def pack_manifest(manifest: Manifest) -> bytes:
+    body = json.dumps({"version": _VERSION, **manifest._asdict()}, separators=(",", ":")).encode() + b"\n"
+    return b"%08x\n%s" % (crc32c(body), body)
+
+
+def unpack_manifest(content: bytes) -> Manifest | None:
+    """Returns None if the file is damaged or has another version."""
+    if not content:
+        return Manifest()
+    crc, _, body = content.partition(b"\n")
+    if not body or crc != b"%08x" % crc32c(body):
+        return None
+    fields = json.loads(body)
+    if fields.pop("version") != _VERSION:
+        return None
+    fields["epochs"] = tuple(map(tuple, fields["epochs"]))
+    fields["segments"] = tuple(Summary(*row) for row in fields["segments"])
+    return Manifest(**fields)

@@ -1,0 +1,194 @@
+"""Log recovery: reads the segments that cannot be trusted at start-up, and rebuilds their indexes.
+
+An invalid batch is a *torn tail* only where a crash explains it: the data were not synced, and either nothing valid
+follows in the file or a whole sector was never written. The log ends there. Any other invalid batch is *damage*: it
+stays in place, is reported, and recovery continues behind it. Valid batches behind a torn tail are set aside.
+"""
+
+from collections.abc import Generator
+from logging import getLogger
+from typing import Any, Final
+
+from quorate.kafka.log.aborted import pack_aborted
+from quorate.kafka.log.damage import Damage, DamageError
+from quorate.kafka.log.epochs import LeaderEpochs
+from quorate.kafka.log.names import ABORTED, INDEX, SNAPSHOT, TIME_INDEX, damaged_path, path_of
+from quorate.kafka.log.producers import ProducerStates
+from quorate.kafka.log.scanning import CHUNK, Scan, index_batch, restore_producers
+from quorate.kafka.log.segment import Segment
+from quorate.kafka.log.volume import Step, Steps, Volume
+from quorate.kafka.protocol.batches import HEADER_SIZE, LENGTH_END, PLACE, Batch
+from quorate.storage.disk import Operation, Remove, Rename, Truncate, Write
+
+log = getLogger(__name__)
+
+_SECTOR: Final = 512
+
+
+class Recovery:
+    """The recovery of one log. It changes ``segments``, ``snapshots`` and ``epochs`` in place.
+
+    ``synced``: the data before this offset were durable, so no crash explains a fault in them. ``written_from``: from
+    this offset on, a gap between two segments means lost records.
+    """
+
+    def __init__(
+        self,
+        volume: Volume,
+        segments: list[Segment],
+        snapshots: list[int],
+        epochs: LeaderEpochs,
+        synced: int,
+        written_from: int,
+    ) -> None:
+        self._volume = volume
+        self._segments = segments
+        self._snapshots = snapshots
+        self._epochs = epochs
+        self._synced = synced
+        self._written_from = written_from
+        self._gaps: list[Damage] = []
+        """The first two gaps between batches."""
+        self.producers = ProducerStates()
+        self.operations: list[Operation] = []
+        """The changes to the files, for the caller to submit."""
+        self.damages: list[Damage] = []
+        self.lost = False
+        """Whether the log ends before data that were more than an interrupted write."""
+        self.tail_damaged = False
+        """Whether the log ends before a batch whose state no crash explains."""
+
+    def run(self, first: int) -> Steps:
+        """Read the segments from the number ``first`` on."""
+        segments, snapshots = self._segments, self._snapshots
+        base, folder = segments[first].base, segments[first].folder
+        self._epochs.cut_end(base)
+        for snapshot in [snapshot for snapshot in snapshots if snapshot > base]:
+            snapshots.remove(snapshot)
+            self.operations.append(Remove(path_of(folder, snapshot, SNAPSHOT)))
+        self.producers = yield from restore_producers(
+            self._volume, segments[: first + 1], snapshots, base, self.damages
+        )
+        for number in range(first, len(segments)):
+            segment = segments[number]
+            if number > first:
+                if segment.base > self._synced and not (yield from self._continues(segments[number - 1], segment)):
+                    self.drop(number)
+                    break
+                snapshots.append(segment.base)
+                self.operations.append(Write(path_of(folder, segment.base, SNAPSHOT), 0, [self.producers.pack()]))
+            if not (yield from self._read(number)):
+                self.drop(number + 1)
+                break
+        for segment in segments[first:-1]:
+            self.operations += segment.finish()
+        if len(self._gaps) == 1 and self._gaps[0].end == segments[-1].end:
+            # no later batch confirms the offset of the last one, and nothing else looks compacted
+            self.damages += self._gaps
+
+    def _continues(self, before: Segment, segment: Segment) -> Generator[Step, Any, bool]:
+        """Whether an unsynced segment belongs behind the one before it.
+
+        A loss of power can take the end of the earlier segment, or bring back a segment that was truncated away.
+        """
+        if segment.base < before.end or max(self._written_from, self._synced) <= before.end < segment.base:
+            return False
+        header = yield self._volume.read(segment.path, 0, HEADER_SIZE)
+        return len(header) < HEADER_SIZE or not 0 <= PLACE.unpack_from(header)[2] < self._epochs.latest
+
+    def _read(self, number: int) -> Generator[Step, Any, bool]:
+        """Read one segment. Returns False if the log ends in it."""
+        segment, last = self._segments[number], number + 1 == len(self._segments)
+        size = self._volume.disk.size(segment.path)
+        bounded = not last and self._segments[number + 1].base <= self._synced
+        scan = Scan(self._volume, segment, size, self._segments[number + 1].base if bounded else None)
+        aborted = []
+        whole = True
+        while whole and scan.position < size:
+            try:
+                yield from scan.next()
+            except DamageError as error:
+                whole = yield from self._invalid(error.damage, scan, last)
+                if not whole:
+                    size = error.damage.position
+            if (batch := scan.batch) is not None:
+                if batch.base_offset > scan.following and len(self._gaps) < 2 and scan.position == segment.size:
+                    reason = f"the last batch claims offset {batch.base_offset}"
+                    self._gaps.append(Damage(segment.path, scan.position, scan.following, batch.next_offset, reason))
+                index_batch(segment, scan.position, batch)
+                self._note_epoch(scan, batch)
+                if (ended := self.producers.add_batch(scan.data, scan.at, batch)) is not None:
+                    aborted.append(ended)
+        segment.condense(len(segment.lasts))
+        segment.size = size
+        paths = [path_of(segment.folder, segment.base, suffix) for suffix in (INDEX, TIME_INDEX, ABORTED)]
+        self.operations += map(Remove, paths)
+        if aborted:
+            self.operations.append(segment.add_aborted(pack_aborted(aborted)))
+        return whole
+
+    def _note_epoch(self, scan: Scan, batch: Batch) -> None:
+        epochs, epoch = self._epochs, batch.leader_epoch
+        if epoch > epochs.latest:
+            epochs.assign(epoch, batch.base_offset)
+        elif epoch not in (epochs.latest, -1):
+            # the CRC does not cover the epoch: either this batch has a wrong one, or the batch that began the latest
+            start = epochs.entries()[-1][1] if epochs.latest >= 0 else batch.base_offset
+            earlier = epoch >= max(epochs.epoch_of(start - 1), 0)
+            reason = f"leader epoch {epoch} follows epoch {epochs.latest}"
+            offset = start if earlier else batch.base_offset
+            self.damages.append(Damage(scan.path, scan.position, offset, batch.next_offset, reason))
+            if earlier:
+                epochs.assign(epoch, batch.base_offset)
+
+    def _invalid(self, damage: Damage, scan: Scan, last: bool) -> Generator[Step, Any, bool]:
+        """Handle an invalid batch; ``scan`` is at the next valid one. Returns whether recovery continues."""
+        final = scan.position == scan.end
+        start = damage.position
+        length = min(scan.position - start, CHUNK) + _SECTOR
+        data = yield self._volume.read(damage.path, start, length - (start + length) % _SECTOR)
+        short = len(data) < HEADER_SIZE or start + LENGTH_END + PLACE.unpack_from(data)[1] > scan.end
+        interrupted = final and (short or data.endswith(bytes(2)))
+        torn = damage.offset >= self._synced and (interrupted or _has_blank_sector(data, start))
+        if not torn and not (final and last):
+            self.damages.append(damage)
+            return True
+        if torn:
+            log.warning("%s: cut at byte %d of %d, where a write was interrupted", damage.path, start, scan.end)
+        else:
+            log.error("%s", damage)
+            self.tail_damaged = True
+        if not (torn and final):
+            self.lost = True
+            yield from self._copy_aside(damage.path, start, scan.end)
+        self.operations.append(Truncate(damage.path, start))
+        return False
+
+    def _copy_aside(self, path: str, start: int, end: int) -> Steps:
+        volume = self._volume
+        target = damaged_path(path, volume.env.wall_ms())
+        log.warning("%s: the bytes from %d on are set aside as %s", path, start, target)
+        for position in range(start, end, CHUNK):
+            data = yield volume.read(path, position, CHUNK)
+            yield volume.submit(Write(target, position - start, [data]))
+        yield volume.flush(target)
+
+    def drop(self, number: int) -> None:
+        """End the log before the segment ``number``. The segments from there on are set aside."""
+        for segment in self._segments[number:]:
+            self.operations += [Remove(path_of(segment.folder, segment.base, x)) for x in (INDEX, TIME_INDEX, ABORTED)]
+            if self._volume.disk.size(segment.path):
+                self.lost = True
+                target = damaged_path(segment.path, self._volume.env.wall_ms())
+                log.warning("%s does not continue the log, and is set aside as %s", segment.path, target)
+                self.operations.append(Rename(segment.path, target))
+            else:
+                self.operations.append(Remove(segment.path))
+        del self._segments[number:]
+
+
+def _has_blank_sector(data: bytes, position: int) -> bool:
+    """Whether the bytes at ``position`` hold only zeros in a sector, or in the rest of their first sector."""
+    first = _SECTOR - position % _SECTOR
+    sectors = [data[:first], *(data[at : at + _SECTOR] for at in range(first, len(data) - _SECTOR + 1, _SECTOR))]
+    return any(not sector.strip(b"\0") for sector in sectors)
