@@ -82,9 +82,14 @@ class Client:
 
 
 class Nodes:
-    """A cluster of combined nodes, numbered from 1. ``values``: settings by Kafka's names."""
+    """A cluster of combined nodes, numbered from 1. ``values``: settings by Kafka's names.
 
-    def __init__(self, count: int = 1, seed: int = 1, log_dirs: Sequence[str] = ("data",), **values: Any) -> None:
+    ``brokers``: so many further nodes are brokers only.
+    """
+
+    def __init__(
+        self, count: int = 1, seed: int = 1, log_dirs: Sequence[str] = ("data",), brokers: int = 0, **values: Any
+    ) -> None:
         self.seed = seed
         self.log_dirs = log_dirs
         self.scheduler = Scheduler()
@@ -104,7 +109,7 @@ class Nodes:
         self._disks: dict[int, list[VirtualDisk]] = {}
         self._client = Machine("client", "10.0.1.1", self.scheduler, self.network, Stream(seed, "client"), self)
         self.client_env = self._client.start(Random(seed))
-        for node in range(1, count + 1):
+        for node in range(1, count + brokers + 1):
             self.machines[node] = Machine(
                 f"n{node}", self.address(node), self.scheduler, self.network, Stream(seed, f"machine {node}"), self
             )
@@ -121,7 +126,7 @@ class Nodes:
         return ServerConfig(
             node,
             listeners=[Listener("PLAINTEXT", host, PORT, advertised=(host, PORT))],
-            controller_listeners=[Listener("CONTROLLER", host, CONTROLLER_PORT)],
+            controller_listeners=[Listener("CONTROLLER", host, CONTROLLER_PORT)] if node <= self._count else (),
             voters={number: (self.address(number), CONTROLLER_PORT) for number in range(1, self._count + 1)},
             log_dirs=self.log_dirs,
             rack=f"rack{node}",
@@ -144,10 +149,14 @@ class Nodes:
         )
         life.start()
 
+    def files(self, node: int, folder: str = "data") -> VirtualFiles:
+        """The content of a folder that the node opens as a disk."""
+        if (node, folder) not in self._files:
+            self._files[node, folder] = VirtualFiles(Stream(self.seed, f"files {node} {folder}"), folder)
+        return self._files[node, folder]
+
     def _disk(self, node: int, env: SimulatedEnvironment, folder: str) -> LogDisk:
-        files = self._files.get((node, folder))
-        if files is None:
-            files = self._files[node, folder] = VirtualFiles(Stream(self.seed, f"files {node} {folder}"), folder)
+        files = self.files(node, folder)
         disks = self._disks.setdefault(node, [])
         disk = VirtualDisk(self.scheduler, Stream(self.seed, f"disk {node} {len(disks)}"), files, MILLISECOND)
         disks.append(disk)
