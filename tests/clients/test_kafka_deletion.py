@@ -26,7 +26,6 @@ QUICK = {
     "replica.high.watermark.checkpoint.interval.ms": "100",
     "auto.create.topics.enable": "false",
 }
-DAY_MS = 86_400_000
 
 
 def configure(node: Node, settings: dict[str, object]) -> None:
@@ -85,13 +84,10 @@ def read(cluster: Cluster, topic: str) -> list[bytes | None]:
         consumer.close()
 
 
-def set_retention(cluster: Cluster, topic: str, milliseconds: int) -> None:
-    entry = ConfigEntry("retention.ms", str(milliseconds), incremental_operation=AlterConfigOpType.SET)
-    admin = AdminClient(client(cluster))
-    for future in admin.incremental_alter_configs(
-        [ConfigResource("topic", topic, incremental_configs=[entry])]
-    ).values():
-        future.result()
+def alter(admin: AdminClient, topic: str, name: str, value: str) -> None:
+    entry = ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET)
+    (future,) = admin.incremental_alter_configs([ConfigResource("topic", topic, incremental_configs=[entry])]).values()
+    future.result()
 
 
 def start(cluster: Cluster, *nodes: Node) -> None:
@@ -230,30 +226,32 @@ def write_fails(node: Node) -> bool:
 
 @pytest.fixture
 def three(tmp_path: Path) -> Iterator[Cluster]:
-    with Cluster(OURS, tmp_path, 3, {**QUICK, "min.insync.replicas": "2"}) as cluster:
+    settings = {**QUICK, "min.insync.replicas": "2", "metadata.log.max.record.bytes.between.snapshots": "30000"}
+    with Cluster(OURS, tmp_path, 3, settings) as cluster:
         yield cluster
 
 
-def test_a_broker_that_missed_a_raise_of_retention_keeps_the_records(three: Cluster) -> None:
-    """Node 3 has the short retention in its file, and the topic's own setting comes while the node is down."""
+def test_a_node_without_a_quorum_does_not_apply_the_retention_of_its_snapshot(three: Cluster) -> None:
     node = three.node(3)
-    create(three, "kept", [3, 1, 2])
-    create(three, "expired", [3, 1, 2])
-    node.stop()
-    set_retention(three, "kept", DAY_MS)
-    for other in three.nodes[:2]:
-        other.stop()
-    configure(node, {"log.retention.ms": 1000})
+    admin = AdminClient(client(three))
+    topic = NewTopic("kept", 1, replica_assignment=[[3, 1, 2]], config={"retention.ms": "1000"})
+    admin.create_topics([topic])["kept"].result()
+    alter(admin, "kept", "leader.replication.throttled.replicas", "0:111111111," * 2600 + "0:1")
+    wait_until(lambda: any((node.folder / "metadata").rglob("*snap*")), TIMEOUT, "that large change causes a snapshot")
+    alter(admin, "kept", "retention.ms", "-1")
+    write(three, "kept")
+    for each in three.nodes:
+        each.stop()
     checkpoint = node.folder / "data" / "replication-offset-checkpoint"
     before = checkpoint.stat().st_mtime_ns
     node.start()
     # the first pass of retention is due before the first checkpoint
     wait_until(lambda: checkpoint.stat().st_mtime_ns != before, TIMEOUT, "a checkpoint is written")
-    assert has_records(node.folder / "data" / "expired-0")
+    assert has_records(node.folder / "data" / "kept-0")
     start(three, *three.nodes[:2])
-    wait_until(lambda: "expired-0: 1 segments are deleted" in node.log(), TIMEOUT, "retention runs with a quorum")
-    assert "kept-0: 1 segments are deleted" not in node.log()
     assert read(three, "kept") == RECORDS
+    alter(admin, "kept", "retention.ms", "1000")
+    wait_until(lambda: "kept-0: 1 segments are deleted" in node.log(), TIMEOUT, "retention runs with a quorum")
 
 
 def test_logs_are_deleted_on_evidence_and_set_aside_without(three: Cluster) -> None:
@@ -284,3 +282,17 @@ def test_logs_are_deleted_on_evidence_and_set_aside_without(three: Cluster) -> N
     wait_until(lambda: not names(data, "deleted-later"), TIMEOUT, "the replayed deletion is carried out")
     for reason in ("is missing or damaged", "has the topic id", "does not assign the partition to this broker"):
         assert reason in node.log()
+
+
+def test_a_replica_whose_folder_is_gone_does_not_empty_the_others(three: Cluster) -> None:
+    """Node 1 is eligible and the preferred leader, and it starts first."""
+    node = three.node(1)
+    create(three, "orders", [1, 2])
+    three.node(2).stop()
+    node.stop()
+    corruption.delete(node.folder / "data" / "orders-0")
+    start(three, node)
+    wait_until(lambda: "orders-0: no log directory has" in node.log(), TIMEOUT, "the loss is reported")
+    start(three, three.node(2))
+    wait_until(lambda: len(state(node, "orders")["isr_nodes"]) == 2, TIMEOUT, "the replica is in sync")
+    assert read(three, "orders") == RECORDS

@@ -1,5 +1,6 @@
 """Deleting needs evidence (docs/kafka.md), with whole nodes in virtual time."""
 
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -7,15 +8,17 @@ from tests.support.kafkanodes import Client, Nodes
 from tests.unit.kafka.asking import batch, create, fetch, leader_of, produce, values
 
 from quorate.errors import UsageError
+from quorate.kafka.controller import member
 from quorate.kafka.controller.image import BROKER, TOPIC
-from quorate.kafka.controller.member import FOLDER
 from quorate.kafka.log import PartitionLog
+from quorate.kafka.log.loading import pack_topic_id
 from quorate.kafka.log.names import METADATA_OFFSET
 from quorate.kafka.protocol import Api, ErrorCode
 from quorate.kafka.protocol.batches import Record, build
 from quorate.kafka.replication.state import PartitionState
+from quorate.storage.disk import Write
 
-METADATA = f"data/{FOLDER}"
+METADATA = f"data/{member.FOLDER}"
 QUICK: dict[str, Any] = {
     "log_initial_task_delay_ms": 500,
     "log_retention_check_interval_ms": 500,
@@ -142,9 +145,9 @@ def test_settings_that_still_hold_are_applied_when_the_quorum_is_back(change: st
     nodes.until(lambda: log_of(nodes, node).size < size)
 
 
-def test_a_restarted_broker_does_not_apply_the_settings_that_it_replays() -> None:
+def test_a_restarted_broker_does_not_apply_the_settings_of_its_snapshot() -> None:
     """The node's own copy of the metadata has only the short retention. Its records are old enough by now."""
-    nodes = cluster()
+    nodes = cluster(metadata_log_max_record_bytes_between_snapshots=1)
     topic(nodes, [3, 1], configs={"retention.ms": "20000"})
     nodes.stop(3)
     alter(nodes, TOPIC, "t", "retention.ms", "-1")
@@ -152,6 +155,7 @@ def test_a_restarted_broker_does_not_apply_the_settings_that_it_replays() -> Non
     isolate(nodes, 3)
     nodes.start(3)
     nodes.go(10)
+    assert nodes.nodes[3].metadata.image.config(TOPIC, "t")["retention.ms"] == "20000"
     nodes.network.heal()
     restart(nodes)
     assert log_of(nodes, 3).start_offset == 0
@@ -238,6 +242,87 @@ def test_the_only_controller_refuses_to_start_without_its_metadata() -> None:
     nodes.files(1, METADATA).wipe()
     with pytest.raises(UsageError, match="data holds partitions, but the only controller finds no metadata"):
         nodes.start(1)
+
+
+# ---- lost logs
+
+
+def remove_folder(nodes: Nodes) -> None:
+    nodes.files(2, "two").discard("t-0")
+
+
+def remove_topic_id(nodes: Nodes) -> None:
+    nodes.files(2, "two").remove("t-0/partition.metadata")
+
+
+def change_topic_id(nodes: Nodes) -> None:
+    nodes.files(2, "two").carry_out(Write("t-0/partition.metadata", 0, [pack_topic_id(b"another topic id")]))
+
+
+def remove_directory(nodes: Nodes) -> None:
+    nodes.log_dirs = ("one",)
+
+
+def replace_disk(nodes: Nodes) -> None:
+    nodes.files(2, "two").wipe()
+
+
+LOSSES = [remove_folder, remove_topic_id, change_topic_id, remove_directory, replace_disk]
+
+
+def with_a_lost_log(lose: Callable[[Nodes], None], replicas: list[int], min_isr: int) -> Nodes:
+    """Broker 2 led ``t``, stopped last, lost that log, and has started first. Node 1 is the controller."""
+    nodes = cluster(1, brokers=2, log_dirs=("one", "two"), min_insync_replicas=min_isr)
+    topic(nodes, replicas, "a")
+    topic(nodes, replicas)
+    nodes.stop(3)
+    nodes.stop(2)
+    lose(nodes)
+    # a start without a controller must not make the broker forget the loss
+    isolate(nodes, 2)
+    nodes.start(2)
+    nodes.go(6)
+    nodes.stop(2)
+    nodes.network.heal()
+    restart(nodes, 2)
+    nodes.log_dirs = ("one", "two")
+    restart(nodes, 3)
+    return nodes
+
+
+@pytest.mark.parametrize("lose", LOSSES)
+def test_a_replica_whose_log_is_lost_fetches_it_from_an_eligible_one(lose: Callable[[Nodes], None]) -> None:
+    nodes = with_a_lost_log(lose, [2, 3], min_isr=2)
+    assert (state(nodes).leader, sorted(state(nodes).isr)) == (3, [2, 3])
+    assert records(nodes) == RECORDS
+    assert log_of(nodes, 2).end_offset == len(RECORDS)
+
+
+@pytest.mark.parametrize("lose", LOSSES)
+def test_a_last_leader_whose_log_is_lost_does_not_empty_the_other_replicas(lose: Callable[[Nodes], None]) -> None:
+    nodes = with_a_lost_log(lose, [2, 3], min_isr=1)
+    assert (state(nodes).leader, log_of(nodes, 3).end_offset) == (-1, len(RECORDS))
+    wanted = [{"topic": "t", "partitions": [0]}]
+    Client(nodes, 1).ask(Api.ELECT_LEADERS, 2, election_type=1, topic_partitions=wanted, timeout_ms=1000)
+    nodes.until(lambda: len(state(nodes).isr) == 2)
+    assert records(nodes) == RECORDS
+
+
+def test_a_last_leader_leads_again_when_its_folder_is_restored() -> None:
+    nodes = with_a_lost_log(remove_topic_id, [2, 3], min_isr=1)
+    nodes.stop(2)
+    files = nodes.files(2, "two")
+    (stray,) = [name for name in files.list("") if name.endswith("-stray")]
+    files.rename(stray, "t-0")
+    files.carry_out(Write("t-0/partition.metadata", 0, [pack_topic_id(log_of(nodes, 3).topic_id)]))
+    restart(nodes, 2)
+    assert (state(nodes).leader, records(nodes)) == (2, RECORDS)
+
+
+@pytest.mark.parametrize("lose", [remove_folder, replace_disk])
+def test_the_only_replica_begins_again_when_its_log_is_lost(lose: Callable[[Nodes], None]) -> None:
+    nodes = with_a_lost_log(lose, [2], min_isr=1)
+    assert produce(Client(nodes, 2), "t", batch("new"))["base_offset"] == 0
 
 
 # ---- failed log directories

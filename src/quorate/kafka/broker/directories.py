@@ -48,6 +48,8 @@ class Directories:
         """Where replicas shall be that this broker does not have yet: a reassignment names their directories before they are made."""
         self.deleted_topics: set[bytes] = set()
         """Ids of topics whose deletion this process has seen in the metadata, until their logs are deleted."""
+        self.lost: set[Key] = set()
+        """Replicas whose log is lost, and that wait until they may begin an empty one."""
         self._untold: dict[Key, bytes] = {}
         """Directory ids that the controllers do not know yet."""
         self._telling = False
@@ -64,15 +66,18 @@ class Directories:
 
         The id of a directory that failed before its ``meta.properties`` was read is unknown, so any unknown id counts.
         """
-        assigned, online = state.directory_of(self._replicas.broker), self.online()
-        known = (MIGRATING, UNASSIGNED, LOST, *(each.identity.directory_id for each in online))
-        return len(online) < len(self.all) and assigned not in known
+        return any(each.offline for each in self.all) and not self._is_ours(state.directory_of(self._replicas.broker))
+
+    def _is_ours(self, directory: bytes) -> bool:
+        """Whether the id is that of a directory that is online, or stands for no directory."""
+        return directory in (MIGRATING, UNASSIGNED, LOST, *(each.identity.directory_id for each in self.online()))
 
     def open(self, topic: str, partition: int, topic_id: bytes, state: PartitionState) -> PartitionLog:
         """The partition's log, a new one if there is none. Other logs of that name are deleted or set aside.
 
         Raises:
             KafkaError: KAFKA_STORAGE_ERROR if the replica is in a failed directory. An empty log must not replace it.
+                REPLICA_NOT_AVAILABLE if its log is lost, and an empty one could still become the leader's.
         """
         key = (topic, partition)
         self.discard(key, keep=topic_id)
@@ -86,12 +91,50 @@ class Directories:
         for shorter in found[:-1]:
             reason = "another log directory has a copy that is at least as long, as after an interrupted move"
             shorter.set_aside(shorter.logs[key], reason)
+        if not found:
+            self._check_lost(key, state)
+        self._forget_loss(key)
         if found:
             return found[-1].logs[key]
         directory = self.wanted.pop(key, None)
         if directory is None or directory.offline:
             directory = min(self.online(), key=lambda each: len(each.logs))
         return directory.create(topic, partition, topic_id)
+
+    def _check_lost(self, key: Key, state: PartitionState) -> None:
+        """The broker has no log of the partition. Raises KafkaError unless it may begin an empty one now.
+
+        If the log was lost, the controllers may still count on its records: they would elect this replica, and the
+        others would truncate to it. So the broker first assigns the replica to the directory LOST, which takes it out
+        of the ISR and the eligible set. It then waits for another leader, unless no other replica has a log either.
+        """
+        broker, brokers = self._replicas.broker, self._replicas.image.brokers
+        assigned = state.directory_of(broker)
+        if self._is_ours(assigned) and assigned != LOST and not any(key in each.missing for each in self.all):
+            return
+        if key not in self.lost:
+            self.lost.add(key)
+            log.warning("%s-%d: no log directory has this replica's log; it must be fetched from a leader", *key)
+        self._report(key, LOST, state)
+        if assigned != LOST:
+            raise KafkaError(ErrorCode.REPLICA_NOT_AVAILABLE, "the controllers do not know yet that its log is lost")
+        if state.leader >= 0:
+            return
+        others = [replica for replica in state.replicas if replica != broker and replica in brokers]
+        if any(state.directory_of(other) != LOST or other in (*state.isr, *state.last_known_elr) for other in others):
+            if broker in (*state.isr, *state.last_known_elr):
+                log.error(
+                    "%s-%d has no leader, because this broker led it last and has lost its log. Restore the folder, or"
+                    " let another replica lead with an unclean election (kafka-leader-election)",
+                    *key,
+                )
+            raise KafkaError(ErrorCode.REPLICA_NOT_AVAILABLE, "its log is lost, and the partition has no leader")
+        log.error("%s-%d begins again with an empty log, because no replica has its records", *key)
+
+    def _forget_loss(self, key: Key) -> None:
+        self.lost.discard(key)
+        for each in self.all:
+            each.forget_missing(key)
 
     def discard(self, key: Key, keep: bytes | None = None) -> None:
         """Give up the logs of this name, except those whose topic id is ``keep``.
@@ -115,6 +158,8 @@ class Directories:
                 each.set_aside(found, f"its {METADATA} has the topic id {ids}")
             else:
                 each.set_aside(found, "the cluster's metadata does not assign the partition to this broker")
+        if keep is None:
+            self._forget_loss(key)
 
     def delete(self, found: PartitionLog) -> None:
         """Delete a replica that this process served, and its copy if it moves: the metadata has taken it away."""

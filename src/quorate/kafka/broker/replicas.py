@@ -132,6 +132,7 @@ class Replicas:
             due.update(dict.fromkeys((name, number) for number in sorted(numbers)))
         if delta.brokers:
             due.update(dict.fromkeys(key for key, replica in self.all.items() if replica.partition.leading))
+            due.update(dict.fromkeys(sorted(self.places.lost)))
         self._go_on()
         for type_, name in delta.configs:
             self._settings_changed(name if type_ == TOPIC else None)
@@ -158,7 +159,7 @@ class Replicas:
         """The image is another one: compare everything."""
         self.traffic.keep(image.topics)
         for directory in self.places.all:
-            self._due.update(dict.fromkeys(directory.logs))
+            self._due.update(dict.fromkeys((*directory.logs, *directory.missing)))
         for topic in image.topics.values():
             self._due.update(dict.fromkeys((topic.name, number) for number in range(len(topic.partitions))))
         self._go_on()
@@ -236,7 +237,7 @@ class Replicas:
             try:
                 replica = self._open(topic, number, attached)
             except KafkaError as error:
-                # the failure of the directory was logged once, and this repeats at each change of the partition
+                # the cause was logged already, and this repeats at each change of the partition
                 log.info("%s-%d has no replica here: %s", topic.name, number, error)
                 return
         self._become(replica, state)

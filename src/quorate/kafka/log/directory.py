@@ -80,6 +80,11 @@ class LogDirectory:
         self.identity = identity
         self.logs: dict[tuple[str, int], PartitionLog] = {}
         """By topic and partition."""
+        self.missing: Offsets = {}
+        """Partitions that had records here and whose logs are gone or set aside, with their high watermarks.
+
+        They stay in the checkpoint until ``forget_missing``, so that another restart does not hide the loss.
+        """
         self.broker_epoch = -1
         """Of the clean stop that ended the life before this one, -1 after any other end."""
         self.metadata_offset = -1
@@ -101,6 +106,8 @@ class LogDirectory:
         self.scrubber = Scrubber(self._volume, self.logs, schedule.scrub_rate)
         self._deleted: list[tuple[PartitionLog, str]] = []
         """Logs that were deleted or set aside in this turn of the loop, with the new names of their folders."""
+        self._outdated = False
+        """The checkpoints name logs that ``forget_missing`` has dropped in this turn of the loop."""
         self._opening: Run | None = None
         self._opened = False
 
@@ -158,6 +165,8 @@ class LogDirectory:
             self._read_offsets(name) for name in (RECOVERY_POINTS, START_OFFSETS, HIGH_WATERMARKS, CLEANED_OFFSETS)
         )
         self.metadata_offset = self._read_offsets(METADATA_OFFSET).get(_METADATA_PARTITION, -1)
+        present = set(map(parse_folder, names))
+        self.missing = {key: offset for key, offset in high_watermarks.items() if offset > 0 and key not in present}
         lowered = False
         for name in names:
             key = parse_folder(name)
@@ -244,10 +253,18 @@ class LogDirectory:
         """The log is gone at once. Its folder is renamed to ``TOPIC-N.ID-stray``, as Kafka does, and is kept."""
         name = self._retire(partition, STRAY)
         if name and not self.offline:
+            if partition.end_offset > 0:
+                self.missing[partition.topic, partition.partition] = partition.end_offset
             log.warning(
                 "%s (offsets %d to %d) is set aside as %s: %s",
                 *(partition.folder, partition.start_offset, partition.end_offset, name, reason),
             )
+
+    def forget_missing(self, key: tuple[str, int]) -> None:
+        """The loss of the partition's log was dealt with. A new log of that name must not get the old checkpoint."""
+        if self.missing.pop(key, None) is not None and not self._outdated:
+            self._outdated = True
+            self._env.call_soon(self._delete)
 
     def _retire(self, partition: PartitionLog, ending: str) -> str:
         """Returns the new name of the log's folder; empty if the log is not in this directory."""
@@ -266,7 +283,8 @@ class LogDirectory:
         """Checkpoints forget the deleted logs before others of the same name can be made: they would be taken for the old ones."""
         deleted, self._deleted = self._deleted, []
         volume = self._volume
-        if volume.error is not None or not deleted:
+        outdated, self._outdated = self._outdated, False
+        if volume.error is not None or not (deleted or outdated):
             return
         operations = self._checkpoint_first()
         for partition, name in deleted:
@@ -290,8 +308,11 @@ class LogDirectory:
             if flush_ms < FOREVER and now - partition.flushed_at >= flush_ms * MILLISECOND:
                 partition.flushed_at = now
                 partition.flush_written()
-        self._high_watermarks.save(self._pack("high_watermark"))
+        self._high_watermarks.save(self._pack_high_watermarks())
         self._metadata_offset.save(self._pack_metadata_offset())
+
+    def _pack_high_watermarks(self) -> bytes:
+        return pack_offsets(self.missing | {key: partition.high_watermark for key, partition in self.logs.items()})
 
     def _pack_metadata_offset(self) -> bytes:
         return pack_offsets({_METADATA_PARTITION: self.metadata_offset})
@@ -305,7 +326,7 @@ class LogDirectory:
     def _checkpoint_first(self) -> list[Operation]:
         return first(
             [
-                self._high_watermarks.overtake(self._pack("high_watermark")),
+                self._high_watermarks.overtake(self._pack_high_watermarks()),
                 self._recovery_points.overtake(self._pack("recovery_point")),
                 self._start_offsets.overtake(self._pack("start_offset")),
                 self._cleaned_offsets.overtake(self._pack_cleaned()),
