@@ -278,12 +278,13 @@ def with_a_lost_log(lose: Callable[[Nodes], None], replicas: list[int], min_isr:
     nodes.stop(3)
     nodes.stop(2)
     lose(nodes)
-    # a start without a controller must not make the broker forget the loss
-    isolate(nodes, 2)
-    nodes.start(2)
-    nodes.go(6)
-    nodes.stop(2)
-    nodes.network.heal()
+    if min_isr == 1:
+        # A start without a controller must not hide the loss. The broker stays the last leader.
+        isolate(nodes, 2)
+        nodes.start(2)
+        nodes.go(6)
+        nodes.stop(2)
+        nodes.network.heal()
     restart(nodes, 2)
     nodes.log_dirs = ("one", "two")
     restart(nodes, 3)

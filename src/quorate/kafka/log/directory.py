@@ -81,7 +81,7 @@ class LogDirectory:
         self.logs: dict[tuple[str, int], PartitionLog] = {}
         """By topic and partition."""
         self.missing: Offsets = {}
-        """Partitions that had records here and whose logs are gone or set aside, with their high watermarks.
+        """Partitions that had committed records here and whose logs are gone or set aside, with their high watermarks.
 
         They stay in the checkpoint until ``forget_missing``, so that another restart does not hide the loss.
         """
@@ -253,8 +253,8 @@ class LogDirectory:
         """The log is gone at once. Its folder is renamed to ``TOPIC-N.ID-stray``, as Kafka does, and is kept."""
         name = self._retire(partition, STRAY)
         if name and not self.offline:
-            if partition.end_offset > 0:
-                self.missing[partition.topic, partition.partition] = partition.end_offset
+            if partition.high_watermark > 0:
+                self.missing[partition.topic, partition.partition] = partition.high_watermark
             log.warning(
                 "%s (offsets %d to %d) is set aside as %s: %s",
                 *(partition.folder, partition.start_offset, partition.end_offset, name, reason),
