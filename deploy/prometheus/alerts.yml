@@ -11,6 +11,12 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $labels.instance }} does not answer"
           action: "Look at its log. The others serve while they are a majority."
+      - alert: InternalErrors
+        expr: increase(quorate_internal_errors_total[5m]) >= 3
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $labels.instance }} has repeated internal errors"
+          action: "Requests or background jobs fail because of a bug. Its log has the tracebacks; please report them."
       - alert: FilesRunOut
         expr: process_open_fds{job=~"zookeeper|kv|sentinel|kafka"} / process_max_fds > 0.9
         for: 5m

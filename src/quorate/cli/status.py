@@ -51,7 +51,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    """Status 0 if every member serves, 1 if one does not or is unreachable."""
+    """Status 0 if every member serves, 1 if one does not, is unreachable, or has repeated internal errors."""
     if not 0 < arguments.timeout <= 3600:
         raise UsageError("the timeout must be a positive number of seconds")
     until = time.monotonic() + arguments.wait
@@ -83,7 +83,7 @@ def run(arguments: argparse.Namespace) -> int:
         if rows:
             tables.append(table([("member", "role", *service.heads), *rows]))
     sys.stdout.write("\n".join(tables))
-    return 0 if all_serve else 1
+    return 0 if all_serve and not any(member.failing for member in members) else 1
 
 
 def _given(addresses: list[str]) -> "list[_Member]":
@@ -140,9 +140,13 @@ class _Member:
     def role(self) -> str:
         return self.found[0] if self.found else ""
 
+    @property
+    def failing(self) -> str:
+        return self.service.failing(self.answers[self.service.name])
+
     def row(self) -> tuple[str, ...]:
         if self.role:
-            return self.found
+            return (f"{self.role} ({self.failing})", *self.found[1:]) if self.failing else self.found
         what = "not serving" if self.found else f"unreachable ({self.reason})"
         return (what, *["-"] * len(self.service.heads))
 

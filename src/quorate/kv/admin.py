@@ -24,7 +24,7 @@ from quorate.consensus.paxos.transfer import REQUEST
 from quorate.errors import LocalProtocolError, QuorateError, RemoteProtocolError, UsageError
 from quorate.kv.config import ADDRESSES
 from quorate.kv.service import KvService
-from quorate.runtime import jsonbodies
+from quorate.runtime import internalerrors, jsonbodies
 from quorate.runtime.environment import MILLISECOND
 from quorate.runtime.http import (
     Pending,
@@ -94,7 +94,7 @@ class Administration:
                     "members": [{"id": member.sid, **member.addresses} for member in log.members],
                 }
             )
-        return {"id": host.settings.sid, "groups": groups}
+        return {"id": host.settings.sid, "groups": groups, "internal_errors": internalerrors.repeated()}
 
     def _snapshot(self, request: Request, number: int) -> Response | Pending:
         group = self._host.groups.get(number)

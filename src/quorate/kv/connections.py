@@ -255,10 +255,16 @@ class ClientConnection:
         else:
             self.flush()
 
-    def _failed(self, id_: int) -> None:
-        """A bug of ours ends the request that met it, and nothing else. Called where its exception is handled."""
+    def _failed(self, id_: int, changes: bool = False) -> None:
+        """A bug of ours ends the request that met it, and nothing else. Called where its exception is handled.
+
+        ``changes``: the request may have taken effect, so its outcome is unknown.
+        """
         log.exception("a request failed")
-        self.answer(id_, wire.REFUSED, b"an internal error: the member's log tells more")
+        if changes:
+            self.answer(id_, wire.UNKNOWN)
+        else:
+            self.answer(id_, wire.REFUSED, b"an internal error: the member's log tells more")
 
     def flush(self) -> None:
         connection = self._connection

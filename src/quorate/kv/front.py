@@ -17,6 +17,7 @@ from quorate.kv.intents import Intent
 from quorate.kv.items import StoredItem
 from quorate.kv.service import KvService
 from quorate.kv.watches import Watch
+from quorate.runtime import internalerrors
 from quorate.runtime.addresses import is_loopback
 from quorate.runtime.backlog import Backlog
 from quorate.runtime.environment import Environment
@@ -109,7 +110,12 @@ class Front(Connections):
             }
             for service in self.shards.services
         ]
-        return {**self.describe(), "connections": len(self._connections), "shards": shards}
+        return {
+            **self.describe(),
+            "connections": len(self._connections),
+            "shards": shards,
+            "internal_errors": internalerrors.repeated(),
+        }
 
 
 class Requests(ClientConnection):
@@ -152,18 +158,23 @@ class Requests(ClientConnection):
         while requests:
             id_, op, body = requests.popleft()
             self._under_way += 1
-            if op == wire.WRITE:
-                self._write(id_, body)
-            elif op == wire.GET:
-                self._get(id_, body)
-            elif op == wire.DECISION:
-                self._decision(id_, body)
-            else:
-                self._other(id_, op, body)
-                if requests and not self._paused and self._front.arrivals.full():
-                    self._requests = requests
-                    self._front.arrivals.wait(self._go_on)
-                    return
+            try:
+                if op == wire.WRITE:
+                    self._write(id_, body)
+                elif op == wire.GET:
+                    self._get(id_, body)
+                elif op == wire.DECISION:
+                    self._decision(id_, body)
+                else:
+                    self._other(id_, op, body)
+                    if requests and not self._paused and self._front.arrivals.full():
+                        self._requests = requests
+                        self._front.arrivals.wait(self._go_on)
+                        return
+            except RemoteProtocolError:
+                raise
+            except Exception:
+                self._failed(id_, changes=op in (wire.WRITE, wire.DECISION, wire.SETTLE))
             if self._paused:
                 self._requests = requests
                 return
@@ -244,12 +255,15 @@ class Requests(ClientConnection):
             service.submit(command, answer, read)
 
     def _written(self, id_: int, result: bytes | None) -> None:
-        if result is None:
-            self.answer(id_, wire.UNKNOWN)
-        elif result[0] == LOCKED and self._version < 2:
-            self.answer(id_, wire.REFUSED, _OLD)
-        else:
-            self.answer(id_, wire.DONE, result)
+        try:
+            if result is None:
+                self.answer(id_, wire.UNKNOWN)
+            elif result[0] == LOCKED and self._version < 2:
+                self.answer(id_, wire.REFUSED, _OLD)
+            else:
+                self.answer(id_, wire.DONE, result)
+        except Exception:
+            self._failed(id_, changes=True)
 
     def _get(self, id_: int, body: bytes, decides: bool = False) -> None:
         if len(body) < wire.GET_HEAD.size:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Protocol
 from quorate.consensus.paxos.host import Host
 from quorate.kv.front import Front
 from quorate.kv.service import KvService
+from quorate.runtime import internalerrors
 from quorate.runtime.http import Request, Response, method_not_allowed
 
 if TYPE_CHECKING:
@@ -53,6 +54,7 @@ class Metrics:
         yield from self._groups()
         yield from self._store(services)
         yield _family("quorate_kv_connections", "Clients connected", "gauge", [({}, self._front.connections)])
+        yield internalerrors.metric()
         syncs = self._syncs
         yield _family("quorate_journal_segments", "Files of the journal", "gauge", [({}, self._host.journal.segments)])
         yield _family("quorate_journal_syncs", "Syncs of the journal's disk", "counter", [({}, syncs.count)])

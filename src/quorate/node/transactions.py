@@ -14,7 +14,7 @@ from contextlib import suppress
 
 from quorate.errors import QuorateError
 from quorate.node import exposure
-from quorate.runtime import loop
+from quorate.runtime import internalerrors, loop
 from quorate.runtime.browsers import Browsers
 from quorate.runtime.environment import Listener
 from quorate.runtime.http import Request, Response, json_response, method_not_allowed, not_found
@@ -97,7 +97,7 @@ class Watchman:
         if request.method != "GET":
             return method_not_allowed("GET, HEAD")
         if request.path == METRICS:
-            return Response(200, self._coordinator.metrics.exposition(), CONTENT_TYPE)
+            return Response(200, self._coordinator.metrics.exposition() + internalerrors.exposition(), CONTENT_TYPE)
         return self._health()
 
     def _health(self) -> Response:

@@ -3,8 +3,9 @@
 By default glibc gives large blocks back to the system as soon as they are freed. The next buffer then costs a page fault for each 4 KiB, and the kernel fills each page with zeros first.
 """
 
-import ctypes
 from typing import Final
+
+from quorate.runtime import syscalls
 
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
@@ -12,7 +13,5 @@ _M_MMAP_THRESHOLD: Final = -3
 
 def keep_freed(size: int) -> None:
     """Keep up to ``size`` bytes of freed memory for the next buffers; at most 64 MiB. Does nothing with another C library."""
-    mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
-    if mallopt is not None:
-        mallopt(_M_MMAP_THRESHOLD, size // 2)
-        mallopt(_M_TRIM_THRESHOLD, size)
+    syscalls.tune_allocator(_M_MMAP_THRESHOLD, size // 2)
+    syscalls.tune_allocator(_M_TRIM_THRESHOLD, size)

@@ -177,7 +177,7 @@ class HttpConnection:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        pending, self._pending = self._pending, None
+        pending = self._end_pending()
         if pending is not None:
             pending.cancel()
 
@@ -326,10 +326,18 @@ class HttpConnection:
             self._answer(answer)
             return
         self._pending = answer
+        if request.argument("index") is None:
+            self._server.waiting[answer] = None
         answer.attach(self._answer_later)
 
+    def _end_pending(self) -> Pending | None:
+        pending, self._pending = self._pending, None
+        if pending is not None:
+            self._server.waiting.pop(pending, None)
+        return pending
+
     def _answer_later(self, response: Response) -> None:
-        self._pending = None
+        self._end_pending()
         connection = self._connection
         if connection is None or self._over:
             return

@@ -8,13 +8,16 @@ All connections share one budget for requests that are not handled yet. When it 
 reading instead would let a few clients that never finish keep all others waiting.
 """
 
+from functools import partial
+
 from quorate.runtime.admission import Shares
 from quorate.runtime.arrivals import Arrivals
 from quorate.runtime.backlog import Backlog
 from quorate.runtime.environment import MILLISECOND, Environment
 from quorate.runtime.heads import Heads
-from quorate.runtime.http import Larger, Router, http_date
+from quorate.runtime.http import Larger, Pending, Router, error_response, http_date
 from quorate.runtime.httpconnection import HttpConnection
+from quorate.runtime.internalerrors import Watchdog
 
 MAX_BODY_BYTES = 1 << 20
 MAX_UNHANDLED_BYTES = 64 << 20
@@ -36,6 +39,7 @@ class HttpServer:
         "_second",
         "_unhandled",
         "_unhandled_bytes",
+        "_watchdog",
         "arrivals",
         "backlog",
         "connections",
@@ -47,6 +51,7 @@ class HttpServer:
         "max_connections",
         "router",
         "shares",
+        "waiting",
     )
 
     def __init__(
@@ -62,6 +67,9 @@ class HttpServer:
     ) -> None:
         self.environment = environment
         self.router = router
+        self.waiting: dict[Pending, None] = {}
+        """Responses that are still to come, except those of blocking queries, which end by their own timers."""
+        self._watchdog = Watchdog(environment, lambda: [partial(self._fail, pending) for pending in self.waiting])
         self.max_body = max_body
         self.larger = larger
         self.idle = idle_ms * MILLISECOND
@@ -83,6 +91,13 @@ class HttpServer:
         if wall_ms // 1000 != self._second:
             self._second, self._date = wall_ms // 1000, http_date(wall_ms)
         return self._date
+
+    def _fail(self, pending: Pending) -> None:
+        if pending in self.waiting:
+            cancelled = pending.cancelled
+            pending.respond(error_response(500))
+            if cancelled is not None:
+                cancelled()
 
     def accept(self) -> HttpConnection:
         return HttpConnection(self)

@@ -7,7 +7,6 @@ Sources: sun.security.provider.JavaKeyStore and KeyProtector (the format JKS), K
 """
 
 import hmac
-import os
 import re
 import ssl
 from base64 import b64encode
@@ -73,17 +72,15 @@ class Stores:
 
 def _load_key(context: ssl.SSLContext, pem: bytes, password: str, path: str) -> None:
     """OpenSSL takes keys from files only. This one is in memory, belongs to this process and has no name on any disk."""
-    file = os.memfd_create("key", os.MFD_CLOEXEC)
+    from quorate.runtime import syscalls  # it loads ctypes, which reading a configuration does not need
+
     try:
-        with open(file, "wb", closefd=False) as out:
-            out.write(pem)
-        context.load_cert_chain(f"/proc/self/fd/{file}", password=lambda: password)
+        with syscalls.memory_file(pem) as chain, syscalls.memory_file(pem) as key:
+            context.load_cert_chain(chain, key, lambda: password)
     except OSError as error:
         raise mistake(error, path) from None
     except ValueError:
         raise UsageError(f"{path}: the password is too long for OpenSSL") from None
-    finally:
-        os.close(file)
 
 
 def _bytes(path: str) -> bytes:

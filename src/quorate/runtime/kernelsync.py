@@ -7,12 +7,11 @@ every sync. Where it is not to be had (another system, an old kernel, a sandbox)
 
 import ctypes
 import os
-import sys
 from struct import Struct
 from typing import Final
 
-_CALLS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2), "riscv64": (0, 1, 4, 2)}
-"""Numbers of io_setup, io_destroy, io_getevents and io_submit."""
+from quorate.runtime import syscalls
+
 _IOCB: Final = Struct("<QIIHhIQQqQII")
 """struct iocb of linux/aio_abi.h: data, key, rw_flags, opcode, reqprio, fildes, buf, nbytes, offset, -, flags, resfd."""
 _EVENT: Final = Struct("<QQqq")
@@ -93,8 +92,8 @@ class KernelSync:
 
 def open_kernel_sync() -> KernelSync | None:
     """None where the system has no such thing."""
-    calls = _CALLS.get(os.uname().machine)
-    if sys.platform != "linux" or sys.byteorder != "little" or calls is None or ctypes.sizeof(ctypes.c_void_p) != 8:
+    calls = syscalls.AIO
+    if calls is None:
         return None
     eventfd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
     try:

@@ -10,7 +10,7 @@ from typing import Any
 
 import uvloop
 
-from quorate.runtime import descriptors
+from quorate.runtime import descriptors, internalerrors, syscalls
 from quorate.runtime.network import AsyncioEnvironment
 from quorate.runtime.notify import FAULTS, ServiceManager
 
@@ -35,6 +35,8 @@ def run(main: Callable[[AsyncioEnvironment], Stopper], stop_timeout_s: float = S
     second signal, or a stop that takes longer than ``stop_timeout_s``, ends at once with status 1.
     """
     descriptors.raise_limit()
+    if missing := syscalls.missing():
+        _log.info("this Python or this system lacks %s; fallbacks are in use", ", ".join(missing))
     gc.set_threshold(*_COLLECT)
     loop = uvloop.new_event_loop()
     loop.set_exception_handler(_log_failure)
@@ -99,7 +101,8 @@ def run(main: Callable[[AsyncioEnvironment], Stopper], stop_timeout_s: float = S
         finally:
             gc.enable()
         gc.freeze()
-        loop.run_forever()
+        with internalerrors.counted(loop.call_soon_threadsafe):
+            loop.run_forever()
     finally:
         manager.close()
         environment.close()

@@ -5,7 +5,7 @@ import os
 from collections import OrderedDict
 from typing import Final
 
-from quorate.runtime import descriptors
+from quorate.runtime import descriptors, syscalls
 
 _READ_AHEAD: Final = 1 << 16
 """The system reads files, and forgets them, in pieces of at least this size."""
@@ -40,19 +40,12 @@ class OpenFile:
     def peek(self, offset: int, length: int) -> memoryview | None:
         """All of these bytes, or None if that would mean a wait for the drive."""
         data = memoryview(bytearray(length))
-        try:
-            return data if os.preadv(self.fd, [data], offset, os.RWF_NOWAIT) == length else None
-        except OSError:  # also where the file system cannot tell
-            return None
+        return data if syscalls.read_cached(self.fd, data, offset) == length else None
 
     def in_memory(self, offset: int, length: int) -> bool:
         """Whether to read these bytes means no wait for the drive, as far as single ones of them tell."""
-        try:
-            for at in (*range(offset, offset + length, _READ_AHEAD), offset + length - 1):
-                os.preadv(self.fd, [_some_byte], at, os.RWF_NOWAIT)
-        except OSError:  # also where the file system cannot tell
-            return False
-        return True
+        probes = (*range(offset, offset + length, _READ_AHEAD), offset + length - 1)
+        return all(syscalls.read_cached(self.fd, _some_byte, at) >= 0 for at in probes)
 
 
 class OpenFiles:

@@ -7,12 +7,12 @@ data that is not in memory.
 """
 
 import asyncio
-import os
 from collections import deque
 from collections.abc import Callable
 from typing import Final
 
 from quorate.errors import StorageError
+from quorate.runtime import syscalls
 from quorate.runtime.files import DiskFile
 from quorate.storage.disk import File
 
@@ -100,10 +100,9 @@ class Sending:
             return 0
         file = part.file.file
         length = min(part.end - part.offset, _AT_ONCE)
-        try:
-            return os.sendfile(self._socket, file.fd, part.offset, length) if file.in_memory(part.offset, length) else 0
-        except OSError:  # the socket is full, or the transport will find out what is wrong with it
+        if not file.in_memory(part.offset, length):
             return 0
+        return syscalls.send_file(self._socket, file.fd, part.offset, length)
 
     def _read(self, data: bytes | StorageError) -> None:
         self._reading = False

@@ -52,6 +52,7 @@ def wrong_use(request: list[bytes]) -> ReplyError:
 
 
 SYNTAX_ERROR = ReplyError("ERR syntax error")
+INTERNAL_ERROR = ReplyError("ERR internal error, see the sentinel's log")
 NOT_AN_INTEGER = ReplyError("ERR value is not an integer or out of range")
 
 REPLIES_ON, REPLIES_SKIP, REPLIES_OFF = range(3)

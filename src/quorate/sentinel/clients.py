@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from quorate.runtime.arrivals import Arrivals
 from quorate.runtime.environment import MILLISECOND, Environment, Timer
+from quorate.runtime.internalerrors import Watchdog
 from quorate.sentinel.config import SentinelConfig
 from quorate.sentinel.connection import Client
 from quorate.sentinel.monitor import Monitor
@@ -108,6 +109,7 @@ class Clients:
         self.users = Users(config)
         self.traffic = Traffic(env.now())
         self.arrivals = Arrivals(env)
+        self._watchdog = Watchdog(env, lambda: filter(None, [client.failure() for client in self.connected.values()]))
         self.started = env.now()
         self.connected: dict[int, Client] = {}
         """By id, the oldest first."""

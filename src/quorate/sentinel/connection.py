@@ -5,13 +5,15 @@ from a client that waits for an answer or does not take what it is sent. Input, 
 subscribers are Redis's defaults (client-output-buffer-limit pubsub 32mb 8mb 60).
 """
 
+from collections.abc import Callable
+from functools import partial
 from logging import getLogger
 from typing import TYPE_CHECKING
 
 from quorate.runtime.environment import MILLISECOND, Connection, Timer
 from quorate.sentinel import commands
 from quorate.sentinel.acl import DEFAULT
-from quorate.sentinel.answers import REPLIES_ON, REPLIES_SKIP, Answer, Later, Several
+from quorate.sentinel.answers import INTERNAL_ERROR, REPLIES_ON, REPLIES_SKIP, Answer, Later, Several
 from quorate.sentinel.requests import Requests
 from quorate.sentinel.resp import ProtocolError, ReplyError, Value, encode
 
@@ -81,8 +83,8 @@ class Client:
         self._called = False
         """More requests are there, and will be run in the next turn."""
         self._reading = True
-        self._waiting = False
-        """The answer to the last request is still to come."""
+        self._waiting: Later | None = None
+        """The answer to the last request, while it is still to come."""
         self._slow = False
         """The client does not take what it is sent."""
         self._ending = False
@@ -226,7 +228,11 @@ class Client:
                     break
                 self._incomplete_since = 0
                 self.request = request
-                self._answer(commands.run(self, request))
+                try:
+                    self._answer(commands.run(self, request))
+                except Exception:
+                    log.exception("command %s of client %d failed", self.last_command, self.id)
+                    self._answer(INTERNAL_ERROR)
                 self.request = []
         except ProtocolError as error:
             log.warning("client %d, %s:%d, broke the protocol: %s", self.id, *self.address, error)
@@ -244,8 +250,8 @@ class Client:
     def _answer(self, answer: Answer) -> None:
         if isinstance(answer, Later):
             if not answer.done:
-                self._waiting = True
-                answer.then(self._late)
+                self._waiting = answer
+                answer.then(partial(self._late, answer))
                 return
             answer = answer.value
         if isinstance(answer, Several):
@@ -259,8 +265,14 @@ class Client:
         elif self.replies == REPLIES_SKIP:
             self.replies = REPLIES_ON
 
-    def _late(self, value: Value) -> None:
-        self._waiting = False
+    def failure(self) -> Callable[[], None] | None:
+        """A function that fails the command under way, if there is one, unless it has its answer by then."""
+        return None if self._waiting is None else partial(self._late, self._waiting, INTERNAL_ERROR)
+
+    def _late(self, later: Later, value: Value) -> None:
+        if later is not self._waiting:
+            return
+        self._waiting = None
         if self._connection is not None:
             self._answer(value)
             self.go_on()

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 import quorate
+from quorate.runtime import internalerrors
 from quorate.runtime.environment import MILLISECOND
 from quorate.sentinel.instances import O_DOWN, S_DOWN
 
@@ -144,6 +145,8 @@ def _sentinel(clients: "Clients") -> Lines:
         "sentinel_scripts_queue_length": 0 if scripts is None else len(scripts),
         "sentinel_simulate_failure_flags": monitor.simulate_failure_flags,
     }
+    if errors := internalerrors.repeated():
+        lines[internalerrors.METRIC] = errors
     for number, master in enumerate(monitor.masters.values()):
         status = "odown" if master.flags & O_DOWN else "sdown" if master.flags & S_DOWN else "ok"
         host = master.address.shown(clients.config.announce_hostnames)

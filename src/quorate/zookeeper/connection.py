@@ -255,6 +255,10 @@ class ClientConnection:
             except RemoteProtocolError as error:
                 log.warning("closing the connection of %s:%d: %s", *self.address, error)
                 connection.abort()
+            except Exception:
+                # a write may have been passed on: only the loss of the connection says that its outcome is unknown
+                log.exception("closing the connection of %s:%d: its request failed", *self.address)
+                connection.abort()
 
     def writing_paused(self) -> None:
         self._paused = True
@@ -455,6 +459,10 @@ class ClientConnection:
                     code = _NO_NODE
                 except RequestError as error:
                     reply, code = None, error.code
+                except RemoteProtocolError:
+                    raise
+                except Exception:
+                    reply, code = None, self._read_failed(op)
                 if reply is None:
                     out.append(_pack_reply(16, xid, tree.last_zxid, code))
                     self._out_bytes += 20
@@ -613,11 +621,20 @@ class ClientConnection:
             found = READS[op](self.server.tree, body, self)
         except RequestError as error:
             self._reply(xid, error.code, b"")
+        except RemoteProtocolError:
+            raise
+        except Exception:
+            self._reply(xid, self._read_failed(op), b"")
         else:
             self._reply(xid, _NO_NODE if found is None else 0, found or b"")
         # many may be due at once: what the client does not take must be seen before all of it is made
         if self._out_bytes >= FLUSH_BYTES:
             self.flush()
+
+    def _read_failed(self, op: int) -> int:
+        """Log the exception that is being handled. Returns the code of Apache's FinalRequestProcessor for that case."""
+        log.exception("request of type %d from %s:%d failed", op, *self.address)
+        return Code.MARSHALLING_ERROR
 
     def _count_answered(self) -> None:
         """Once per batch: its requests came together or nearly so, and the last one's latency stands for all."""

@@ -159,6 +159,10 @@ class ClientConnection:
         return bool(self._waiting)
 
     @property
+    def unanswered(self) -> list[Request]:
+        return [request for request in self._waiting if not request.answered]
+
+    @property
     def incomplete(self) -> bool:
         """A request has come in part."""
         return self._reading and self._frames.incomplete
@@ -207,9 +211,13 @@ class ClientConnection:
         self._busy = True
         try:
             rest, self._rest = self._rest, None
-            if rest is not None:
+            if rest is not None and waiting and not waiting[-1].answered:
                 first = False
-                rest()
+                running = waiting[-1]
+                try:
+                    rest()
+                except Exception:
+                    running.crashed()
             while frames and self._connection is not None and not (self._slow or self._muted_until or self._rest):
                 frame = frames[0]
                 produces = frame.startswith(_PRODUCE)
@@ -232,7 +240,12 @@ class ClientConnection:
                     header, body = error.header, len(frame)
                 request = Request(self, header, frame, body, {})
                 waiting.append(request)
-                self._server.run(request)
+                try:
+                    self._server.run(request)
+                except RemoteProtocolError:
+                    raise
+                except Exception:
+                    request.crashed()
         finally:
             self._busy = False
         self._read(not (frames or self._slow or self._muted_until or self._rest))
@@ -254,11 +267,16 @@ class ClientConnection:
             timed.total += took
             timed.recent.append(took)
             if connection is not None:
-                for part in request.reply:
-                    if isinstance(part, bytes):
-                        connection.write(part)
-                    else:
-                        connection.send_file(part.file, part.position, part.length)
+                try:
+                    for part in request.reply:
+                        if isinstance(part, bytes):
+                            connection.write(part)
+                        else:
+                            connection.send_file(part.file, part.position, part.length)
+                except Exception:
+                    log.exception("client %s on %s is dropped: a response was sent in part", self.host, self.listener)
+                    self.abort()
+                    connection = None
         if not waiting:
             self.heard_at = now
         if self._frames.whole and not self._busy:

@@ -1,14 +1,17 @@
 """All clients of this broker: who may connect, and who has been silent for too long."""
 
 from collections.abc import Callable
+from functools import partial
 from logging import getLogger
 from typing import TYPE_CHECKING
 
 from quorate.kafka.access.principals import Principals
 from quorate.kafka.broker.connection import ClientConnection
 from quorate.kafka.broker.counters import RequestTimes
+from quorate.kafka.protocol import Api, ErrorCode
 from quorate.runtime.arrivals import Arrivals
 from quorate.runtime.environment import MILLISECOND, Environment, Timer
+from quorate.runtime.internalerrors import Watchdog
 
 if TYPE_CHECKING:
     from quorate.kafka.access.authorizer import Authorizer
@@ -22,6 +25,8 @@ _HELD_MAX = 512 << 20
 REQUEST_TIME = 60_000 * MILLISECOND
 """For so long an incomplete request may bring nothing new, and a client may take nothing of its answers."""
 _LOOK = 10_000 * MILLISECOND
+_REBALANCE = 300_000 * MILLISECOND
+"""The default of max.poll.interval.ms: JoinGroup and SyncGroup may wait that long for other members."""
 
 
 class Connections:
@@ -54,6 +59,19 @@ class Connections:
         self._clients: dict[ClientConnection, None] = {}
         self._by_ip: dict[str, int] = {}
         self._timer: Timer | None = env.call_at(env.now() + _LOOK, self._look)
+        self._watchdog = Watchdog(
+            env, lambda: [partial(self._stranded, request) for client in self._clients for request in client.unanswered]
+        )
+
+    def _stranded(self, request: "Request") -> None:
+        """Fail a request that has waited since an internal error, once it cannot be waiting for a good reason."""
+        if request.hurry is not None and not request.answered:
+            request.hurry()
+        due = request.began + _REBALANCE if request.header.api in (Api.JOIN_GROUP, Api.SYNC_GROUP) else 0
+        if self.env.now() < due and not request.answered:
+            self.env.call_at(due, partial(self._stranded, request))
+        else:
+            request.fail(ErrorCode.REQUEST_TIMED_OUT)
 
     def accept(self, listener: str) -> Callable[[], ClientConnection]:
         """What ``Environment.listen`` calls for each connection on that listener."""

@@ -12,6 +12,7 @@ from quorate.kafka.broker.request import Handler, Request
 from quorate.kafka.controller.image import Image
 from quorate.kafka.protocol import Api, ErrorCode, Message, decode_request
 from quorate.kafka.protocol.apis import VERSIONS
+from quorate.runtime import internalerrors
 
 _NEWEST: Final = {Api.FETCH: 17}
 """Versions beyond it promise tiered storage."""
@@ -44,6 +45,12 @@ def _drop_repeated_partitions(message: Message) -> None:
                 each for each in dict.fromkeys(topic["partition_indexes"]) if each not in asked
             ]
             asked.update(topic["partition_indexes"])
+
+
+def _health(request: Request) -> list[Message]:
+    """The protocol has no field for a broker's health, so ``quorate status``, and no other client, gets a feature."""
+    errors = internalerrors.repeated() if request.connection.client_software[0] == "quorate-status" else 0
+    return [{"name": internalerrors.METRIC, "min_version": 0, "max_version": errors}] if errors else []
 
 
 class Dispatcher:
@@ -127,7 +134,8 @@ class Dispatcher:
                     for name, (oldest, newest) in self._features.items()
                     # a min_version of 0 breaks clients that know version 3 only
                     if oldest > 0 or version >= 4
-                ],
+                ]
+                + _health(request),
                 "finalized_features_epoch": image.features_epoch,
                 "finalized_features": [
                     {"name": name, "min_version_level": level, "max_version_level": level}

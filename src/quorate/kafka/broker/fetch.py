@@ -4,6 +4,7 @@ A fetch looks at the partitions that may have something to tell, finds their bat
 waits until a replica wakes it, or until its time is up.
 """
 
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -162,7 +163,7 @@ class Fetching:
     def cancel(self) -> None:
         """The client is gone, or asks again on another connection."""
         if not self.over:
-            self._answer()
+            self._guarded(self._answer)
 
     def late(self) -> None:
         self._late = True
@@ -191,8 +192,17 @@ class Fetching:
         self._go_on()
 
     def _go_on(self) -> None:
-        if self.over:
-            return
+        if not self.over:
+            self._guarded(self._look_further)
+
+    def _guarded(self, work: Callable[[], None]) -> None:
+        try:
+            work()
+        except Exception:
+            self._end()
+            self._request.crashed()
+
+    def _look_further(self) -> None:
         to_look = self._to_look
         left = len(to_look) - _AT_ONCE
         while to_look:

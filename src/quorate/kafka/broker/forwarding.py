@@ -72,7 +72,7 @@ _FORWARDED: Final[dict[Api, Failure]] = {
 
 
 _RESOURCES: Final = _each("responses", "resources", "resource_type", "resource_name")
-_FAILURES: Final[dict[Api, Failure]] = {
+FAILURES: Final[dict[Api, Failure]] = {
     **_FORWARDED,
     Api.DESCRIBE_ACLS: _whole,
     Api.CREATE_ACLS: _each("results", "creations"),
@@ -84,10 +84,10 @@ _FAILURES: Final[dict[Api, Failure]] = {
 
 def failure(api: Api, request: Message, error: KafkaError) -> Message:
     """The answer to a request that a controller could not carry out at all."""
-    return _FAILURES.get(api, _code)(request, {"error_code": error.code, "error_message": error.message})
+    return FAILURES.get(api, _code)(request, {"error_code": error.code, "error_message": error.message})
 
 
-def _modern(api: Api, message: Message) -> None:
+def modernize(api: Api, message: Message) -> None:
     """Say in the newest version's fields what older ones said in theirs: so the controllers are asked."""
     if api is Api.DELETE_TOPICS and message["topic_names"]:
         message["topics"] = [{"name": name} for name in message["topic_names"]]
@@ -107,7 +107,7 @@ class Forwarding:
 
     def forward(self, request: Request) -> None:
         api, message = request.header.api, request.message
-        _modern(api, message)
+        modernize(api, message)
 
         def answered(answer: Message | KafkaError) -> None:
             if isinstance(answer, KafkaError):

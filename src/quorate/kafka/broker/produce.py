@@ -218,7 +218,10 @@ class _Producing:
             result.log_start_offset = appended.log_start_offset
         self._missing -= 1
         if not self._missing:
-            self.leave()
+            try:
+                self.leave()
+            except Exception:
+                self.request.crashed()
 
     def leave(self) -> None:
         request = self.request

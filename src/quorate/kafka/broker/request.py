@@ -2,16 +2,20 @@
 
 A handler gets a :class:`Request` and answers it once, at once or later, from wherever the answer becomes known. The connection sends answers in the order of the
 requests. A handler that raises a :class:`KafkaError` before it answers is a bug: errors are part of each API's answer, in the API's own place.
+After any exception the request gets an error response (:meth:`Request.fail`).
 """
 
 from collections.abc import Callable, Sequence
+from logging import getLogger
 from typing import TYPE_CHECKING, Protocol
 
-from quorate.kafka.protocol import Message, RequestHeader, encode_response
+from quorate.kafka.protocol import ErrorCode, Message, RequestHeader, encode_response
 from quorate.storage.disk import File
 
 if TYPE_CHECKING:
     from quorate.kafka.broker.connection import ClientConnection
+
+log = getLogger(__name__)
 
 
 class FilePart(Protocol):
@@ -98,11 +102,40 @@ class Request:
 
     def answer(self, message: Message) -> None:
         """Send the answer, in the order of the requests of its connection. Fields that are missing have their defaults."""
-        if self.amendments is not None:
-            message = dict(message)
-            for change in self.amendments:
-                change(message)
-        self.send((encode_response(self.header, message),))
+        try:
+            if self.amendments is not None:
+                message = dict(message)
+                for change in self.amendments:
+                    change(message)
+            frame = encode_response(self.header, message)
+        except Exception:
+            self.crashed()
+        else:
+            self.send((frame,))
+
+    def crashed(self) -> None:
+        """Log the exception that is being handled as an internal error, and answer UNKNOWN_SERVER_ERROR."""
+        log.exception("%s version %d from %s failed", self.header.api.name, self.header.version, self.host)
+        self.fail(ErrorCode.UNKNOWN_SERVER_ERROR)
+
+    def fail(self, code: ErrorCode) -> None:
+        """Answer with an error for everything in the request, or close the connection if the API cannot say so.
+
+        Does nothing if the request has its answer. What the handler has done so far is not undone.
+        """
+        from quorate.kafka.broker.failures import error_response  # it imports this module
+
+        if self.answered:
+            return
+        try:
+            message = error_response(self.header, self.frame, self.body, code)
+            parts = () if message is None else (encode_response(self.header, message),)
+        except Exception:
+            log.exception("the error response to %s could not be made", self.header.api.name)
+            parts = ()
+        if not parts:
+            self.connection.close()
+        self.send(parts)
 
     def send(self, parts: Sequence[Part]) -> None:
         """Answer with a whole frame, its length included; no parts: the client expects no answer."""

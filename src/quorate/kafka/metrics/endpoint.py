@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.kafka.metrics import broker, controller
 from quorate.kafka.metrics.family import CONTENT_TYPE, Family, counter, gauge, lines
+from quorate.runtime import internalerrors
 from quorate.runtime.http import Pending, Request, Response, error_response, method_not_allowed, not_found
 
 if TYPE_CHECKING:
@@ -74,6 +75,7 @@ class Endpoint:
         if node.broker is not None:
             yield from broker.families(node.broker, self._idle)
         yield from controller.families(node, self._elections)
+        yield counter(f"{internalerrors.METRIC}_total", internalerrors.DESCRIPTION, internalerrors.total())
         process = self._usage()
         yield counter("process_cpu_seconds_total", "CPU time of this process", process.cpu_seconds)
         yield gauge("process_resident_memory_bytes", "Memory that it has in RAM", process.resident_bytes)

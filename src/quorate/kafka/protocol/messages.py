@@ -37,6 +37,11 @@ def _api_name(api: Api, kind: str) -> str:
     return api.name.title().replace("_", "") + kind
 
 
+def schemas_of(api: Api) -> tuple[Schema, Schema]:
+    """The schemas of the API's request and response."""
+    return schema(_api_name(api, "Request")), schema(_api_name(api, "Response"))
+
+
 def _schema(name: str, version: int) -> Schema:
     try:
         table = schema(name)

@@ -131,4 +131,6 @@ def _state(service: Service, answers: list[bytes], first: dict[str, str]) -> dic
     if status is None or not status[0]:
         return {"role": "", "state": "unreachable" if status is None else "not serving", "values": []}
     values = first | dict(zip(service.heads, status[1:], strict=True))
+    if failing := service.failing(answers[: len(service.questions)]):
+        return {"role": f"{status[0]} ({failing})", "state": "failing", "values": list(values.values())}
     return {"role": status[0], "state": "serving", "values": list(values.values())}

@@ -12,6 +12,8 @@ _METADATA = bytes((0, 0, 0, 14, 0, 3, 0, 1, 0, 0, 0, 1, 255, 255, 255, 255, 255,
 """The request Metadata, version 1, for all topics. The protocol's own modules load too much for a command that has to be quick."""
 _QUORUM = b"\0\0\0\x27\0\x37\0\0\0\0\0\1\xff\xff\0\2\x13__cluster_metadata\2\0\0\0\0\0\0\0"
 """The request DescribeQuorum, version 0."""
+_VERSIONS = b"\0\0\0\x1d\0\x12\0\3\0\0\0\1\xff\xff\0\x0fquorate-status\x021\0"
+"""The request ApiVersions, version 3. Our brokers tell a client of this name about internal errors (``dispatch``)."""
 _I16, _I32 = Struct(">h"), Struct(">i")
 
 
@@ -66,7 +68,7 @@ class _Reader:
 
 
 def _status(answers: Sequence[bytes]) -> tuple[str, ...] | None:
-    (answer,) = answers
+    answer = answers[0]
     if not _whole(answer):
         return None
     read = _Reader(answer, 2 * _I32.size)
@@ -97,13 +99,18 @@ def _status(answers: Sequence[bytes]) -> tuple[str, ...] | None:
     return role, str(controller), str(brokers), str(topics), str(partitions), str(leaderless)
 
 
+def _internal_errors(answers: Sequence[bytes]) -> int:
+    """The feature's name is followed by its minimum version, 0, and the count as its maximum version."""
+    return int.from_bytes(answers[-1].partition(b"quorate_internal_errors\0\0")[2][:2])
+
+
 def _progress(address: Address, answers: Sequence[bytes]) -> Progress:
     # a node loads Kafka's protocol only when its page shows brokers
     from quorate.kafka.protocol.apis import Api
     from quorate.kafka.protocol.messages import decode_response
 
     brokers = decode_response(Api.METADATA, 1, answers[0][4:])[1]["brokers"]
-    quorum = decode_response(Api.DESCRIBE_QUORUM, 0, answers[1][4:])[1]["topics"][0]["partitions"][0]
+    quorum = decode_response(Api.DESCRIBE_QUORUM, 0, answers[2][4:])[1]["topics"][0]["partitions"][0]
     if quorum["error_code"]:
         return Progress()
     own = [broker["node_id"] for broker in brokers if (broker["host"], broker["port"]) == address]
@@ -121,7 +128,8 @@ SERVICE = Service(
     offers={"kafka": "client"},
     page=_page,
     heads=("controller", "brokers", "topics", "partitions", "without leader"),
-    questions=(Question(_METADATA, _whole, 9092),),
+    questions=(Question(_METADATA, _whole, 9092), Question(_VERSIONS, _whole, 9092)),
     status=_status,
+    internal_errors=_internal_errors,
     measure=Measure("metadata records", _progress, (Question(_QUORUM, _whole, 9092),)),
 )

@@ -3,9 +3,20 @@
 import json
 import os
 from collections.abc import Mapping, Sequence
+from functools import partial
 from struct import Struct
 
-from quorate.node.services.table import HOST, Address, Measure, Place, Progress, Question, Service, until_the_end
+from quorate.node.services.table import (
+    HOST,
+    Address,
+    Measure,
+    Place,
+    Progress,
+    Question,
+    Service,
+    number_after,
+    until_the_end,
+)
 
 _FILE = "node.toml"
 _PATH = "/quorate/v1/status"
@@ -95,5 +106,6 @@ SERVICE = Service(
         Question(f"GET {_PATH} HTTP/1.0\r\n\r\n".encode(), until_the_end, 8500),
     ),
     status=_status,
+    internal_errors=partial(number_after, b'"internal_errors"'),
     measure=Measure("entries", _progress),
 )

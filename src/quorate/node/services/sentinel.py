@@ -6,8 +6,9 @@ What a sentinel learns is in a file of its own, which wins over the configuratio
 import os
 import re
 from collections.abc import Mapping, Sequence
+from functools import partial
 
-from quorate.node.services.table import HOST, Address, Measure, Place, Progress, Question, Service
+from quorate.node.services.table import HOST, Address, Measure, Place, Progress, Question, Service, number_after
 
 MASTER = "mymaster"
 """The name that Redis's own documentation uses."""
@@ -110,6 +111,7 @@ SERVICE = Service(
     heads=("masters", "replicas", "sentinels"),
     questions=(Question(b"INFO sentinel\r\n", whole, 26379),),
     status=_status,
+    internal_errors=partial(number_after, b"\nquorate_internal_errors:"),
     measure=Measure("epochs", _progress, (_MASTERS,)),
     timeless="sentinels keep nothing for clients that would expire",
 )

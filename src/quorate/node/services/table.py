@@ -1,5 +1,6 @@
 """What a row of the service table says."""
 
+import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
@@ -95,6 +96,19 @@ class Service(NamedTuple):
     """Why tests cannot let time pass for it, where that is so."""
     pause: float = 0.0
     """Seconds after which a member that died is started again."""
+    internal_errors: Callable[[Sequence[bytes]], int] = lambda answers: 0
+    """From the answers to ``questions``: the member's ``runtime.internalerrors.repeated()``."""
+
+    def failing(self, answers: Sequence[bytes]) -> str:
+        """What to show after the role of a member that has repeated internal errors; "" if it has none."""
+        errors = self.internal_errors(answers)
+        return f"failing: {errors} recent internal errors" if errors else ""
+
+
+def number_after(marker: bytes, answers: Sequence[bytes]) -> int:
+    """The decimal number that follows ``marker`` in one of the answers; 0 if none does."""
+    found = re.search(re.escape(marker) + rb"[ :]*(\d+)", b"".join(answers))
+    return int(found[1]) if found else 0
 
 
 def until_the_end(_: bytes) -> bool:

@@ -1,8 +1,19 @@
 """The ensemble in the service table."""
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 
-from quorate.node.services.table import HOST, Address, Measure, Place, Progress, Question, Service, until_the_end
+from quorate.node.services.table import (
+    HOST,
+    Address,
+    Measure,
+    Place,
+    Progress,
+    Question,
+    Service,
+    number_after,
+    until_the_end,
+)
 from quorate.properties import escape
 
 _FILE = "zoo.cfg"
@@ -88,5 +99,6 @@ SERVICE = Service(
     heads=("epoch", "zxid", "sessions", "watches", "latency ms (min/avg/max)"),
     questions=(Question(b"mntr", until_the_end, 2181), Question(b"srvr", until_the_end, 2181)),
     status=_status,
+    internal_errors=partial(number_after, b"\nInternal errors:"),
     measure=Measure("transactions", _progress),
 )

@@ -1,0 +1,62 @@
+"""A sitecustomize module that plants bugs in the servers of ``quorate up``. Requests that name "bug" meet them.
+
+A request that names "lost" fails in a later turn of the loop, where no code knows the request.
+"""
+
+import asyncio
+import sys
+from collections.abc import Callable
+from typing import Any
+
+
+def _raise() -> None:
+    raise RuntimeError("a planted bug")
+
+
+def planted(real: Callable[..., Any], text: Callable[..., object], lost: Any = None) -> Callable[..., Any]:
+    """``text`` picks what the request names from the arguments; ``lost`` makes the result for a lost request."""
+
+    def call(*arguments: Any) -> Any:
+        named = repr(text(*arguments))
+        if "bug" in named:
+            _raise()
+        if "lost" in named:
+            asyncio.get_running_loop().call_soon(_raise)
+            return lost and lost()
+        return real(*arguments)
+
+    return call
+
+
+def plant(command: str) -> None:
+    from quorate.runtime import internalerrors
+
+    def patch(owner: Any, name: str, text: Callable[..., object], lost: Any = None) -> None:
+        setattr(owner, name, planted(getattr(owner, name), text, lost))
+
+    vars(internalerrors)["GRACE"] //= 10
+    if command == "kafka":
+        from quorate.kafka.broker.dispatch import Dispatcher
+
+        patch(Dispatcher, "run", lambda _, request: request.frame)
+    elif command == "zookeeper":
+        from quorate.zookeeper.reads import QUICK, READS
+
+        for table in (QUICK, READS):
+            table[4] = planted(table[4], lambda _, body, __: body)
+    elif command == "sentinel":
+        from quorate.sentinel import answers, commands
+
+        patch(commands, "run", lambda _, request: request, answers.Later)
+    else:
+        from quorate.consul.router import Router
+        from quorate.kv import front
+        from quorate.runtime.http import Pending
+
+        patch(Router, "__call__", lambda _, request: request.path, Pending)
+        patch(front.Shards, "of_key", lambda _, key: key)
+
+
+if __name__ == "sitecustomize":
+    for served in {"kafka", "zookeeper", "sentinel", "serve"} & set(sys.orig_argv[3:4]):
+        plant(served)
