@@ -292,7 +292,7 @@ def test_a_replica_whose_folder_is_gone_does_not_empty_the_others(three: Cluster
     node.stop()
     corruption.delete(node.folder / "data" / "orders-0")
     start(three, node)
-    wait_until(lambda: "orders-0: no log directory has" in node.log(), TIMEOUT, "the loss is reported")
+    wait_until(lambda: "its folder is gone or set aside" in node.log(), TIMEOUT, "the loss is reported")
     start(three, three.node(2))
     wait_until(lambda: len(state(node, "orders")["isr_nodes"]) == 2, TIMEOUT, "the replica is in sync")
     assert read(three, "orders") == RECORDS

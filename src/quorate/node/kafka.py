@@ -7,6 +7,7 @@ import os
 import shutil
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 
 from quorate.errors import UnavailableError, UsageError
 from quorate.kafka.access.tokens import KeySource
@@ -120,7 +121,8 @@ class KafkaProcess:
     def _age(self, _: int) -> None:
         """Time has passed by the wall clock, which decides what is kept: look now instead of at the next interval."""
         for directory in self.node.broker.directories if self.node.broker is not None else ():
-            directory.delete_old()
+            self._env.ending.add(token := object())
+            directory.delete_old(partial(self._env.ending.discard, token))
 
     def _ready(self) -> None:
         if not self._serves:

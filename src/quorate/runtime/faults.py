@@ -28,6 +28,9 @@ from quorate.storage.disk import File
 _CLIENT: Final = 0
 """In the place of a dialled port: the other end dialled."""
 _MESSAGE_MAX: Final = 1 << 16
+_ENDING_POLL: Final = 0.005
+_ENDING_TIMEOUT: Final = 5.0
+"""Seconds. The work may need a quorum, from which the test has cut this process off."""
 
 
 class Faults:
@@ -47,6 +50,7 @@ class Faults:
         """Seconds that everything takes that comes in, and everything that goes to clients."""
         self.gates: dict[_Gate, None] = {}
         self._line = line
+        self._unacknowledged = b""
         line.setblocking(False)
         loop.add_reader(line, self._hear)
         self._hear()
@@ -63,6 +67,18 @@ class Faults:
             self._advance(state["advanced_ms"], state["elapsed_ms"])
             for gate in list(self.gates):
                 gate.changed()
+            self._unacknowledged = message
+            self._acknowledge(self.loop.time() + _ENDING_TIMEOUT)
+
+    def _acknowledge(self, deadline: float) -> None:
+        """Send the newest state back, when what was due after an advance of time has ended."""
+        ending = self._environment.ending
+        if ending and self.loop.time() < deadline:
+            self.loop.call_later(_ENDING_POLL, self._acknowledge, deadline)
+            return
+        ending.clear()
+        message, self._unacknowledged = self._unacknowledged, b""
+        if message:
             with contextlib.suppress(OSError):  # whoever asked has gone, and this process goes next
                 self._line.send(message)
 

@@ -97,6 +97,8 @@ class AsyncioEnvironment:
         """Called with nanoseconds when a test lets so much time pass (``runtime.faults``): what is remembered becomes older by as much."""
         self.advanced: list[Callable[[int], None]] = []
         """Called with the same when all members of the service have done so: what is over ends."""
+        self.ending: set[object] = set()
+        """A token for each piece of such work that ends later. The test's call returns when the set is empty."""
         self._accepting: ssl.SSLContext | None = None
         self._connecting: ssl.SSLContext | None = None
         self._plain_too = False

@@ -286,6 +286,9 @@ def with_a_lost_log(lose: Callable[[Nodes], None], replicas: list[int], min_isr:
         nodes.stop(2)
         nodes.network.heal()
     restart(nodes, 2)
+    nodes.stop(2)
+    restart(nodes, 2)
+    nodes.go(10)  # longer than a leader waits for absent replicas when it knows of no loss
     nodes.log_dirs = ("one", "two")
     restart(nodes, 3)
     return nodes
@@ -302,28 +305,15 @@ def test_a_replica_whose_log_is_lost_fetches_it_from_an_eligible_one(lose: Calla
 @pytest.mark.parametrize("lose", LOSSES)
 def test_a_last_leader_whose_log_is_lost_does_not_empty_the_other_replicas(lose: Callable[[Nodes], None]) -> None:
     nodes = with_a_lost_log(lose, [2, 3], min_isr=1)
-    assert (state(nodes).leader, log_of(nodes, 3).end_offset) == (-1, len(RECORDS))
-    wanted = [{"topic": "t", "partitions": [0]}]
-    Client(nodes, 1).ask(Api.ELECT_LEADERS, 2, election_type=1, topic_partitions=wanted, timeout_ms=1000)
-    nodes.until(lambda: len(state(nodes).isr) == 2)
+    assert (state(nodes).leader, sorted(state(nodes).isr)) == (3, [2, 3])
     assert records(nodes) == RECORDS
 
 
-def test_a_last_leader_leads_again_when_its_folder_is_restored() -> None:
-    nodes = with_a_lost_log(remove_topic_id, [2, 3], min_isr=1)
-    nodes.stop(2)
-    files = nodes.files(2, "two")
-    (stray,) = [name for name in files.list("") if name.endswith("-stray")]
-    files.rename(stray, "t-0")
-    files.carry_out(Write("t-0/partition.metadata", 0, [pack_topic_id(log_of(nodes, 3).topic_id)]))
-    restart(nodes, 2)
-    assert (state(nodes).leader, records(nodes)) == (2, RECORDS)
-
-
-@pytest.mark.parametrize("lose", [remove_folder, replace_disk])
-def test_the_only_replica_begins_again_when_its_log_is_lost(lose: Callable[[Nodes], None]) -> None:
+@pytest.mark.parametrize(("lose", "offset"), [(remove_folder, len(RECORDS)), (replace_disk, 0)])
+def test_the_only_replica_continues_when_its_log_is_lost(lose: Callable[[Nodes], None], offset: int) -> None:
+    """It does not use offsets again, if it knows them."""
     nodes = with_a_lost_log(lose, [2], min_isr=1)
-    assert produce(Client(nodes, 2), "t", batch("new"))["base_offset"] == 0
+    assert produce(Client(nodes, 2), "t", batch("new"))["base_offset"] == offset
 
 
 # ---- failed log directories

@@ -48,8 +48,6 @@ class Directories:
         """Where replicas shall be that this broker does not have yet: a reassignment names their directories before they are made."""
         self.deleted_topics: set[bytes] = set()
         """Ids of topics whose deletion this process has seen in the metadata, until their logs are deleted."""
-        self.lost: set[Key] = set()
-        """Replicas whose log is lost, and that wait until they may begin an empty one."""
         self._untold: dict[Key, bytes] = {}
         """Directory ids that the controllers do not know yet."""
         self._telling = False
@@ -77,7 +75,6 @@ class Directories:
 
         Raises:
             KafkaError: KAFKA_STORAGE_ERROR if the replica is in a failed directory. An empty log must not replace it.
-                REPLICA_NOT_AVAILABLE if its log is lost, and an empty one could still become the leader's.
         """
         key = (topic, partition)
         self.discard(key, keep=topic_id)
@@ -91,48 +88,22 @@ class Directories:
         for shorter in found[:-1]:
             reason = "another log directory has a copy that is at least as long, as after an interrupted move"
             shorter.set_aside(shorter.logs[key], reason)
-        if not found:
-            self._check_lost(key, state)
+        reached = max(each.missing.get(key, 0) for each in self.all)
         self._forget_loss(key)
         if found:
             return found[-1].logs[key]
         directory = self.wanted.pop(key, None)
         if directory is None or directory.offline:
             directory = min(self.online(), key=lambda each: len(each.logs))
-        return directory.create(topic, partition, topic_id)
-
-    def _check_lost(self, key: Key, state: PartitionState) -> None:
-        """The broker has no log of the partition. Raises KafkaError unless it may begin an empty one now.
-
-        If the log was lost, the controllers may still count on its records: they would elect this replica, and the
-        others would truncate to it. So the broker first assigns the replica to the directory LOST, which takes it out
-        of the ISR and the eligible set. It then waits for another leader, unless no other replica has a log either.
-        """
-        broker, brokers = self._replicas.broker, self._replicas.image.brokers
-        assigned = state.directory_of(broker)
-        if self._is_ours(assigned) and assigned != LOST and not any(key in each.missing for each in self.all):
-            return
-        if key not in self.lost:
-            self.lost.add(key)
-            log.warning("%s-%d: no log directory has this replica's log; it must be fetched from a leader", *key)
-        self._report(key, LOST, state)
-        if assigned != LOST:
-            raise KafkaError(ErrorCode.REPLICA_NOT_AVAILABLE, "the controllers do not know yet that its log is lost")
-        if state.leader >= 0:
-            return
-        others = [replica for replica in state.replicas if replica != broker and replica in brokers]
-        if any(state.directory_of(other) != LOST or other in (*state.isr, *state.last_known_elr) for other in others):
-            if broker in (*state.isr, *state.last_known_elr):
-                log.error(
-                    "%s-%d has no leader, because this broker led it last and has lost its log. Restore the folder, or"
-                    " let another replica lead with an unclean election (kafka-leader-election)",
-                    *key,
-                )
-            raise KafkaError(ErrorCode.REPLICA_NOT_AVAILABLE, "its log is lost, and the partition has no leader")
-        log.error("%s-%d begins again with an empty log, because no replica has its records", *key)
+        made = directory.create(topic, partition, topic_id)
+        if reached or not self._is_ours(state.directory_of(self._replicas.broker)):
+            # The controllers may still count on the lost records. The other replicas must not truncate to this log.
+            cause = "its folder is gone or set aside" if reached else "its log directory was replaced or removed"
+            made.report_incomplete(cause, reached)
+            made.save_manifest()
+        return made
 
     def _forget_loss(self, key: Key) -> None:
-        self.lost.discard(key)
         for each in self.all:
             each.forget_missing(key)
 

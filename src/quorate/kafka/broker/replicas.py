@@ -132,7 +132,6 @@ class Replicas:
             due.update(dict.fromkeys((name, number) for number in sorted(numbers)))
         if delta.brokers:
             due.update(dict.fromkeys(key for key, replica in self.all.items() if replica.partition.leading))
-            due.update(dict.fromkeys(sorted(self.places.lost)))
         self._go_on()
         for type_, name in delta.configs:
             self._settings_changed(name if type_ == TOPIC else None)
@@ -237,7 +236,7 @@ class Replicas:
             try:
                 replica = self._open(topic, number, attached)
             except KafkaError as error:
-                # the cause was logged already, and this repeats at each change of the partition
+                # the failure of the directory was logged once, and this repeats at each change of the partition
                 log.info("%s-%d has no replica here: %s", topic.name, number, error)
                 return
         self._become(replica, state)

@@ -165,7 +165,5 @@ def _assign(draft: Draft, broker: BrokerInfo, directory: bytes, topic: Topic | N
     works = directory in broker.directories
     isr = state.isr if works else tuple(replica for replica in state.isr if replica != broker.id)
     rules = draft.rules(topic, state, active=lambda id_: (works or id_ != broker.id) and draft.is_active(id_))
-    # A failed directory may come back with its records. A lost log does not, so that replica is not eligible.
-    crashed = (broker.id,) if directory == LOST else ()
-    draft.change(topic, number, state, rules, isr=isr, crashed=crashed, directories={broker.id: directory})
+    draft.change(topic, number, state, rules, isr=isr, directories={broker.id: directory})
     return ErrorCode.NONE

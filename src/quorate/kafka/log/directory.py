@@ -356,10 +356,15 @@ class LogDirectory:
             yield from self._delete_old()
             yield self._volume.sleep(self._schedule.retention)
 
-    def delete_old(self) -> None:
-        """Begin a pass of retention now, outside the schedule."""
-        if self._opened:
-            self._volume.run(self._delete_old())
+    def delete_old(self, done: Callable[[], None]) -> None:
+        """Begin a pass of retention now, outside the schedule. ``done`` is called after it, which needs a quorum."""
+
+        def work() -> Steps:
+            if self._active:
+                yield from self._delete_old()
+            done()
+
+        self._volume.run(work())
 
     def _delete_old(self) -> Steps:
         now = yield from self._confirmed_time()
