@@ -101,6 +101,7 @@ LOGGING_ALLOWED = ("consul", "zookeeper", "kv", "sentinel", "registry", "kafka")
 """Services may log (why a connection was closed, what a member became); replication cores, codecs and storage may not."""
 LOGGING_DRIVERS = (
     "consensus/driver.py",
+    "consensus/watermark.py",
     "consensus/zab/election_links.py",
     "consensus/zab/quorum_auth.py",
     "consensus/zab/quorum_links.py",

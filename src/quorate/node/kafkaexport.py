@@ -11,6 +11,7 @@ import os
 import time
 from collections.abc import Sequence
 
+from quorate.consensus import watermark
 from quorate.consensus.paxos import stopped
 from quorate.consensus.paxos.journal import GroupLog, Journal
 from quorate.errors import StorageError, UsageError
@@ -107,7 +108,7 @@ def _identities(config: ServerConfig, loop: asyncio.AbstractEventLoop) -> list[I
 
 def _read(disk: FileDisk, cluster_id: str, config: ServerConfig) -> tuple[Image, int]:
     """What this controller has accepted, and the epoch that stands for it."""
-    logs, _ = Journal(disk, folder=f"{disk.root}/").recover()
+    logs, _ = Journal(disk, folder=f"{disk.root}/").recover(watermark.read(disk, 0, f"{disk.root}/"))
     found = logs.get(GROUP, GroupLog())
     restorer = Restorer(cluster_id)
     _, members, commands = stopped.read(disk, GROUP, found, restorer, f"{disk.root}/")

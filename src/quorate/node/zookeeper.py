@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from quorate import properties
+from quorate.consensus.watermark import Watermark
 from quorate.errors import UsageError
 from quorate.node import exposure
 from quorate.node.exposure import OpenPort
@@ -33,6 +34,7 @@ from quorate.zookeeper.report import MemberReport
 from quorate.zookeeper.stats import Histogram, ServerStats
 from quorate.zookeeper.store import Store, StoreSettings
 from quorate.zookeeper.tlscfg import SecurePort
+from quorate.zookeeper.watermark import HistoryWatermark
 
 log = logging.getLogger(__name__)
 
@@ -70,7 +72,8 @@ class MemberProcess:
             log_folder=config.data_log_dir,
             data_folder=config.data_dir,
         )
-        store = Store(log_disk, data_disk, env, settings)
+        file = Watermark(env, data_disk, 0 if config.standalone else config.my_id, settings.data_folder)
+        store = Store(log_disk, data_disk, env, settings, HistoryWatermark(file, config.standalone))
         initial = _initial(config.file)
         report = MemberReport(config, initial, _properties(initial, config.file))
         self.member = ZooKeeperMember(

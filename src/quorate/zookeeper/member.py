@@ -151,6 +151,8 @@ class ZooKeeperMember(Driver):
                 recovered.current_epoch,
                 config.commit_log_count,
             )
+            if recovered.incomplete:
+                self.peer.replica.mark_incomplete()
         self.election_links: ElectionLinks | None = None
         self.quorum_links = QuorumLinks(self._ports.members, self, SnapshotParser, PACKET_MAX, config.logins.members)
         self.client_listeners: list[Listener] = []

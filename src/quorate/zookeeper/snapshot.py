@@ -512,7 +512,8 @@ def _read_tail(tree: DataTree, tail: bytes, pieces: Iterator[bytes], check: int,
     ends = [seal]
     if with_digest:
         ends.append(ends[-1] + _DIGEST.size + seal)
-    if len(tail) in (2 * seal + LONG.size, longest):
+    with_zxid = len(tail) in (2 * seal + LONG.size, longest)
+    if with_zxid:
         ends.append(ends[-1] + LONG.size + seal)
     if len(tail) != ends[-1]:
         raise CorruptionError(name, offset, f"{min(len(tail), longest + 1)} bytes behind the tree are not its seals")
@@ -522,6 +523,13 @@ def _read_tail(tree: DataTree, tail: bytes, pieces: Iterator[bytes], check: int,
         if value != expected or size != 1 or slash != b"/":
             raise CorruptionError(
                 name, offset + end - seal, f"the seal says checksum {value:#x}, the contents have {expected:#x}"
+            )
+    if with_zxid:
+        at = len(tail) - seal - LONG.size
+        last: int = LONG.unpack_from(tail, at)[0]
+        if last < tree.last_zxid:
+            raise CorruptionError(
+                name, offset + at, f"it holds the state as of zxid {last:#x}, but its name says {tree.last_zxid:#x}"
             )
     if with_digest:
         zxid, version, digest = _DIGEST.unpack_from(tail, seal)

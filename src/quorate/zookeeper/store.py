@@ -10,6 +10,7 @@ Promises:
 - Recovery finds the newest valid snapshot and every transaction after it, or raises. What it drops is a torn tail, which
   nobody was told is durable (see ``txnlog``).
 - A snapshot file under its final name is whole. It becomes visible only when the log that it covers is durable.
+- The watermark, if there is one, never claims more than is durable. Recovery reports a history that ends before it.
 - After the first error every later call ends with that error: the member must stop and recover.
 """
 
@@ -29,6 +30,7 @@ from quorate.zookeeper.snapshot import size_of, snapshot_file
 from quorate.zookeeper.snapshotwriter import TURN_BYTES, SnapshotWriter
 from quorate.zookeeper.tree import DataTree
 from quorate.zookeeper.txnlog import FOLDER, SNAPSHOT_PREFIX, TxnLog, cut_after
+from quorate.zookeeper.watermark import HistoryWatermark
 
 _log = logging.getLogger(__name__)
 
@@ -84,9 +86,12 @@ class StoreSettings:
 
 
 class Recovered:
-    """What was on disk. ``tail`` are the logged transactions after ``snapshot_zxid``: not applied, maybe not committed."""
+    """What was on disk. ``tail`` are the logged transactions after ``snapshot_zxid``: not applied, maybe not committed.
 
-    __slots__ = ("accepted_epoch", "current_epoch", "snapshot_zxid", "tail", "tree")
+    ``incomplete``: the disk has lost a part of the history, or of the epochs, that was durable (see ``watermark``).
+    """
+
+    __slots__ = ("accepted_epoch", "current_epoch", "incomplete", "snapshot_zxid", "tail", "tree")
 
     def __init__(
         self, tree: DataTree, snapshot_zxid: int, tail: list[ZabEntry], accepted_epoch: int, current_epoch: int
@@ -96,6 +101,7 @@ class Recovered:
         self.tail = tail
         self.accepted_epoch = accepted_epoch
         self.current_epoch = current_epoch
+        self.incomplete = False
 
 
 class _Job:
@@ -112,7 +118,16 @@ class _Job:
 class Store:
     """See the module's text. ``recover`` comes first."""
 
-    def __init__(self, log_disk: Disk, data_disk: Disk, env: Environment, settings: StoreSettings) -> None:
+    def __init__(
+        self,
+        log_disk: Disk,
+        data_disk: Disk,
+        env: Environment,
+        settings: StoreSettings,
+        watermark: HistoryWatermark | None = None,
+    ) -> None:
+        """Without a ``watermark`` the store knows only Apache's files, and takes a shortened log for a whole one."""
+        self._watermark = watermark
         self._log_disk = log_disk
         self._data_disk = data_disk
         self._env = env
@@ -142,6 +157,16 @@ class Store:
         found = Recovery(
             self._log_disk, self._data_disk, settings.log_folder, settings.data_folder, settings.trust_empty_snapshot
         )
+        zxid = max(found.snapshot_zxid, 0)
+        recovered = Recovered(found.tree, zxid, found.tail, found.accepted_epoch, found.current_epoch)
+        watermark = self._watermark
+        if watermark is not None:
+            watermark.recover(found, settings.log_folder)
+            recovered.incomplete = watermark.incomplete
+            if watermark.accepted_epoch > found.accepted_epoch:
+                recovered.accepted_epoch = watermark.accepted_epoch
+                repair = epoch_operations(ACCEPTED_EPOCH, watermark.accepted_epoch)
+                found.steps.append((self._data_disk, [*repair, Sync(FOLDER)]))
         self.snapshot_zxid = found.snapshot_zxid
         self._txn_log = TxnLog(self._log_disk, found.last_zxid, settings.preallocate, settings.log_size)
         self._reset_due()
@@ -149,8 +174,9 @@ class Store:
         if found.snapshot_zxid < 0:
             self.make_snapshot_due()  # the log was trusted without one, once
         self._run(lambda finished: self._steps(found.steps, finished), self._put_in_order)
-        zxid = max(found.snapshot_zxid, 0)
-        return Recovered(found.tree, zxid, found.tail, found.accepted_epoch, found.current_epoch)
+        if watermark is not None:
+            self._run(watermark.store, self._watermark_written)  # only now is the recovered history durable
+        return recovered
 
     def settle(self, done: Done) -> None:
         """Report when everything that was recovered, and whatever had to be repaired, is durable."""
@@ -164,11 +190,41 @@ class Store:
         """Give up a snapshot that is being written; what was submitted before is still carried out."""
         self._stopped = True
         self._cancel_snapshot()
+        if self._watermark is not None:
+            self._watermark.flush()
+
+    # ---- the watermark
+
+    def _recording(self, record: Callable[[HistoryWatermark], None], done: Done) -> Done:
+        """Return a callback that updates the watermark after a successful write, and then calls ``done``."""
+        watermark = self._watermark
+        if watermark is None:
+            return done
+
+        def written(error: StorageError | None) -> None:
+            if error is None:
+                record(watermark)
+            done(error)
+
+        return written
+
+    def _lower_watermark(self, zxid: int, then: Callable[[], None], finished: Done) -> None:
+        """Call ``then`` when all appends are durable and the watermark claims nothing after ``zxid``."""
+        watermark = self._watermark
+        if watermark is None:
+            self._after_flush(then, finished)
+        else:
+            self._after_flush(lambda: watermark.lower(zxid, _continuation(then, finished)), finished)
+
+    def _watermark_written(self, error: StorageError | None) -> None:
+        if self._error is None:
+            self._error = error
 
     # ---- what the member must not forget
 
     def append(self, entries: list[ZabEntry], done: Done) -> None:
         """Log ``entries``, which follow all before them."""
+        done = self._recording(lambda watermark: watermark.logged(entries, self._watermark_written), done)
         if self._exclusive or self._jobs or self._error is not None:
             self._run(lambda finished: self._txn_log.append(entries, finished), done, exclusive=False)
         else:
@@ -185,9 +241,9 @@ class Store:
                     f" {SNAPSHOT_PREFIX}.{self.snapshot_zxid:x} already holds what came after; empty the data folder to"
                     " have the member rebuilt from its peers"
                 )
-            self._after_flush(lambda: self._cut(zxid, finished), finished)
+            self._lower_watermark(zxid, lambda: self._cut(zxid, finished), finished)
 
-        self._run(start, done)
+        self._run(start, self._recording(lambda watermark: watermark.truncated(zxid, self._watermark_written), done))
 
     def _cut(self, zxid: int, finished: Done) -> None:
         """Remove the log after ``zxid``, which it must hold."""
@@ -203,10 +259,15 @@ class Store:
         self._steps([(self._log_disk, group) for group in groups], finished)
 
     def store_accepted_epoch(self, epoch: int, done: Done) -> None:
+        done = self._recording(lambda watermark: watermark.accepted(epoch, self._watermark_written), done)
         self._store_epoch(ACCEPTED_EPOCH, epoch, done)
 
     def store_current_epoch(self, epoch: int, done: Done) -> None:
-        self._store_epoch(CURRENT_EPOCH, epoch, done)
+        watermark = self._watermark
+        if watermark is None:
+            self._store_epoch(CURRENT_EPOCH, epoch, done)
+        else:
+            self._store_epoch(CURRENT_EPOCH, epoch, _continuation(lambda: watermark.entered(epoch, done), done))
 
     def _store_epoch(self, name: str, epoch: int, done: Done) -> None:
         operations = [*epoch_operations(name, epoch), Sync(FOLDER)]
@@ -222,6 +283,7 @@ class Store:
         last = entries[-1].zxid if entries else zxid
         compression = self._settings.compression
         installation = Installation(zxid, entries[0].zxid if entries else 0, compression)
+        done = self._recording(lambda watermark: watermark.installed(zxid, entries, self._watermark_written), done)
 
         def start(finished: Done) -> None:
             self._cancel_snapshot()
@@ -237,9 +299,8 @@ class Store:
             def logged(error: StorageError | None) -> None:
                 if error is None:
                     # nothing of the old log may come to the disk after the new history counts
-                    self._after_flush(
-                        lambda: self._steps([installation.commit(self._data_disk, temporary)], committed), finished
-                    )
+                    commit = installation.commit(self._data_disk, temporary)
+                    self._lower_watermark(zxid, lambda: self._steps([commit], committed), finished)
                 else:
                     finished(error)
 
@@ -416,17 +477,7 @@ class Store:
 
     def _after_flush(self, then: Callable[[], None], finished: Done) -> None:
         """Call ``then`` when all that was appended is durable and visible to reads."""
-
-        def flushed(error: StorageError | None) -> None:
-            if error is None:
-                try:
-                    then()
-                except QuorateError as problem:
-                    finished(_as_storage_error(problem))
-            else:
-                finished(error)
-
-        self._txn_log.flush(flushed)
+        self._txn_log.flush(_continuation(then, finished))
 
     def _steps(self, steps: Sequence[tuple[Disk, list[Operation]]], finished: Done, at: int = 0) -> None:
         """Make each step durable before the next is begun."""
@@ -442,6 +493,21 @@ class Store:
                 finished(error)
 
         disk.submit(operations, stepped)
+
+
+def _continuation(then: Callable[[], None], finished: Done) -> Done:
+    """Return a callback that calls ``then`` after a successful write, and passes any error to ``finished``."""
+
+    def written(error: StorageError | None) -> None:
+        if error is None:
+            try:
+                then()
+            except QuorateError as problem:
+                finished(_as_storage_error(problem))
+        else:
+            finished(error)
+
+    return written
 
 
 def _folder_size(disk: Disk) -> int:

@@ -199,6 +199,7 @@ class Store:
         self.log: list[ZabEntry] = []
         self.accepted_epoch = 0
         self.current_epoch = 0
+        self.incomplete = False
 
     def carry_out(self, write: WriteRequest) -> None:
         if isinstance(write, Append):
@@ -209,6 +210,7 @@ class Store:
             self.accepted_epoch = write.epoch
         elif isinstance(write, StoreCurrentEpoch):
             self.current_epoch = write.epoch
+            self.incomplete = False
         else:
             assert isinstance(write, InstallSnapshot)
             self.base = write.zxid
@@ -229,6 +231,8 @@ class Member:
             store.current_epoch,
             ensemble.window,
         )
+        if store.incomplete:
+            self.peer.replica.mark_incomplete()
         self.queue: list[WriteRequest] = []
         self.held = False
         self.events: list[ServiceEvent] = []

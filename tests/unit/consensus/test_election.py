@@ -255,3 +255,66 @@ def test_an_observer_counts_for_no_quorum() -> None:
     ensemble.wait(10 * SECOND)
     assert ensemble.members[1].role.state == State.LOOKING
     assert ensemble.members[4].role.state == State.LOOKING
+
+
+# ---- a member that lost a part of its history
+
+
+def after_a_loss(*lengths: int, damaged: int) -> Ensemble:
+    """Members 1 to n have logs of these lengths in epoch 1. The log of ``damaged`` was longer once."""
+    ensemble = Ensemble(range(1, len(lengths) + 1))
+    for sid, length in enumerate(lengths, 1):
+        ensemble.stores[sid].log = entries(1, 1, length)
+        ensemble.stores[sid].accepted_epoch = ensemble.stores[sid].current_epoch = 1
+    ensemble.stores[damaged].incomplete = True
+    return ensemble
+
+
+def looking(ensemble: Ensemble) -> bool:
+    return all(member.role.state == State.LOOKING for member in ensemble.members.values())
+
+
+@pytest.mark.parametrize("left", [2, 5, 6], ids=["less than the lagging member", "as much", "more"])
+def test_an_incomplete_member_forms_no_quorum_with_one_that_lags(left: int) -> None:
+    ensemble = after_a_loss(7, 5, left, damaged=3)
+    ensemble.start(3, 2)
+    ensemble.wait(10 * SECOND)
+    assert looking(ensemble)
+    ensemble.start(1)
+    ensemble.wait(5 * SECOND)
+    for member in ensemble.members.values():
+        assert member.applied == [zxid(1, n) for n in range(1, 8)]
+    # it is repaired, and votes again
+    ensemble.crash(1)
+    ensemble.wait(5 * SECOND)
+    assert ensemble.leader().sid == 3
+
+
+def test_an_incomplete_member_does_not_lead_by_an_epoch_whose_history_it_lost() -> None:
+    ensemble = after_a_loss(7, 3, damaged=2)
+    ensemble.stores[2].accepted_epoch = ensemble.stores[2].current_epoch = 2
+    ensemble.start(1, 2)
+    ensemble.wait(5 * SECOND)
+    assert ensemble.leader().sid == 1
+    assert ensemble.members[2].applied == [zxid(1, n) for n in range(1, 8)]
+
+
+def test_an_incomplete_member_joins_a_leader_that_has_a_quorum_without_it() -> None:
+    ensemble = after_a_loss(7, 5, 5, 7, 2, damaged=5)
+    ensemble.start(5, 2, 3)
+    ensemble.wait(10 * SECOND)
+    assert looking(ensemble)
+    ensemble.start(1)
+    ensemble.wait(5 * SECOND)
+    assert ensemble.members[5].applied == [zxid(1, n) for n in range(1, 8)]
+
+
+def test_members_that_are_all_incomplete_elect_the_longest_history_when_all_run() -> None:
+    ensemble = after_a_loss(7, 5, 6, damaged=1)
+    ensemble.stores[2].incomplete = ensemble.stores[3].incomplete = True
+    ensemble.start(2, 3)
+    ensemble.wait(10 * SECOND)
+    assert looking(ensemble)
+    ensemble.start(1)
+    ensemble.wait(5 * SECOND)
+    assert ensemble.leader().sid == 1

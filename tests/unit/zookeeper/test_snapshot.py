@@ -320,7 +320,10 @@ def test_files_of_other_versions() -> None:
 
 def test_digest_of_before_the_snapshot_says_nothing() -> None:
     tree = populated().tree
-    assert load(file_of(tree), f"snapshot.{tree.last_zxid + 1:x}").snapshot_digest is None
+    without_last_zxid = file_of(tree)[:-21]  # as Apache 3.6 to 3.8 write it
+    assert load(without_last_zxid, f"snapshot.{tree.last_zxid + 1:x}").snapshot_digest is None
+    with pytest.raises(CorruptionError, match=f"it holds the state as of zxid {tree.last_zxid:#x}, but its name says"):
+        load(file_of(tree), f"snapshot.{tree.last_zxid + 1:x}")
 
 
 def test_compressed_file() -> None:

@@ -24,6 +24,7 @@ from quorate.consensus.paxos.messages import Heartbeat, HeartbeatReply, Install,
 from quorate.consensus.paxos.peer import Drained, Peer
 from quorate.consensus.paxos.settings import MILLISECOND, PaxosSettings
 from quorate.consensus.replicated import ServiceFactory
+from quorate.consensus.watermark import Watermark
 from quorate.errors import CorruptionError, RemoteProtocolError, UsageError
 from quorate.runtime.environment import Environment
 from quorate.storage.disk import Disk
@@ -126,8 +127,13 @@ class Host(Driver):
         factory: ServiceFactory,
         failed: Callable[[str], None],
         role_changed: Callable[[], None] = lambda: None,
+        *,
+        watermark_disk: Disk | None = None,
     ) -> None:
-        """``role_changed`` is called when a group has another leader, or none."""
+        """``role_changed`` is called when a group has another leader, or none.
+
+        The journal's watermark is written to ``watermark_disk``, by default ``snapshot_disk``.
+        """
         super().__init__(env, failed)
         self._role_changed = role_changed
         self.snapshot_disk = snapshot_disk
@@ -145,7 +151,8 @@ class Host(Driver):
         self.links = Links(
             env, settings.sid, settings.cluster, self, settings.election_timeout, settings.eager, settings.keys
         )
-        logs, notes = self.journal.recover()
+        self._watermark = Watermark(env, watermark_disk or snapshot_disk, settings.sid, settings.folder)
+        logs, notes = self.journal.recover(self._watermark.read())
         for note in notes:
             log.warning("%s", note)
         self.groups: dict[int, Group] = {}
@@ -190,6 +197,10 @@ class Host(Driver):
             return 0, ()
         path = snapshots.path_of(group.group, there[-1])
         reader = snapshots.Reader(self.snapshot_disk, path, group.group, self.settings.folder)
+        if reader.index != there[-1]:
+            raise CorruptionError(
+                self.settings.folder + path, 0, f"it holds the state as of index {reader.index:#x}, unlike its name"
+            )
         restorer = group.service.restorer()
         for _ in reader.feed(restorer):
             """All at once: nothing else goes on yet."""
@@ -212,6 +223,7 @@ class Host(Driver):
     def stop(self) -> None:
         super().stop()
         self.links.close()
+        self._watermark.flush()
 
     def role_changed(self) -> None:
         self._role_changed()
@@ -240,6 +252,7 @@ class Host(Driver):
         installs = any(isinstance(write, Install) for _, write in writes)
 
         def written() -> None:
+            self._watermark.advance(self.journal.watermark, self._cleaned)
             now = self.env.now()
             for group, token in tokens:
                 group.peer.tick(now)

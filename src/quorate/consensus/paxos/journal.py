@@ -22,6 +22,10 @@ What a crash explains
     torn tail, and is cut with all behind it, if it is not there to its end and nothing is behind it, or if a sector that it lies in reads as
     zeros from the record's beginning on and no record behind it says that this place was durable. Anything else is corruption, and is
     refused: cutting it could lose what was acknowledged.
+
+What the journal cannot show
+    A truncated or deleted newest segment, or an old copy of it, looks like a shorter journal. So recovery also refuses a
+    journal that ends before its watermark (``consensus.watermark``): u32 segment number, u64 offset.
 """
 
 import re
@@ -51,6 +55,7 @@ _KIND_AT = 8
 _KINDS = re.compile(rb"[\x01-\x06]")
 _QQI = Struct(">QQI")
 _STATE = Struct(">QQQQ")
+_WATERMARK = Struct(">IQ")
 
 PROMISE, ADOPT, PART, APPEND, INSTALL, STATE = range(1, 7)
 
@@ -132,6 +137,8 @@ class Journal:
         self._allocated = 0
         self._durable = 0
         """Of the segment that is written now."""
+        self._watermark = (0, 0)
+        """Segment and offset behind the last durable write."""
         self._unsynced = 0
         self._unready = False
         """What recovery repaired is not durable yet."""
@@ -220,10 +227,15 @@ class Journal:
             self._unsynced -= size
             if error is None and number == self._segments[-1].number:
                 self._durable = end
+                self._watermark = (number, end)
             done(error)
             self._start_waiting()
 
         self._disk.submit(operations, written)
+
+    def watermark(self) -> bytes:
+        """Return the position up to which this process has made the journal durable, for the next ``recover``."""
+        return _WATERMARK.pack(*self._watermark)
 
     def _seal(self, pieces: list[bytes]) -> None:
         """Heads get what is durable by now, and their own checksum."""
@@ -277,10 +289,11 @@ class Journal:
 
     # ---- recovery
 
-    def recover(self) -> tuple[dict[int, GroupLog], list[str]]:
+    def recover(self, watermark: bytes = b"") -> tuple[dict[int, GroupLog], list[str]]:
         """What each group has, and what is worth a line in the program's log. Raises CorruptionError, UsageError, StorageError.
 
-        The torn tail that a crash left is cut; nothing is written before that is durable.
+        The torn tail that a crash left is cut; nothing is written before that is durable. The journal must reach
+        ``watermark``, an earlier result of :meth:`watermark`, unless that is empty.
         """
         disk = self._disk
         disk.make_folder(FOLDER)
@@ -330,6 +343,8 @@ class Journal:
                 self._allocated = reader.end
             # what was found may be in the cache alone
             repairs += (Sync(path_of(number)), Sync(FOLDER))
+        if watermark:
+            self._check_end(*_WATERMARK.unpack(watermark))
         for group, log in groups.items():
             log.parts = []
             if log.start > log.base:
@@ -347,6 +362,16 @@ class Journal:
             self._unready = True
             disk.submit(repairs, self._ready)
         return groups, notes
+
+    def _check_end(self, number: int, offset: int) -> None:
+        last = self._segments[-1].number if self._segments else 0
+        if (last, self._offset) < (number, offset):
+            raise CorruptionError(
+                self._folder + path_of(number),
+                self._offset if last == number else 0,
+                f"the journal ends here, but its watermark shows that this segment was durable up to offset {offset}:"
+                " a file was deleted, truncated or replaced",
+            )
 
     def settle(self, done: Done) -> None:
         """``done`` when what recovery found is durable: it may be in the cache alone, and nothing may be said on the strength of it before."""

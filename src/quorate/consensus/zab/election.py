@@ -13,6 +13,10 @@ member that looks joins that leader when a quorum names it and the leader itself
 
 The wait is a heuristic, not a safety rule: discovery refuses a leader that is behind. So the wait ends at once when
 every reachable voter has voted in this round. Apache always waits.
+
+A member whose disk lost a part of its history (``incomplete``) could form a quorum with a member that lags, and the two
+would discard acknowledged transactions. So it abstains: it sends the zxid -1, which Apache's servers ignore too. It
+joins a leader that has a quorum without it. Or it waits for the votes of all other voters, and supports the best one.
 """
 
 from collections.abc import Hashable
@@ -28,6 +32,8 @@ RESEND_MAX = 2_000 * MILLISECOND
 
 NO_VOTE = -(1 << 63)
 """Leader, zxid and epoch of an observer's vote: it proposes no member."""
+_ABSTENTION = -1
+"""The zxid in the vote of a member that abstains."""
 
 
 class _Ballot:
@@ -65,6 +71,10 @@ class Election:
         """While looking, the vote proposed; afterwards the one settled on."""
         self.decided: Vote | None = None
         """Set when the election ended; ``peer`` takes it and acts."""
+        self.incomplete = False
+        """The member may have lost transactions that it acknowledged; ``peer`` sets it before each round."""
+        self._awaited: set[int] = set()
+        """The voters that an incomplete member has yet to hear from. It abstains while there are any."""
         self._outbox = outbox
         self._config = config
         self._own = self.vote
@@ -95,7 +105,8 @@ class Election:
         self.decided = None
         self.round += 1
         self._own = Vote(self.sid, last_zxid, current_epoch) if self.votes else Vote(NO_VOTE, NO_VOTE, NO_VOTE)
-        self.vote = self._own
+        self._awaited = set(self.voters) - {self.sid} if self.incomplete and self.votes else set()
+        self.vote = Vote(self.sid, _ABSTENTION, current_epoch) if self._awaited else self._own
         self._received = {}
         self._settled = {}
         self._resend_wait = RESEND_MIN
@@ -159,7 +170,9 @@ class Election:
             self._receive_settled(sender, notification)
 
     def _receive_looking(self, now: int, sender: int, notification: Notification) -> None:
-        if notification.vote.zxid == -1:
+        if self._awaited:
+            self._receive_abstaining(now, sender, notification)
+        if self._awaited or notification.vote.zxid == _ABSTENTION:
             return
         if notification.round < self.round:
             self._tell(sender)
@@ -175,6 +188,16 @@ class Election:
             self._tell(sender)
         self._received[sender] = _Ballot(notification)
         self._consider(now)
+
+    def _receive_abstaining(self, now: int, sender: int, notification: Notification) -> None:
+        """The best vote of all other voters covers whatever this member has lost, so it never votes for less."""
+        self._awaited.discard(sender)
+        self.round = max(self.round, notification.round)
+        if notification.vote.zxid != _ABSTENTION:
+            self._own = max(notification.vote, self._own, key=Vote.order)
+        if not self._awaited:
+            self._received = {}
+            self._propose(now, self._own)
 
     def _receive_settled(self, sender: int, notification: Notification) -> None:
         ballot = _Ballot(notification)
@@ -195,11 +218,11 @@ class Election:
         Apache counts itself only where it voted so already; a leader that lacks just us would then wait for initLimit.
         """
         supporters = sum(ballot.agrees(other) for sid, other in ballots.items() if sid != self.sid)
-        if not self._quorum(supporters + (1 if self.votes else 0)):
+        if not self._quorum(supporters + (1 if self.votes and not self._awaited else 0)):
             return False
         leader = ballot.vote.leader
         if leader == self.sid:
-            return self.round == ballot.round
+            return self.round == ballot.round and not self._awaited
         own_word = ballots.get(leader)
         return own_word is not None and own_word.state == State.LEADING
 
@@ -214,7 +237,7 @@ class Election:
 
     def _consider(self, now: int) -> None:
         """End the election if a quorum of the round agrees with us, at once or after the wait."""
-        if self.vote.leader == NO_VOTE:
+        if self.vote.leader == NO_VOTE or self._awaited:
             self._finalize_at = NEVER
             return
         supporters = sum(
@@ -248,4 +271,4 @@ class Election:
             for known in (self._received, self._settled)
         ]
         times = until(self._finalize_at, now), until(self._resend_at, now), self._resend_wait
-        return settled, self._own, *ballots, times
+        return settled, self._own, *ballots, times, tuple(sorted(self._awaited))

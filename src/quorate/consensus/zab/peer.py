@@ -326,6 +326,7 @@ class Peer:
         self._dialling = False
         replica = self.replica
         replica.events.append(RoleChange(State.LOOKING, -1, replica.current_epoch, False))
+        self.election.incomplete = replica.incomplete
         self.election.look(self._now, replica.history.last, replica.current_epoch)
         if self.election.decided is not None:
             self._take_role()

@@ -197,6 +197,7 @@ class ZabReplica:
         "disconnects",
         "events",
         "history",
+        "incomplete",
         "outbox",
         "settings",
         "writes",
@@ -216,10 +217,20 @@ class ZabReplica:
         """f.p: no leader of an older epoch is followed. Durable when the token of its write is."""
         self.current_epoch = current_epoch
         """f.a: the epoch whose leader's history this member's log starts with."""
+        self.incomplete = False
+        """The disk lost a part of the history, and no leader has replaced it yet."""
         self.outbox = outbox
         self.writes: list[WriteRequest] = []
         self.events: list[ServiceEvent] = []
         self.disconnects: list[int] = []
+
+    def mark_incomplete(self) -> None:
+        """Record, before the first election, that the disk lost a part of the history.
+
+        The current epoch vouches for a history that is gone, so it becomes 0: every intact member outranks this one.
+        """
+        self.incomplete = True
+        self.current_epoch = 0
 
     def accept_epoch(self, epoch: int) -> int:
         """Accept an epoch; the token of its write."""
@@ -238,6 +249,7 @@ class ZabReplica:
         if epoch == self.current_epoch:
             return self.outbox.durable
         self.current_epoch = epoch
+        self.incomplete = False
         token = self.outbox.token()
         self.writes.append(StoreCurrentEpoch(epoch, token))
         return token
@@ -253,6 +265,7 @@ class ZabReplica:
             self.history.state(),
             self.accepted_epoch,
             self.current_epoch,
+            self.incomplete,
             outbox.state(),
             tuple([write_state(write, outbox) for write in self.writes]),
             tuple(self.events),

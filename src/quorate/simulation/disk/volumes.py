@@ -5,6 +5,7 @@ from collections.abc import Callable, Sequence
 from quorate.simulation.disk.device import VirtualDisk
 from quorate.simulation.disk.files import VirtualFiles
 from quorate.simulation.machine import Machine, SimulatedEnvironment
+from quorate.simulation.scheduler import Scheduler, Stream
 
 
 class Volumes:
@@ -108,3 +109,36 @@ class Volumes:
             files.syncs_to_fail = files.reads_to_fail = 0
         for disk in self.disks:
             disk.hurry()
+
+
+class WatermarkedVolumes(Volumes):
+    """The disks of a member that keeps a watermark (``consensus.watermark``).
+
+    The watermark has a fast volume of its own. That is the adversarial case: it reaches the disk before any write to
+    the log that it does not wait for. It survives every second ``wipe``: an operator removes only the log's folder.
+    """
+
+    def __init__(
+        self,
+        machine: Machine,
+        files: Sequence[VirtualFiles],
+        disks: Sequence[VirtualDisk],
+        scheduler: Scheduler,
+        stream: Stream,
+    ) -> None:
+        super().__init__(machine, files, disks)
+        self.watermark = VirtualDisk(scheduler, stream, VirtualFiles(stream), 0)
+        self._stream = stream
+
+    def wipe(self) -> None:
+        super().wipe()
+        if self._stream.chance(0.5):
+            self.watermark.files.wipe()
+
+    def open(self, env: SimulatedEnvironment) -> None:
+        super().open(env)
+        self.watermark.open(lambda call: self._machine.enter(env, call))
+
+    def crash(self, power_lost: bool) -> None:
+        super().crash(power_lost)
+        self.watermark.crash(power=power_lost)

@@ -24,7 +24,7 @@ from quorate.simulation import trace as kinds
 from quorate.simulation.cluster import Cluster
 from quorate.simulation.disk.device import VirtualDisk
 from quorate.simulation.disk.files import VirtualFiles
-from quorate.simulation.disk.volumes import Volumes
+from quorate.simulation.disk.volumes import WatermarkedVolumes
 from quorate.simulation.machine import SimulatedEnvironment
 from quorate.simulation.result import Violation
 from quorate.simulation.scheduler import Stream
@@ -127,7 +127,15 @@ class Life:
             preallocate=options["preallocate"],
         )
         journal, snapshots = world.disks[self.sid].disks
-        host = Host(self.env, journal, snapshots, settings, self._service, lambda reason: world.stopped(self, reason))
+        host = Host(
+            self.env,
+            journal,
+            snapshots,
+            settings,
+            self._service,
+            lambda reason: world.stopped(self, reason),
+            watermark_disk=world.disks[self.sid].watermark,
+        )
         for group in host.groups.values():
             self._check(group)
             _Watch(self, group)
@@ -223,7 +231,7 @@ class _Watch:
         self._serve(sid, body)
 
 
-class World(Cluster[Life, Volumes]):
+class World(Cluster[Life, WatermarkedVolumes]):
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(seed, options, keep_trace, options["election_timeout"])
         self.groups = tuple(range(1, options["groups"] + 1))
@@ -251,7 +259,8 @@ class World(Cluster[Life, Volumes]):
                 VirtualDisk(self.scheduler, Stream(seed, f"disk {sid} {name}"), files, options["disk_latency"])
                 for name in ("journal", "snapshots")
             ]
-            self.place(sid, machine, Volumes(machine, [files], disks))
+            stream = Stream(seed, f"watermark {sid}")
+            self.place(sid, machine, WatermarkedVolumes(machine, [files], disks, self.scheduler, stream))
 
     @property
     def present(self) -> Sequence[int]:

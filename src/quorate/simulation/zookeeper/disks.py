@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 from quorate.errors import QuorateError
 from quorate.simulation.disk.device import VirtualDisk
 from quorate.simulation.disk.files import Flip, VirtualFiles
-from quorate.simulation.disk.volumes import Volumes
+from quorate.simulation.disk.volumes import WatermarkedVolumes
 from quorate.simulation.machine import Machine
 from quorate.simulation.scheduler import Stream
 from quorate.zookeeper.recovery import Recovery
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from quorate.simulation.zookeeper.world import World
 
 
-class MemberDisks(Volumes):
+class MemberDisks(WatermarkedVolumes):
     """The log's disk and the data's. ``trusted``: no flipped bit waits in a file."""
 
     def __init__(self, world: "World", sid: int, machine: Machine) -> None:
@@ -31,7 +31,7 @@ class MemberDisks(Volumes):
             )
             for number, name in enumerate(("log", "data"))
         ]
-        super().__init__(machine, files, disks)
+        super().__init__(machine, files, disks, world.scheduler, Stream(world.seed, f"watermark of {sid}"))
         self.trusted = True
         self._flips: list[tuple[VirtualFiles, Flip]] = []
 

@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, cast
 
+from quorate.consensus.watermark import Watermark
 from quorate.consensus.zab.election import Election
 from quorate.consensus.zab.messages import AckEpoch, Acks, LeaderInfo, Message, State, ZabEntry, first_zxid
 from quorate.consensus.zab.peer import Drained, Peer
@@ -25,6 +26,7 @@ from quorate.zookeeper.report import MemberReport
 from quorate.zookeeper.server import Server
 from quorate.zookeeper.store import Store, StoreSettings
 from quorate.zookeeper.tree import DataTree
+from quorate.zookeeper.watermark import HistoryWatermark
 
 if TYPE_CHECKING:
     from quorate.simulation.zookeeper.world import World
@@ -100,7 +102,8 @@ class Life:
         settings = StoreSettings(
             preallocate=config.preallocate, snap_count=config.snap_count, snapshot_turn=world.options["snapshot_turn"]
         )
-        store = Store(log_disk, data_disk, env, settings)
+        file = Watermark(env, world.disks[self.sid].watermark, self.sid, "")
+        store = Store(log_disk, data_disk, env, settings, HistoryWatermark(file, config.standalone))
         report = MemberReport(config, "", {})
         member = ZooKeeperMember(
             env,

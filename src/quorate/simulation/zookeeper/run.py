@@ -69,9 +69,11 @@ class Run(run.Run[World]):
         world, options = self.world, self.options
         if options["core_only"] and len(world.voters) > 1:
             core = tuple(sorted(self._core.shuffled(world.voters)[: len(world.voters) // 2 + 1]))
-            world.trace.note(world.scheduler.now, kinds.PHASE, "", text=f"only {core} stay up")
-            self.nemesis.stop(core)
-            self._recovered(core)
+            # a member with a damaged disk abstains, so it does not make a quorum
+            if world.damaged.isdisjoint(core):
+                world.trace.note(world.scheduler.now, kinds.PHASE, "", text=f"only {core} stay up")
+                self.nemesis.stop(core)
+                self._recovered(core)
         if not world.failure:
             world.trace.note(world.scheduler.now, kinds.PHASE, "", text="faults end, all members are up")
             self.nemesis.stop(world.members)

@@ -302,3 +302,15 @@ def test_a_segment_counts_once_the_states_at_its_head_are_whole(kept: int) -> No
     assert files.disk.list(FOLDER) == ["00000002"]
     found, _ = files.recover()
     assert (found[1].base, found[1].last, found[2].base, found[2].last) == (2, 2, 2, 2)
+
+
+def test_a_journal_that_ends_before_its_watermark_is_corruption_wherever_it_was_cut() -> None:
+    files = Files()
+    watermark = files.journal([[(1, append(b"first"))], [(1, append(b"second"))]]).watermark()
+    assert Journal(files.disk).recover(watermark)[0][1].last == 2
+    size = files.disk.size(path_of(1))
+    for cut in reversed(range(size)):
+        files.change(cut, bytes(size - cut))
+        files.disk.open(lambda call: call())
+        with pytest.raises(CorruptionError, match=rf"journal/00000001: offset \d+: .* durable up to offset {size}"):
+            Journal(files.disk).recover(watermark)
