@@ -128,7 +128,8 @@ class KvCluster:
             lines += ["[tls]", self.tls[0]]
         return "\n".join(lines) + "\n"
 
-    def start(self, sid: int, *, join: bool = False) -> None:
+    def command(self, sid: int, *, join: bool = False) -> list[str]:
+        """Write the member's key and configuration, and return the command that starts it."""
         key = self.folder / f"{sid}.key"
         if not key.exists():
             key.touch(0o600)
@@ -136,7 +137,10 @@ class KvCluster:
         file = self.folder / f"{sid}.toml"
         file.write_text(self.configuration(sid, join))
         prefix = self.prefix if self.network is None else self.network.prefix(sid - 1)
-        command = [*prefix, sys.executable, "-m", "quorate", "serve", str(file)]
+        return [*prefix, sys.executable, "-m", "quorate", "serve", str(file)]
+
+    def start(self, sid: int, *, join: bool = False) -> None:
+        command = self.command(sid, join=join)
         with open(self.folder / f"{sid}.log", "ab") as log:
             self.processes[sid] = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
