@@ -304,8 +304,11 @@ class Link:
                 self.ping_since = self.now()  # the wait for the first address is not down time
         # a name with several addresses may list them in any order: a working one is kept
         if found and address.ip != found[0] and not (self.usable and address.ip in found):
+            first = not is_address(address.ip)
             address.ip = found[0]
             self._monitor.names.remember(address.host, address.ip)
+            if first and self._monitor.topology.remove_if_duplicate(self.users[0]):
+                return
             self.drop()
         self.retry_at = 0
         if not is_address(address.ip):

@@ -157,6 +157,16 @@ class Topology:
         self._release(replica)
         self._monitor.state.changed(replica.master)
 
+    def remove_if_duplicate(self, instance: Instance) -> bool:
+        """Remove a replica whose name has resolved, for the first time, to a server that has a record already."""
+        if not isinstance(instance, RedisReplica):
+            return False
+        records = (instance.master, *instance.master.replicas.values())
+        duplicate = any(other is not instance and other.address == instance.address for other in records)
+        if duplicate:
+            self.remove_replica(instance)
+        return duplicate
+
     # ---- the switch
 
     def switch(self, master: Master, address: Endpoint, finished: bool = True) -> None:

@@ -91,3 +91,17 @@ def test_a_working_address_is_kept_if_the_name_has_several(scenario: Scenario) -
     scenario.master(1).link.drop_subscription()
     scenario.go_on(SECOND)
     assert scenario.master(1).address.ip == address_of(FIRST)
+
+
+def test_a_server_that_was_found_by_address_before_its_name_resolved_is_one_replica(scenario: Scenario) -> None:
+    """After a promotion of that server, a second record would order it to replicate from itself."""
+    scenario.world.dns.behave(SECOND, True)
+    scenario.kill(1)
+    scenario.world.start(1)
+    scenario.go_on(SECOND)
+    scenario.ask(3, "SENTINEL", "FAILOVER", "mymaster")
+    scenario.until(lambda: len(scenario.master(1).replicas) == 3)
+    scenario.world.dns.behave(MILLISECOND, False)
+    scenario.go_on(3 * SECOND)
+    addresses = [replica.address.ip for replica in scenario.master(1).replicas.values()]
+    assert (len(addresses), addresses.count(address_of(FIRST))) == (2, 1)

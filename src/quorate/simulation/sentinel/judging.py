@@ -63,7 +63,7 @@ class Judge:
                 self._world.violate(f"lies: sentinel {sid} believes in epoch {highest}")
             self._epochs[monitor] = epochs
             self._held[sid] = master.config_epoch
-            self.heard_of.update(master.replicas)
+            self.heard_of.update(self._world.replicas_of(master))
             self._configured(sid, master.config_epoch, (master.current.ip, master.current.port))
 
     def _configured(self, sid: int, epoch: int, address: tuple[str, int]) -> None:

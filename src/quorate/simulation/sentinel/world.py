@@ -7,6 +7,7 @@ from typing import Any, Final
 from quorate.errors import StorageError
 from quorate.sentinel.clients import Clients, Process
 from quorate.sentinel.conffile import ConfigFile
+from quorate.sentinel.instances import Master
 from quorate.sentinel.monitor import Monitor
 from quorate.sentinel.publishing import Channels
 from quorate.simulation import trace as kinds
@@ -204,6 +205,13 @@ class World(Cluster[SentinelLife | ServerLife, Volumes]):
         life = self.lives.get(sid)
         return life.monitor if isinstance(life, SentinelLife) else None
 
+    def replicas_of(self, master: Master) -> set[str]:
+        """``ip:port`` of each replica that a sentinel knows, also if it knows only a name."""
+        if not self.options["hostnames"]:
+            return set(master.replicas)  # the same, but cheaper: the judge asks after every event
+        addresses = [replica.address for replica in master.replicas.values()]
+        return {f"{self.named.get(address.ip, address.ip)}:{address.port}" for address in addresses}
+
     def leader(self) -> int:
         """The server of the newest configuration."""
         addresses = self.judge.addresses
@@ -226,7 +234,7 @@ class World(Cluster[SentinelLife | ServerLife, Volumes]):
             master = monitor.masters[MASTER]
             if master.failover_state or master.current.ip != address_of(leader) or master.flags:
                 return f"sentinel {sid} has {master.current}, {master.flag_names()} {master.failover_state}"
-            if heard_of - master.replicas.keys():
+            if heard_of - self.replicas_of(master):
                 return f"sentinel {sid} knows the replicas {', '.join(master.replicas)}"
         for sid in self.servers:
             server = self.server(sid)
