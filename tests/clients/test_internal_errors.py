@@ -21,7 +21,7 @@ from tests.support.raw import RawClient, create_body, path_watch_body
 from tests.unit.cli.test_up import Up
 
 from quorate.cli.datafolder import recorded_ports
-from quorate.kv import wire
+from quorate.kv import commands, wire
 
 CREATE, GET_DATA = 1, 4
 HOST = "127.0.0.1"
@@ -106,9 +106,16 @@ def test_store_and_http(platform: Platform) -> None:
         failed.value.close()
     with socket.create_connection((HOST, platform.port("kv")), 60) as store, store.makefile("rb") as stream:
         head = wire.GET_HEAD.pack(0, 0)
-        for key, expected in ((b"bug", wire.REFUSED), (b"other", wire.DONE)):
-            store.sendall(wire.request(1, wire.GET, head + key))
+        put = commands.pack_command(
+            commands.COMMIT, commands.commit_body([], [commands.Write(commands.PUT, b"bug", b"")])
+        )
+        for op, body, expected in (
+            (wire.GET, head + b"bug", wire.REFUSED),
+            (wire.WRITE, wire.TWO_U32.pack(0, 0) + put, wire.UNKNOWN),
+            (wire.GET, head + b"other", wire.DONE),
+        ):
+            store.sendall(wire.request(1, op, body))
             size, _, status = wire.HEAD.unpack(stream.read(wire.HEAD.size))
             stream.read(size - 5)
             assert status == expected
-    platform.shows("kv", 3, "http")
+    platform.shows("kv", 4, "http")

@@ -623,6 +623,7 @@ def test_it_says_when_it_cannot_work(bank: Bank, tmp_path: Path, capsys: pytest.
         status, text = served.get("/health")
         assert (status, json.loads(text)["healthy"]) == (503, False)
         assert 'quorate_transactions_sweeps_total{result="failed"}' in served.get("/metrics")[1]
+        assert "\nquorate_internal_errors_total 0\n" in served.get("/metrics")[1]
     finally:
         told = served.end()
     assert "no recovery this time" in told
