@@ -54,6 +54,20 @@ def usual_umask() -> Iterator[None]:
     os.umask(UMASK)
 
 
+GUARDED = ("quorate.kafka.broker.request", "quorate.sentinel.connection", "quorate.zookeeper.connection")
+"""Loggers of the code that turns an exception into an error response."""
+
+
+@pytest.fixture(autouse=True)
+def no_internal_errors(request: pytest.FixtureRequest, caplog: pytest.LogCaptureFixture) -> Iterator[None]:
+    """A handler's exception in this process fails the test, although the server survives it. Simulations judge for themselves."""
+    yield
+    if request.node.get_closest_marker("planted_bugs") is None and "simulation" not in request.node.nodeid:
+        for record in caplog.get_records("call"):
+            if record.name in GUARDED and record.exc_info:
+                raise AssertionError(f"internal error: {record.getMessage()}") from record.exc_info[1]
+
+
 def pytest_xdist_auto_num_workers() -> int:
     return WORKERS_PER_CPU * len(os.sched_getaffinity(0))
 

@@ -14,6 +14,8 @@ from quorate.kafka.protocol.messages import schemas_of
 from quorate.kafka.protocol.schema import Field
 from quorate.runtime import internalerrors
 
+pytestmark = pytest.mark.planted_bugs
+
 UNNAMED = (Api.CREATE_ACLS, Api.DELETE_ACLS, Api.DESCRIBE_LOG_DIRS)
 """The rows of their responses do not repeat a name of the request."""
 
