@@ -9,8 +9,8 @@ import pytest
 from kazoo.client import KazooClient
 from tests.corruption.damage import cut, cut_in, flip, flip_in, old_copy, remove, zero_sector
 from tests.corruption.matrix import ABSENT, DAMAGED, LAGGING, REPLICAS, TIMEOUT, Matrix, Outcome, Service, parameters
-from tests.support.corruption import delete, swap_in
-from tests.support.ensembles import OURS, Ensemble
+from tests.support.corruption import delete, flip_bit, swap_in
+from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.processes import ServerProcess, four_letter_word
 
 REFUSES, ABSTAINS, SERVES, UNDETECTED = Outcome
@@ -112,6 +112,12 @@ _NUMBERED = {
 CURRENT, ACCEPTED, WATERMARK = "version-2/currentEpoch", "version-2/acceptedEpoch", "quorate.watermark"
 
 
+def lower_epoch(_: Service, path: Path) -> None:
+    """Clear the lowest bit that is set in the epoch's one digit."""
+    epoch = int(path.read_text())
+    flip_bit(path, 0, (epoch & -epoch).bit_length() - 1)
+
+
 def empty_but_for_myid(_: Service, folder: Path) -> None:
     delete(folder)
     folder.mkdir()
@@ -122,7 +128,9 @@ LOG = r"version-2/log\.\w+: offset \d+: "
 NO_LOG = r"version-2/log\.\w+ is (not a ZooKeeper|a) transaction log"
 SNAPSHOT = r"version-2/snapshot\.\w+: offset \d+: "
 GAP = r"version-2: offset 0: transaction 0x\w+ is in no log and no snapshot"
-SHORT = r"version-2: the history ends at zxid 0x\w+ in epoch \d+, but \S+ shows that zxid 0x\w+ in epoch 3 was durable"
+SHORT = (
+    r"version-2: the history ends at zxid 0x\w+ in epoch \d+, but \S+ shows that zxid 0x\w+ in epoch \d+ was durable"
+)
 RECORD_FIELDS = {"checksum": 7, "length": 11, "session": 19, "zxid": 31, "type": 43, "body": 48}
 
 MATRIX: Matrix = {
@@ -183,13 +191,13 @@ MATRIX: Matrix = {
     ("older snapshot", "flip nodes"): (flip(100), SERVES, ""),
     ("older snapshot", "truncate"): (cut(100), SERVES, ""),
     ("older snapshot", "delete"): (remove, SERVES, ""),
-    (CURRENT, "flip to a lower epoch"): (flip(0), ABSTAINS, SHORT),
+    (CURRENT, "flip to a lower epoch"): (lower_epoch, ABSTAINS, SHORT),
     (CURRENT, "flip to a higher epoch"): (flip(0, 2), REFUSES, "acceptedEpoch: offset 0: "),
     (CURRENT, "flip to a letter"): (flip(0, 6), REFUSES, "currentEpoch: offset 0: "),
     (CURRENT, "truncate"): (cut(0), REFUSES, "currentEpoch: offset 0: "),
     (CURRENT, "delete"): (remove, SERVES, ""),
     (CURRENT, "old copy"): (old_copy("epoch-2"), ABSTAINS, SHORT),
-    (ACCEPTED, "flip to a lower epoch"): (flip(0), REFUSES, "acceptedEpoch: offset 0: "),
+    (ACCEPTED, "flip to a lower epoch"): (lower_epoch, REFUSES, "acceptedEpoch: offset 0: "),
     (ACCEPTED, "flip to a higher epoch"): (flip(0, 2), SERVES, ""),
     (ACCEPTED, "flip to a letter"): (flip(0, 6), REFUSES, "acceptedEpoch: offset 0: "),
     (ACCEPTED, "truncate"): (cut(0), REFUSES, "acceptedEpoch: offset 0: "),
@@ -263,3 +271,15 @@ def test_an_ensemble_starts_after_version_2_was_removed_on_all_members(zookeeper
         zookeeper.check(*REPLICAS)
     finally:
         zookeeper.kill_all()
+
+
+@pytest.mark.soak
+def test_an_apache_server_gets_no_vote_from_a_damaged_member(zookeeper: ZooKeeper) -> None:
+    others = [zookeeper.ensemble.member(replica) for replica in (LAGGING, ABSENT)]
+    for member in others:
+        zookeeper.ensemble.replace(member, THEIRS)
+    try:
+        zookeeper.run("newest log", *MATRIX["newest log", "truncate at a record"])
+    finally:
+        for member in others:
+            zookeeper.ensemble.replace(member, OURS)
