@@ -7,6 +7,7 @@ import socket
 import sys
 
 from quorate.cli import logs
+from quorate.errors import UsageError
 from quorate.kafka.config import serverfile
 from quorate.runtime.private import serve_privately
 
@@ -24,12 +25,24 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="do not serve: make the folders of this stopped node such that Apache Kafka 4.4 goes on with them",
     )
+    parser.add_argument(
+        "--salvage",
+        metavar="TOPIC-N",
+        action="append",
+        default=[],
+        help="before serving, give up the damaged records of this partition, so that consumers can pass them; "
+        "only for damage that no other replica can repair (may be repeated)",
+    )
     logs.add_argument(parser)
 
 
 def run(arguments: argparse.Namespace) -> int:
     config = serverfile.load(arguments.file, socket.gethostname())
     config.cluster_id = arguments.cluster_id
+    config.salvage = arguments.salvage
+    for name in config.salvage:
+        if not any(os.path.isdir(folder) and name in os.listdir(folder) for folder in config.log_dirs):
+            raise UsageError(f"--salvage: {', '.join(config.log_dirs)} has no partition {name}, expected TOPIC-N")
     logs.configure(arguments.log_level, config.node_id)
     serve_privately(arguments.file)
     log = logging.getLogger(__name__)

@@ -141,6 +141,7 @@ class Broker:
                 confirm=self._confirm,
                 schedule=schedule_of(config.get),
                 clean=config.get("log.cleaner.enable"),
+                salvage=config.salvage,
             )
             for folder in node.folders.logs
         ]

@@ -280,7 +280,7 @@ class Fetching:
             if self._asked.isolation_level == _READ_COMMITTED:
                 found.aborted = []
                 below = min(below, found.last_stable_offset)
-        if asked.fetch_offset == below:
+        if asked.fetch_offset == below and log.unresolved is None:
             return False
         self._below = below
         room = self._asked.max_bytes if session.follower else min(self._asked.max_bytes, api.max_bytes)

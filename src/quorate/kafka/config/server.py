@@ -51,6 +51,7 @@ class ServerConfig:
         "metrics",
         "node_id",
         "rack",
+        "salvage",
         "security",
         "trust_batch_headers",
         "values",
@@ -95,6 +96,8 @@ class ServerConfig:
         self.file = file
         self.cluster_id = ""
         """The one that the node shall belong to; "" for whichever it does."""
+        self.salvage: Sequence[str] = ()
+        """The partitions (``orders-0``) whose damaged records this start gives up."""
         self.security = security or Security()
         self.metrics = metrics
         """Where Prometheus may scrape ``/metrics``, None for nowhere; host "" binds all addresses."""

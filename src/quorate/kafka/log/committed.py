@@ -2,16 +2,14 @@
 
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from quorate.kafka.log.aborted import unpack_aborted
+from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.reading import Slice, read_aborted, steady
 from quorate.kafka.log.volume import Step, Steps
 from quorate.kafka.protocol import KafkaError
-
-_OFFSET: Final = 8
-"""Bytes; a batch begins with its offset."""
 
 Aborted = list[tuple[int, int]]
 """Producer id and first offset."""
@@ -34,8 +32,14 @@ def read_committed(
         if isinstance(part, KafkaError) or not part.length or not any(segment.aborted for segment in segments):
             done(part)
         else:
-            log.volume.run(_tell(log, aborted, offset, below, part, done))
+            log.volume.run(_tell(log, aborted, offset, part, done))
 
+    unresolved = log.unresolved
+    if unresolved is not None and offset < unresolved.end:
+        if offset >= unresolved.offset:
+            done(DamageError(unresolved))
+            return
+        below = min(below, unresolved.offset)
     log.read(offset, max_bytes, below, found, at_least_one=at_least_one)
 
 
@@ -43,21 +47,18 @@ def _tell(
     log: PartitionLog,
     aborted: Aborted,
     offset: int,
-    below: int,
     part: Slice,
     done: Callable[[Slice | KafkaError], None],
 ) -> Steps:
     try:
-        aborted += yield from steady(log, partial(_look, log, offset, below, part))
+        aborted += yield from steady(log, partial(_look, log, offset, part.end))
     except KafkaError as error:
         done(error)
     else:
         done(part)
 
 
-def _look(log: PartitionLog, offset: int, below: int, part: Slice) -> Generator[Step, Any, Aborted]:
-    following = yield lambda go_on: part.file.read(part.position + part.length, _OFFSET, go_on)
-    end = min(below, int.from_bytes(following)) if len(following) == _OFFSET else below
+def _look(log: PartitionLog, offset: int, end: int) -> Generator[Step, Any, Aborted]:
     found: Aborted = []
     complete = False
 

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from quorate.kafka.log.aborted import pack_aborted
 from quorate.kafka.log.cutting import remove
-from quorate.kafka.log.names import ABORTED, CLEANED, INDEX, LOG, SWAP, TIME_INDEX, path_of
+from quorate.kafka.log.names import ABORTED, CLEANED, INDEX, LOG, SWAP, TIME_INDEX, damaged_path, path_of
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.producers import Aborted
 from quorate.kafka.log.scanning import index_batch
@@ -66,10 +66,16 @@ class Copy:
     def give_up(self) -> Steps:
         yield self._partition.volume.submit(*[Remove(path + CLEANED) for path in self._paths])
 
-    def replace(self, group: list[Segment]) -> Generator[Step, Any, int]:
-        """Take the place of the segments that were copied. A crash leaves the ones or the other (``loading``). Returns the log's new count of cuts."""
+    def replace(self, group: list[Segment], *, set_aside: bool = False) -> Generator[Step, Any, int]:
+        """Take the place of the segments that were copied. A crash leaves the ones or the other (``loading``). Returns the log's new count of cuts.
+
+        ``set_aside``: the first segment's file is kept under another name.
+        """
         partition, segment, paths = self._partition, self._segment, self._paths
         operations: list[Operation] = [Rename(path + CLEANED, path + SWAP) for path in paths]
+        if set_aside:
+            aside = damaged_path(segment.path, partition.volume.env.wall_ms())
+            operations += Rename(segment.path, aside), Allocate(segment.path, 0)
         snapshot = segment.base in partition.snapshots
         if snapshot:
             partition.snapshots.remove(segment.base)  # it stays: only those of the other segments go

@@ -1,6 +1,6 @@
 """One entry of ``log.dirs``: the logs in it, its checkpoints, and what is done for them from time to time."""
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Collection, Generator
 from logging import getLogger
 from typing import Any, Final
 
@@ -35,6 +35,7 @@ from quorate.kafka.log.names import (
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.producers import ProducerStates
 from quorate.kafka.log.retention import delete_old_segments
+from quorate.kafka.log.salvage import salvage
 from quorate.kafka.log.schedule import DEFAULT_SCHEDULE, Schedule
 from quorate.kafka.log.scrubber import Scrubber
 from quorate.kafka.log.segment import Segment
@@ -58,7 +59,8 @@ class LogDirectory:
     """``settings(topic)`` gives a topic's settings when its logs are opened. ``failed(reason)`` is called once, when the directory cannot be used any more: its logs
     then answer KAFKA_STORAGE_ERROR, and nothing more is written. Other directories go on.
 
-    ``schedule``: when the background jobs run. ``clean``: whether topics are compacted.
+    ``schedule``: when the background jobs run. ``clean``: whether topics are compacted. ``salvage``: the folders of
+    the logs whose damaged records are given up when they are opened.
 
     ``confirm(done)`` calls ``done`` when every log has the settings that the cluster had committed before the call.
     Each pass of retention and of compaction waits for it. The default suits logs whose settings never change.
@@ -75,6 +77,7 @@ class LogDirectory:
         confirm: Callable[[Callable[[], None]], None] = lambda done: done(),
         schedule: Schedule = DEFAULT_SCHEDULE,
         clean: bool = True,
+        salvage: Collection[str] = (),
     ) -> None:
         """``identity``: written to ``meta.properties`` if the directory has none yet."""
         self.identity = identity
@@ -98,6 +101,7 @@ class LogDirectory:
         self._schedule = schedule
         self._volume.producer_expiration_ms = schedule.producer_expiration
         self._clean = clean
+        self._salvage = salvage
         self._high_watermarks = SmallFile(self._volume, HIGH_WATERMARKS)
         self._recovery_points = SmallFile(self._volume, RECOVERY_POINTS)
         self._start_offsets = SmallFile(self._volume, START_OFFSETS)
@@ -183,6 +187,8 @@ class LogDirectory:
                     cleaned.get(key, -1),
                 )
                 loaded = self.logs[key] = yield from load(volume, *key, self._settings(key[0]), known)
+                if name in self._salvage:
+                    yield from salvage(loaded)
                 lowered = lowered or loaded.recovery_point < known.recovery_point
         if lowered:
             yield volume.submit(*self._checkpoint_first())

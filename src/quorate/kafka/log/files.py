@@ -17,7 +17,7 @@ from quorate.kafka.log.checkpoints import SmallFile, first, pack_epochs, replace
 from quorate.kafka.log.damage import Damage
 from quorate.kafka.log.epochs import LeaderEpochs
 from quorate.kafka.log.manifest import Manifest, pack_manifest, summarize
-from quorate.kafka.log.names import EPOCHS, MANIFEST, METADATA, SEGMENT_FILES, SNAPSHOT, path_of
+from quorate.kafka.log.names import ABORTED, EPOCHS, MANIFEST, METADATA, SEGMENT_FILES, SNAPSHOT, path_of
 from quorate.kafka.log.producers import ProducerStates
 from quorate.kafka.log.segment import FULL, INDEX_ENTRY, MOST_OFFSETS, UNKNOWN, UNSAVED, Segment
 from quorate.kafka.log.settings import FOREVER, LogSettings
@@ -71,6 +71,7 @@ class LogFiles:
         "synced",
         "touched",
         "truncation",
+        "unresolved",
         "volume",
         "written_from",
         "written_offset",
@@ -133,6 +134,8 @@ class LogFiles:
         """The known damage with the lowest offset."""
         self.expected_end = -1
         """If not -1, records were lost from the end, and offsets before this one must not be given to new records."""
+        self.unresolved: Damage | None = None
+        """The offsets whose transactions may have had their markers in a damaged range."""
         self.damage_found: Callable[[], None] = lambda: None
         """Set by the replica. Called, never from within a call to the log, when ``damage`` has changed."""
         self.set_aside: list[str] = []
@@ -204,6 +207,8 @@ class LogFiles:
             self.epochs.cut_start(offset)
             if self.damage is not None and self.damage.end <= offset:
                 self.damage = None
+            if self.unresolved is not None and self.unresolved.end <= offset:
+                self.unresolved = None
             self.volume.started()
             self.save_manifest()
 
@@ -246,6 +251,15 @@ class LogFiles:
             self.damage = damage
             self.volume.env.call_soon(lambda: self.damage_found())
 
+    def report_unresolved(self, first: int, end: int) -> None:
+        """Record that markers may be lost for the transactions between these offsets. The caller saves the manifest."""
+        if self.unresolved is not None:
+            first, end = min(first, self.unresolved.offset), max(end, self.unresolved.end)
+        reason = f"transaction markers may be lost, so the outcome of the records before offset {end} is unknown"
+        path = path_of(self.folder, self.segments[self.segment_of(first)].base, ABORTED)
+        self.unresolved = Damage(path, 0, first, end, reason)
+        self.report(self.unresolved)
+
     def report_incomplete(self, reason: str, expected_end: int = 0) -> None:
         """Record that the log is shorter than it was. The caller saves the manifest."""
         segment = self.segment
@@ -254,7 +268,7 @@ class LogFiles:
 
     def repaired(self) -> None:
         """The log is a valid prefix of what it had, and this replica no longer counts as in sync."""
-        self.damage, self.expected_end = None, -1
+        self.damage, self.unresolved, self.expected_end = None, None, -1
         self._reported.clear()
         self.save_manifest()
 
@@ -276,6 +290,7 @@ class LogFiles:
                 self.cleaned_offset,
                 self.written_from,
                 self.expected_end,
+                (0, 0) if self.unresolved is None else (self.unresolved.offset, self.unresolved.end),
                 tuple(self.epochs.entries()),
                 tuple(map(summarize, self.segments)),
             )
@@ -476,8 +491,6 @@ class LogFiles:
         self._ends = deque([min(each, end) for each in self._ends])
         self.high_watermark = min(self.high_watermark, end)
         self.cuts += 1
-        if self.damage is not None and self.damage.offset >= end:
-            self.damage = None
         base = self.segment.base
         lowered = base < max(self.recovery_point, self.cleaned_offset) or end < max(
             self.start_offset, self.written_from
@@ -498,7 +511,7 @@ class LogFiles:
         self.cuts += 1
         self.start_offset = start
         self.recovery_point = self._flush_to = self.written_from = 0
-        self.cleaned_offset, self.damage = -1, None
+        self.cleaned_offset, self.damage, self.unresolved = -1, None, None
         return self._checkpoint_first()
 
     def _checkpoint_first(self) -> list[Operation]:

@@ -175,6 +175,8 @@ def _open_synced(
         opened = Segment(segment.folder, segment.base, segment.interval)
         summary = summaries.get(segment.base)
         problem = yield from _open_segment(volume, opened, following, summary)
+        if not problem and summary is not None and summary.end < following < _NOWHERE and summary.end in summaries:
+            problem = "the next segment is missing"
         if problem or (manifest is not None and summary is None):
             if problem and opened.size:
                 log.warning("%s: %s; the log is read from this segment on", segment.path, problem)
@@ -250,6 +252,9 @@ def _report(loaded: PartitionLog, manifest: Manifest, known: Known, recovery: Re
     for segment, following in pairwise(loaded.segments):
         if loaded.written_from <= segment.end < following.base:
             loaded.report(missing(segment, segment.end, following.base))
+    for first, end in (*recovery.unresolved, manifest.unresolved):
+        if first < min(end, loaded.end_offset):
+            loaded.report_unresolved(first, end)
     durable = 0
     if manifest.segments:
         durable = manifest.segments[-1].end if known.clean else manifest.recovery_point
@@ -268,7 +273,7 @@ def _settle(loaded: PartitionLog, manifest: Manifest, adopted: bool, names: list
     if loaded.recovery_point < loaded.segment.base:
         yield partial(loaded.flushed, loaded.segment.base)
     elif (
-        loaded.incomplete
+        loaded.damaged
         or (adopted and loaded.end_offset)
         or loaded.recovery_point < manifest.recovery_point
         or loaded.start_offset != manifest.start_offset

@@ -39,6 +39,8 @@ class Manifest(NamedTuple):
     """Quorate wrote the log from this offset on: there, each segment ends where the next one begins."""
     expected_end: int = -1
     """If not -1, records were lost from the end of the log, which reached at least this offset."""
+    unresolved: tuple[int, int] = (0, 0)
+    """From the first offset up to the second, the outcome of transactions is unknown: their markers may be lost."""
     epochs: tuple[tuple[int, int], ...] = ()
     """Leader epochs, each with its first offset."""
     segments: tuple[Summary, ...] = ()
@@ -71,6 +73,7 @@ def unpack_manifest(content: bytes) -> Manifest | None:
     fields = json.loads(body)
     if fields.pop("version") != _VERSION:
         return None
+    fields["unresolved"] = tuple(fields["unresolved"])
     fields["epochs"] = tuple(map(tuple, fields["epochs"]))
     fields["segments"] = tuple(Summary(*row) for row in fields["segments"])
     return Manifest(**fields)

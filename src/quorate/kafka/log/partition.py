@@ -286,7 +286,7 @@ class PartitionLog(LogFiles):
             self.volume.fail(error)
             done(self.volume.failure())
         else:
-            done(Slice(file, position, stop - position))
+            done(Slice(file, position, stop - position, segment.end_before(stop)))
 
     def offset_for_time(self, timestamp: int, done: Callable[[TimeOffset | KafkaError], None]) -> None:
         """The first record whose time is ``timestamp`` or later."""
@@ -338,6 +338,8 @@ class PartitionLog(LogFiles):
             self.end_offset = self.written_offset = self.durable_offset = expected
             self.roll(expected)
             self.report(missing(short, end, expected))
+            if (first := self.producers.first_open(end)) < end:
+                self.report_unresolved(first, expected)
         self.save_manifest()
 
     def truncate_fully(self, start: int) -> None:

@@ -217,12 +217,13 @@ class ProducerStates:
         return (
             None
             if not marker.abort
-            else Aborted(producer_id, first, batch.last_offset, self._stable(batch.next_offset))
+            else Aborted(producer_id, first, batch.last_offset, self.first_open(batch.next_offset))
         )
 
     # ---- transactions
 
-    def _stable(self, end: int) -> int:
+    def first_open(self, end: int) -> int:
+        """The first offset of the oldest open transaction; ``end`` if none is open."""
         return next(iter(self._open), end)
 
     def last_stable_offset(self, high_watermark: int) -> int:
@@ -231,7 +232,7 @@ class ProducerStates:
             return high_watermark
         for first in [first for first, marker in self._completed.items() if marker < high_watermark]:
             del self._completed[first]
-        return min(self._stable(high_watermark), min(self._completed, default=high_watermark), high_watermark)
+        return min(self.first_open(high_watermark), min(self._completed, default=high_watermark), high_watermark)
 
     # ---- the log was cut, or time has passed
 

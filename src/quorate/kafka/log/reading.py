@@ -33,11 +33,15 @@ _ABORTED_CHUNK: Final = 4096 * ENTRY_SIZE
 
 
 class Slice:
-    """Whole batches as they are in ``file``, ``length`` bytes from ``position``. ``length`` 0: there are none, and ``file`` is not to be used."""
+    """Whole batches as they are in ``file``, ``length`` bytes from ``position``. ``end`` is the offset after them.
 
-    __slots__ = ("file", "length", "position")
+    If ``length`` is 0, there are none, and ``file`` is not to be used.
+    """
 
-    def __init__(self, file: File, position: int, length: int) -> None:
+    __slots__ = ("end", "file", "length", "position")
+
+    def __init__(self, file: File, position: int, length: int, end: int = -1) -> None:
+        self.end = end
         self.file = file
         self.position = position
         self.length = length
@@ -92,16 +96,14 @@ def find(
     """As PartitionLog.read, for batches that are not recent."""
     found: Slice | KafkaError
     try:
-        found, _ = yield from steady(log, lambda: verified(log, offset, max_bytes, below, at_least_one))
+        found = yield from steady(log, lambda: verified(log, offset, max_bytes, below, at_least_one))
     except KafkaError as error:
         found = error
     done(found)
 
 
-def verified(
-    log: LogFiles, offset: int, max_bytes: int, below: int, at_least_one: bool
-) -> Generator[Step, Any, tuple[Slice, int]]:
-    """Verified batches as for PartitionLog.read, and the offset after them. They end before any damage.
+def verified(log: LogFiles, offset: int, max_bytes: int, below: int, at_least_one: bool) -> Generator[Step, Any, Slice]:
+    """Verified batches as for PartitionLog.read. They end before any damage.
 
     Raises:
         DamageError: ``offset`` is in a damaged or missing part of the log.
@@ -127,8 +129,8 @@ def verified(
             stop = error.damage.position  # the next read begins there, and reports it
         if stop <= position:
             break
-        return Slice(log.volume.disk.file(segment.path), position, stop - position), scan.following
-    return NOTHING, below
+        return Slice(log.volume.disk.file(segment.path), position, stop - position, scan.following)
+    return NOTHING
 
 
 def scan_of(log: LogFiles, segment: Segment) -> Scan:
@@ -162,6 +164,7 @@ def seek(log: LogFiles, segment: Segment, offset: int, wanted: int = 0) -> Gener
     scan.chunk = min(scan.chunk + wanted, CHUNK)
     at = bisect_left(offsets, offset - segment.base)
     entries = [(positions[each], segment.base + offsets[each]) for each in range(max(at - _ATTEMPTS, 0), at)]
+    entries = [entry for entry in entries if entry[1] < offset]  # a damaged index is not sorted
     if at < len(offsets) and positions[at] - (entries[-1][0] if entries else 0) > _FAR:
         # a large batch has an entry of its own
         near = scan_of(log, segment)

@@ -53,6 +53,8 @@ class Recovery:
         self.operations: list[Operation] = []
         """The changes to the files, for the caller to submit."""
         self.damages: list[Damage] = []
+        self.unresolved: list[tuple[int, int]] = []
+        """For each damaged range with an open transaction before it: where that begins, and where the range ends."""
         self.lost = False
         """Whether the log ends before data that were more than an interrupted write."""
         self.tail_damaged = False
@@ -75,6 +77,8 @@ class Recovery:
                 if segment.base > self._synced and not (yield from self._continues(segments[number - 1], segment)):
                     self.drop(number)
                     break
+                if self._written_from <= segments[number - 1].end < segment.base:
+                    self._skipped(segment.base)
                 snapshots.append(segment.base)
                 self.operations.append(Write(path_of(folder, segment.base, SNAPSHOT), 0, [self.producers.pack()]))
             if not (yield from self._read(number)):
@@ -127,6 +131,11 @@ class Recovery:
             self.operations.append(segment.add_aborted(pack_aborted(aborted)))
         return whole
 
+    def _skipped(self, end: int) -> None:
+        """The batches before ``end`` could not be read. They may have included markers."""
+        if (first := self.producers.first_open(end)) < end:
+            self.unresolved.append((first, end))
+
     def _note_epoch(self, scan: Scan, batch: Batch) -> None:
         epochs, epoch = self._epochs, batch.leader_epoch
         if epoch > epochs.latest:
@@ -152,6 +161,7 @@ class Recovery:
         torn = damage.offset >= self._synced and (interrupted or _has_blank_sector(data, start))
         if not torn and not (final and last):
             self.damages.append(damage)
+            self._skipped(damage.end)
             return True
         if torn:
             log.warning("%s: cut at byte %d of %d, where a write was interrupted", damage.path, start, scan.end)

@@ -202,7 +202,7 @@ class Scan:
             start += len(data) - HEADER_SIZE + 1
         end = self.limit if found is None else (yield from self._batch_at(found))
         self.position, self.data, self.at = self.end if found is None else found, b"", 0
-        raise DamageError(Damage(self.path, position, self.following, max(end, self.following + 1), reason))
+        raise DamageError(Damage(self.path, position, self.following, end, reason))
 
     def _count(self) -> int:
         """How many offsets the header at ``position`` claims."""

@@ -43,12 +43,13 @@ class Scrubber:
         offset, end = 0, log.written_offset
         while (offset := max(offset, log.start_offset)) < min(end, log.written_offset) and volume.error is None:
             try:
-                found, offset = yield from steady(log, partial(verified, log, offset, _STEP_BYTES, end, True))
+                found = yield from steady(log, partial(verified, log, offset, _STEP_BYTES, end, True))
             except DamageError as error:
                 offset = max(error.damage.end, offset + 1)
                 continue
             except KafkaError:
                 return  # the log was deleted or cut
+            offset = found.end if found.length else end
             self.bytes_read += found.length
             yield volume.sleep(found.length * 1000 // self._rate + 1)
         for segment in [segment for segment in log.segments if segment.aborted]:
