@@ -1,11 +1,13 @@
 """What goes wrong only with Kafka, and the limits of what it promises (see ``world``): a strike that goes beyond them does nothing."""
 
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from quorate.kafka.log.names import LOG, METADATA, parse_folder
 from quorate.simulation import nemesis
 from quorate.simulation.kafka.client import Admin
-from quorate.simulation.kafka.world import STOPPED, World
+from quorate.simulation.kafka.world import STOPPED, NodeLife, World
 from quorate.simulation.scheduler import Stream
 
 _UNCLEAN = ("crash", "crash_at_effect", "full_disk")
@@ -30,7 +32,7 @@ class Nemesis(nemesis.Nemesis):
             return world.may_stop_uncleanly(arguments[0])
         if world.options["fsync"] and kind == "blackout":
             return all(map(world.may_stop_uncleanly, world.nodes))
-        if kind in ("power", "wipe", "failing_sync"):
+        if kind in ("power", "wipe", "failing_sync", "bit_rot"):
             # a failed sync drops what was written before it
             return world.may_lose(arguments[0])
         if kind == "crash_at_disk":
@@ -46,6 +48,44 @@ class Nemesis(nemesis.Nemesis):
         self._cluster.kill(sid, power=True, why="its logs are gone")
         self._world.disks[sid].logs.wipe()
         self._restart_after(sid, down)
+
+    # ---- damaged files
+
+    def _draw_bit_rot(self, stream: Stream) -> list[int] | None:
+        sid = self._member(stream)
+        arguments = [sid, stream.between(0, 1), stream.between(0, 1 << 30), self._down_for(stream)]
+        return arguments if sid in self._world.nodes else None
+
+    def _bit_rot(self, sid: int, clean: int, seed: int, down: int) -> None:
+        """The broker stops, cleanly or not, and then files of some partitions are damaged, one in each."""
+        world = self._world
+        world.unscrubbed = sid
+
+        def damage() -> None:
+            files, stream = world.disks[sid].logs, Stream(seed, "bit rot")
+            for folder in [folder for folder in files.folders if parse_folder(folder) and stream.chance(0.6)]:
+                paths = [f"{folder}/{name}" for name in files.list(folder) if name != METADATA]
+                logs = [path for path in paths if path.endswith(LOG)]
+                if not logs:
+                    continue
+                path, how = stream.choice(logs if stream.chance(0.6) else paths), stream.between(0, 3)
+                files.sync(path)
+                if how == 0:
+                    files.remove(path)
+                    files.sync(folder)
+                elif how == 1:
+                    files.file(path).resize(stream.between(0, files.size(path)))
+                    files.sync(path)
+                else:
+                    files.flip_bit(stream, path)
+
+        life = world.lives.get(sid)
+        if clean and life is not None and life.node is not None and not life.stopping:
+            self._stop_cleanly(life, down, damage)
+        else:
+            world.kill(sid, power=True, why="its files are damaged")
+            damage()
+            self._restart_after(sid, down)
 
     # ---- slow followers
 
@@ -89,7 +129,13 @@ class Nemesis(nemesis.Nemesis):
         then = partial(world.scheduler.after, down + world.beat, self._next_of, rest[1:], down)
         if life is None or life.node is None or life.stopping:
             then()
-            return
+        else:
+            self._stop_cleanly(life, down, then)
+
+    def _stop_cleanly(self, life: NodeLife, down: int, then: Callable[[], None]) -> None:
+        """``then`` is called when the process has ended, unless something else ends it first."""
+        world = self._world
+        assert life.node is not None
         life.stopping = True
 
         def stopped() -> None:

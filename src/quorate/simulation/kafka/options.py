@@ -6,7 +6,7 @@ from typing import Any, Final
 from quorate.simulation import nemesis, swarm
 from quorate.simulation.scheduler import MICROSECOND, MILLISECOND, SECOND, Stream
 
-FAULTS: Final = (*nemesis.FAULTS, "wipe", "lagging", "rolling", "reassign", "prefer", "liar")
+FAULTS: Final = (*nemesis.FAULTS, "wipe", "lagging", "rolling", "reassign", "prefer", "liar", "bit_rot")
 
 
 def draw(seed: int) -> dict[str, Any]:

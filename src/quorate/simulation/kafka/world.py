@@ -6,6 +6,8 @@ When nothing that was acknowledged may be lost (topics with ``min.insync.replica
   were in sync, or does so before they are again: controllers cannot tell a killed process from a machine that lost its records, and trust neither;
 - without it, as Kafka is by default: the same, and a broker that loses power counts as one whose disk is lost, as what it had not synced is gone.
 
+A broker whose files are damaged counts as one whose disk is lost, until its scrubber has read them all.
+
 The nemesis keeps to that (``may_lose``, ``may_stop_uncleanly``), so that every loss is a bug.
 """
 
@@ -37,6 +39,7 @@ LOGS: Final = "logs"
 METADATA: Final = "metadata"
 STOPPED: Final = "stopped"
 """Why a process ended that was asked to."""
+_SCRUBBING: Final = {"log.initial.task.delay.ms": 300, "replica.high.watermark.checkpoint.interval.ms": 1000}
 _DISKS: Final = 6
 """A process may open so many on one folder."""
 
@@ -109,6 +112,8 @@ class World(Cluster[NodeLife, Disks]):
         self.producer_ids: set[int] = set()
         self.lossy = 0
         """The broker that may have lost records, until all replicas are in sync again; 0 if there is none."""
+        self.unscrubbed = 0
+        """The broker whose files may have damage that it has not found yet; 0 if there is none."""
         self._unclean: dict[int, int] = {}
         """Brokers that were killed since all replicas were in sync, and their broker epochs then."""
         for sid in self.present:
@@ -159,6 +164,7 @@ class World(Cluster[NodeLife, Disks]):
                 # A fault may set the wall clock a year ahead. Nothing may expire by that, so that every loss is a bug.
                 "log.retention.ms": -1,
                 "offsets.retention.minutes": (1 << 31) - 1,
+                **(_SCRUBBING if "bit_rot" in options["enabled"] else {}),
             },
         )
 
@@ -208,11 +214,22 @@ class World(Cluster[NodeLife, Disks]):
             broker = image.brokers.get(sid)
             if sid not in self.lives or broker is None or not broker.active:
                 return f"broker {sid} does not serve"
+            if problem := self._damage(sid):
+                return problem
         for topic in image.topics.values():
             for number, state in enumerate(topic.partitions):
                 if state.leader < 0 or sorted(state.isr) != sorted(state.replicas):
                     return f"{topic.name}-{number} is {state}"
         return ""
+
+    def _damage(self, sid: int) -> str:
+        life = self.lives[sid]
+        if life.node is None or life.node.broker is None:
+            return ""
+        (directory,) = life.node.broker.directories
+        if sid == self.unscrubbed and (life.stopping or not directory.scrubber.passes):
+            return f"broker {sid} has not verified its logs"
+        return next((f"{log.folder} of broker {sid} is damaged" for log in directory.logs.values() if log.damaged), "")
 
     # ---- what the nemesis may do
 
@@ -240,7 +257,7 @@ class World(Cluster[NodeLife, Disks]):
         if any(self.disks[sid].logs.syncs_to_fail or self.disks[sid].crashing for sid in self.nodes):
             return  # what it will lose is still to come
         if (self.lossy or self._unclean) and not self.astray():
-            self.lossy = 0
+            self.lossy = self.unscrubbed = 0
             self._unclean.clear()
 
     def may_lose(self, sid: int) -> bool:
