@@ -80,9 +80,10 @@ class Node:
         self.config.write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
         self._options = options
 
-    def start(self) -> None:
+    def start(self, *arguments: str) -> None:
+        """``arguments``: options of ``quorate kafka``."""
         if self.kind == OURS:
-            command = [sys.executable, "-m", "quorate", "kafka", str(self.config)]
+            command = [sys.executable, "-m", "quorate", "kafka", *arguments, str(self.config)]
         elif (self.folder / "data" / "meta.properties").exists():
             command = java("kafka.Kafka", str(self.config), options=self._options)
         else:

@@ -1,0 +1,430 @@
+"""The corruption matrix for the files of Kafka's partitions (docs/verification.md), with confluent-kafka.
+
+Each cell is one partition, so that one cluster runs all cells at once. Broker 1 is damaged, broker 2 was stopped before
+the last writes, and broker 3 has everything. They start in this order.
+"""
+
+import contextlib
+import re
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
+from urllib.request import urlopen
+
+import pytest
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
+from tests.support import corruption
+from tests.support.kafka import OURS, Cluster, Node
+from tests.support.kafkawire import Fields, Wire
+from tests.support.processes import TimedOut, free_ports, wait_until
+
+from quorate.kafka import protocol
+from quorate.kafka.log import names
+from quorate.kafka.protocol.batches import batches, check_crc, records
+
+TIMEOUT = 120
+SETTINGS = {
+    "log.initial.task.delay.ms": "0",
+    "log.retention.check.interval.ms": "200",
+    "log.cleaner.backoff.ms": "200",
+    "log.segment.delete.delay.ms": "0",
+    "replica.high.watermark.checkpoint.interval.ms": "100",
+    "log.flush.offset.checkpoint.interval.ms": "500",
+    "log.flush.start.offset.checkpoint.interval.ms": "500",
+    "auto.create.topics.enable": "false",
+    "min.insync.replicas": "2",
+    "transaction.state.log.num.partitions": "1",
+    "offsets.topic.num.partitions": "1",
+}
+REPLICATED, COMPACTED, SINGLE = TOPICS = "replicated", "compacted", "single"
+"""``single`` has its only replica on the damaged broker."""
+LAG = "min.compaction.lag.ms"
+ROUNDS, OLD_FROM, LAGGING_FROM = 18, 10, 15
+"""Transactions with one record for each partition; every third one is aborted."""
+
+Damage = Callable[[Path, Path], None]
+"""Damages the first path; the second is an old copy of it."""
+Target = Callable[[Path], Path]
+
+
+def segment(number: int, suffix: str = names.LOG) -> Target:
+    return lambda folder: sorted(folder.glob("*.log"))[number].with_suffix(suffix)
+
+
+def named(name: str) -> Target:
+    return lambda folder: folder / name
+
+
+def positions(log: Path) -> list[int]:
+    return [at for at, _ in batches(log.read_bytes())]
+
+
+def flip(offset: int, bit: int = 0) -> Damage:
+    return lambda path, old: corruption.flip_bit(path, offset, bit)
+
+
+def flip_batch(number: int, offset: int, bit: int) -> Damage:
+    return lambda path, old: corruption.flip_bit(path, positions(path)[number] + offset, bit)
+
+
+def halve(path: Path, old: Path) -> None:
+    corruption.truncate(path, path.stat().st_size // 2)
+
+
+def cut_last(size: int) -> Damage:
+    return lambda path, old: corruption.truncate(path, path.stat().st_size - size)
+
+
+def cut_batch(path: Path, old: Path) -> None:
+    corruption.truncate(path, positions(path)[-2])
+
+
+def delete(path: Path, old: Path) -> None:
+    corruption.delete(path)
+
+
+def delete_segment(path: Path, old: Path) -> None:
+    for each in path.parent.glob(f"{path.stem}.*"):
+        corruption.delete(each)
+
+
+def swap(path: Path, old: Path) -> None:
+    corruption.swap_in(old, path)
+
+
+def old_segment(path: Path, old: Path) -> None:
+    """All files of the segment, as they were while it was the active one."""
+    delete_segment(path, old)
+    for each in old.parent.glob(f"{old.stem}.*"):
+        corruption.copy(each, path.with_name(each.name))
+
+
+def zero_sector(path: Path, old: Path) -> None:
+    corruption.zero(path, 512, 512)
+
+
+FIELDS = {
+    "base offset": (7, 4),
+    "base offset, high bit": (4, 2),
+    "length": (11, 3),
+    "length, high bit": (9, 4),
+    "leader epoch": (15, 2),
+    "magic": (16, 0),
+    "CRC": (19, 0),
+    "attributes": (22, 4),
+    "last offset delta": (26, 1),
+    "max timestamp": (37, 0),
+    "producer id": (50, 0),
+    "record": (70, 0),
+}
+PLACES = {"closed segment": (1, 2), "active segment": (-1, 1), "last batch": (-1, -1)}
+"""The number of the segment, and of the batch in it."""
+INDEXES = {
+    names.INDEX: ({"offset": (-5, 1), "position": (-1, 3), "position, high bit": (-3, 1)}, 8),
+    names.TIME_INDEX: ({"time": (-10, 0), "time of the first entry": (2, 0), "offset": (11, 2)}, 12),
+    names.ABORTED: ({"producer id": (9, 0), "first offset": (17, 1), "last offset": (25, 3)}, 34),
+}
+
+
+def _cells() -> dict[str, tuple[Target, Damage]]:
+    cells: dict[str, tuple[Target, Damage]] = {"nothing": (named(""), lambda path, old: None)}
+    for place, (number, batch) in PLACES.items():
+        for field, bit in FIELDS.items():
+            cells[f".log, {place}: {field}"] = segment(number), flip_batch(batch, *bit)
+    for place, number in (("first", 0), ("closed", 1), ("active", -1)):
+        for what, damage in (
+            ("cut inside a batch", cut_last(20)),
+            ("cut between batches", cut_batch),
+            ("zeroed sector", zero_sector),
+            ("deleted", delete),
+            ("deleted with its indexes", delete_segment),
+        ):
+            cells[f".log, {place} segment: {what}"] = segment(number), damage
+    cells[".log, closed segment: old copy"] = segment(1), swap
+    cells[".log, closed segment: old copy with its indexes"] = segment(1), old_segment
+    for suffix, (fields, entry) in INDEXES.items():
+        for field, bit in fields.items():
+            cells[f"{suffix}: {field}"] = segment(1, suffix), flip(*bit)
+        for what, damage in (("cut inside an entry", cut_last(3)), ("cut", cut_last(entry)), ("deleted", delete)):
+            cells[f"{suffix}: {what}"] = segment(1, suffix), damage
+    for file, target, offsets in (
+        (names.SNAPSHOT, lambda folder: max(folder.glob("*.snapshot")), (3, 20)),
+        (names.EPOCHS, named(names.EPOCHS), (4, -2)),
+        (names.METADATA, named(names.METADATA), (0, -5)),
+        (names.MANIFEST, named(names.MANIFEST), (0, 40)),
+    ):
+        for offset in offsets:
+            cells[f"{file}: byte {offset}"] = target, flip(offset)
+        cells[f"{file}: cut"] = target, halve
+        cells[f"{file}: deleted"] = target, delete
+    cells[f"{names.MANIFEST}: old copy"] = named(names.MANIFEST), swap
+    cells["folder: deleted"] = named(""), delete
+    cells["folder: old copy"] = named(""), swap
+    return cells
+
+
+CELLS = _cells()
+CHECKPOINTS = (names.HIGH_WATERMARKS, names.RECOVERY_POINTS, names.START_OFFSETS, names.CLEANED_OFFSETS)
+LOST = ("folder: deleted", *(cell for cell in CELLS if cell.startswith(names.METADATA)))
+"""An only replica may stay without a leader after these."""
+SHORTENED = (*LOST, "folder: old copy")
+"""An only replica does not know which offsets it has lost after these. It logs the loss, and has no gap to report."""
+
+
+Key = tuple[str, int]
+
+
+class Matrix:
+    """``expected``: the committed values that each partition got. ``times``: the timestamp of each round."""
+
+    def __init__(self, root: Path) -> None:
+        self.old = root / "old"
+        self.cluster = Cluster(OURS, root, 3, SETTINGS)
+        self.damaged, self.lagging, self.complete = self.cluster.nodes
+        self.data = self.damaged.folder / "data"
+        (self._metrics,) = free_ports(1)
+        self.configure(f"quorate.metrics.address=127.0.0.1:{self._metrics}")
+        self.configure("quorate.log.scrub.bytes.per.second=0")
+        self.expected: list[bytes] = []
+        self.times: list[int] = []
+
+    def configure(self, line: str) -> None:
+        with self.damaged.config.open("a") as file:
+            file.write(f"{line}\n")
+
+    def client(self) -> dict[str, str | int | float | bool]:
+        running = [node.address for node in self.cluster.nodes if node.process.alive]
+        return {"bootstrap.servers": ",".join(running), "log_level": 0}
+
+    def start(self, *nodes: Node) -> None:
+        for node in nodes:
+            node.start()
+        self.cluster.serving()
+
+    # ---- before the damage
+
+    def prepare(self, clean: bool) -> None:
+        sizes = {"internal.segment.bytes": "2048", "index.interval.bytes": "300"}
+        compact = {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0.01", LAG: str(1 << 40)}
+        topics = [
+            NewTopic(name, len(CELLS), replica_assignment=[replicas] * len(CELLS), config=sizes | config)
+            for name, replicas, config in (
+                (REPLICATED, [1, 2, 3], {}),
+                (COMPACTED, [1, 2, 3], compact),
+                (SINGLE, [1], {}),
+            )
+        ]
+        admin = AdminClient(self.client())
+        for future in admin.create_topics(topics, request_timeout=TIMEOUT).values():
+            future.result()
+        producer = Producer({**self.client(), "transactional.id": "matrix", "transaction.timeout.ms": 600_000})
+        producer.init_transactions(TIMEOUT)
+        for number in range(ROUNDS):
+            if number == OLD_FROM:
+                self.damaged.pause()
+                corruption.copy(self.data, self.old)
+                self.damaged.resume()
+            if number == LAGGING_FROM:
+                self.lagging.stop()
+            self.write(producer, number)
+        checkpoint = self.data / names.HIGH_WATERMARKS
+        count = len(TOPICS) * len(CELLS)
+        wait_until(
+            lambda: checkpoint.read_text().count(f" {2 * ROUNDS}\n") >= count, TIMEOUT, "the checkpoint is saved"
+        )
+        for node in (self.complete, self.damaged):
+            node.stop() if clean else node.kill()
+
+    def write(self, producer: Producer, number: int) -> None:
+        value = b"%03d" % number * 50
+        self.times.append(int(time.time() * 1000) + 1)
+        producer.begin_transaction()
+        for topic in TOPICS:
+            for partition in range(len(CELLS)):
+                producer.produce(topic, value, b"%d" % number, partition, timestamp=self.times[-1])
+        assert producer.flush(TIMEOUT) == 0
+        if number % 3 == 1:
+            producer.abort_transaction(TIMEOUT)
+        else:
+            producer.commit_transaction(TIMEOUT)
+            self.expected.append(value)
+        wait_until(lambda: set(self.offsets(TOPICS, -1).values()) == {2 * number + 2}, TIMEOUT, "all have the marker")
+
+    def damage(self) -> None:
+        for topic in TOPICS:
+            for partition, (target, damage) in enumerate(CELLS.values()):
+                path = target(self.data / f"{topic}-{partition}")
+                damage(path, self.old / path.relative_to(self.data))
+
+    # ---- what clients see
+
+    def offsets(self, topics: Sequence[str], timestamp: int) -> dict[Key, int]:
+        """ListOffsets for all cells, from the broker that leads each; -1 where none answers."""
+        found = {(topic, partition): -1 for topic in topics for partition in range(len(CELLS))}
+        rows = [{"partition_index": partition, "timestamp": timestamp} for partition in range(len(CELLS))]
+        for node in [node for node in self.cluster.nodes if node.process.alive]:
+            asked = [{"name": topic, "partitions": rows} for topic in topics]
+            for topic in ask(node, "ListOffsets", 5, replica_id=-1, topics=asked)["topics"]:
+                for row in topic["partitions"]:
+                    if not row["error_code"]:
+                        found[topic["name"], row["partition_index"]] = row["offset"]
+        return found
+
+    def consume(self, awaited: Sequence[str]) -> tuple[dict[Key, list[bytes | None]], set[Key]]:
+        """Read all cells until those of the ``awaited`` topics are at their end or have an error.
+
+        Returns the values, and the partitions with an error. This client does not check CRCs.
+        """
+        values: dict[Key, list[bytes | None]] = {(topic, n): [] for topic in TOPICS for n in range(len(CELLS))}
+        waiting = {key for key in values if key[0] in awaited}
+        waiting -= {(SINGLE, number) for number, cell in enumerate(CELLS) if cell in LOST}
+        failed: set[Key] = set()
+        settings = {"group.id": "reader", "enable.auto.commit": False, "enable.partition.eof": True}
+        consumer = Consumer({**self.client(), **settings, "auto.offset.reset": "error", "fetch.wait.max.ms": 50})
+
+        def poll() -> bool:
+            for message in consumer.consume(1000, 0.05):
+                key, error = (str(message.topic()), message.partition() or 0), message.error()
+                if error is None:
+                    values[key].append(message.value())
+                elif key in waiting:
+                    waiting.remove(key)
+                    if error.code() != KafkaError._PARTITION_EOF:
+                        failed.add(key)
+            return not waiting
+
+        try:
+            consumer.assign([TopicPartition(*key, OFFSET_BEGINNING) for key in values])
+            with contextlib.suppress(TimedOut):
+                wait_until(poll, TIMEOUT, "the partitions are read")
+        finally:
+            consumer.close()
+        assert not describe(waiting), "these have neither an end nor an error"
+        assert not describe(key for key, found in values.items() if found != self.expected[: len(found)])
+        return values, failed
+
+    def check_replicated(self) -> None:
+        values, failed = self.consume(TOPICS)
+        assert not describe(
+            key for key in values if key[0] != SINGLE and (key in failed or values[key] != self.expected)
+        )
+
+    def in_sync(self) -> bool:
+        topics = ask(self.damaged, "Metadata", 9, topics=[{"name": REPLICATED}, {"name": COMPACTED}])["topics"]
+        return all(len(row["isr_nodes"]) == 3 for topic in topics for row in topic["partitions"])
+
+    def metric(self, name: str) -> float:
+        with urlopen(f"http://127.0.0.1:{self._metrics}/metrics", timeout=TIMEOUT) as response:
+            (value,) = re.findall(rf"^{name} (\S+)$", response.read().decode(), re.MULTILINE)
+        return float(value)
+
+    def unlike(self, topic: str) -> list[str]:
+        """The cells in which some broker's files lack a committed record, or have an invalid batch."""
+
+        def is_whole(folder: Path) -> bool:
+            found: dict[int, bytes | None] = {}
+            try:
+                for data in [path.read_bytes() for path in sorted(folder.glob("*.log"))]:
+                    for at, batch in batches(data):
+                        check_crc(data, at, batch)
+                        found |= {record.offset: record.value for record in records(data, at, batch, 1 << 20)}
+            except (OSError, protocol.KafkaError):
+                return False  # damaged, or being replaced
+            return [found.get(2 * number) for number in range(ROUNDS) if number % 3 != 1] == self.expected
+
+        folders = [node.folder / "data" for node in self.cluster.nodes]
+        return describe(
+            (topic, n) for n in range(len(CELLS)) if not all(is_whole(each / f"{topic}-{n}") for each in folders)
+        )
+
+    def wait_repaired(self) -> None:
+        def problems() -> list[str]:
+            return self.unlike(REPLICATED) + self.unlike(COMPACTED) if self.in_sync() else ["not in sync"]
+
+        with contextlib.suppress(TimedOut):
+            wait_until(lambda: not problems(), TIMEOUT, "all replicas are whole")
+        assert not problems()
+
+
+def ask(node: Node, api: str, version: int, **fields: object) -> Fields:
+    with Wire(node.host, node.port, TIMEOUT) as wire:
+        return wire.ask(api, version, **fields)
+
+
+def describe(keys: Iterable[Key]) -> list[str]:
+    cells = list(CELLS)
+    return [f"{topic}-{partition}: {cells[partition]}" for topic, partition in sorted(keys)]
+
+
+@pytest.fixture
+def matrix(tmp_path: Path) -> Iterator[Matrix]:
+    matrix = Matrix(tmp_path)
+    with matrix.cluster:
+        yield matrix
+        for node in matrix.cluster.nodes:
+            assert "Traceback" not in node.log(), node.log()
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("clean", [True, False], ids=["stopped", "killed"])
+def test_damage_to_one_replica_loses_nothing(matrix: Matrix, clean: bool) -> None:
+    matrix.prepare(clean)
+    matrix.damage()
+
+    # only readers can find the damage: the scrubber is off
+    matrix.start(matrix.damaged, matrix.lagging)
+    values, failed = matrix.consume([SINGLE])
+    if clean:
+        short = [key for key in values if key[0] == SINGLE and values[key] != matrix.expected and key not in failed]
+        assert {name.partition(": ")[2] for name in describe(short)} <= set(SHORTENED), "no error, but a silent gap"
+    assert re.search(r"single-\d+/0+\d\d\.log is damaged at byte \d+, offset \d+: .* checksum", matrix.damaged.log())
+
+    matrix.start(matrix.complete)
+    entry = ConfigEntry(LAG, "0", incremental_operation=AlterConfigOpType.SET)
+    admin = AdminClient(matrix.client())
+    for future in admin.incremental_alter_configs(
+        [ConfigResource("topic", COMPACTED, incremental_configs=[entry])]
+    ).values():
+        future.result()
+    matrix.check_replicated()
+    for number in (0, 8, 9, 12, 17):
+        wanted = {2 * number}
+        wait_until(lambda: set(matrix.offsets([REPLICATED], matrix.times[number]).values()) == wanted, TIMEOUT, "times")  # noqa: B023
+
+    matrix.damaged.stop()
+    matrix.configure("quorate.log.scrub.bytes.per.second=100000000")
+    matrix.start(matrix.damaged)
+    wait_until(lambda: matrix.metric("quorate_kafka_scrubber_passes_total") > 0, TIMEOUT, "the scrubber has read all")
+    matrix.wait_repaired()
+    assert 0 < matrix.metric("quorate_kafka_damaged_replicas") < len(CELLS), "only those without another replica"
+
+    # the repaired replicas alone, with the broker that lagged
+    matrix.complete.stop()
+    matrix.check_replicated()
+
+
+def flip_digits(path: Path, old: Path) -> None:
+    """In each entry, the offset grows: '0' becomes '8', and '3' becomes '7'."""
+    content = path.read_bytes()
+    for match in re.finditer(rb"^\S+ \d+ ([0-3])", content, re.MULTILINE):
+        corruption.flip_bit(path, match.start(1), 3 if match[1] in b"01" else 2)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("clean", [True, False], ids=["stopped", "killed"])
+@pytest.mark.parametrize(
+    "damage", [flip_digits, flip(0), halve, delete, swap], ids=["offsets", "version", "cut", "deleted", "old"]
+)
+def test_damaged_checkpoints_lose_nothing(matrix: Matrix, clean: bool, damage: Damage) -> None:
+    matrix.prepare(clean)
+    for path in [matrix.data / name for name in CHECKPOINTS]:
+        old = matrix.old / path.name
+        if path.exists() and (damage is not swap or (old.exists() and old.read_bytes() != path.read_bytes())):
+            damage(path, old)
+    matrix.start(matrix.damaged, matrix.lagging)
+    values, failed = matrix.consume([SINGLE])
+    assert not describe(key for key in values if key[0] == SINGLE and (key in failed or values[key] != matrix.expected))
+    matrix.start(matrix.complete)
+    matrix.check_replicated()
+    matrix.wait_repaired()

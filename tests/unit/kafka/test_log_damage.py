@@ -1,0 +1,301 @@
+"""Damaged files of one log: readers get the right records or an error, and all healthy records stay."""
+
+import logging
+from collections.abc import Callable
+from random import Random
+from typing import Any
+
+import pytest
+from tests.support.logs import START_MS, LogBench, all_records, batch, whole_batches
+
+from quorate.kafka.log import PartitionLog, names
+from quorate.kafka.log.damage import DamageError
+from quorate.kafka.log.salvage import salvage
+from quorate.kafka.log.volume import Steps
+from quorate.kafka.protocol.batches import CONTROL, HEADER_SIZE, TRANSACTIONAL, Record, batches, build
+
+BATCHES = 24
+
+
+def filled(**values: Any) -> LogBench:
+    """Four segments; each batch has two records, and the leader epoch grows in each segment."""
+    bench = LogBench(segment_bytes=1000, index_interval_bytes=200, **values)
+    log = bench.log()
+    for number in range(BATCHES):
+        keys = [b"%d" % (2 * number), b"%d" % (2 * number + 1)]
+        log.append_as_leader(batch(2, size=40, keys=keys, time=START_MS + 2 * number), number // 5, START_MS)
+    log.high_watermark = log.end_offset
+    bench.settle(6000)
+    assert len(log.segments) == 4
+    return bench
+
+
+def readable(bench: LogBench) -> list[int]:
+    """The offsets that a consumer gets if it skips exactly what the errors name. Each record's key is its offset."""
+    log, found = bench.log(), []
+    offset = log.start_offset
+    while offset < log.end_offset:
+        try:
+            data = bench.fetch(log, offset, 500)
+        except DamageError as error:
+            assert error.damage.offset <= offset < error.damage.end  # noqa: PT017
+            offset = error.damage.end
+            continue
+        for record in all_records(data):
+            assert record.key == b"%d" % record.offset
+            found.append(record.offset)
+        assert whole_batches(data)[0].base_offset == offset, "a silent gap"
+        offset = whole_batches(data)[-1].next_offset
+    return found
+
+
+def content(bench: LogBench, path: str) -> bytearray:
+    return bench.files.file(path).data
+
+
+def run(bench: LogBench, steps: Steps) -> None:
+    begun = bench.log().volume.run(steps)
+    while not begun.over:
+        assert bench.scheduler.step()
+
+
+END: dict[str, Callable[[LogBench], object]] = {
+    "running": lambda bench: bench.settle(11_000),
+    "stopped": LogBench.stop,
+    "killed": LogBench.crash,
+}
+
+
+@pytest.mark.parametrize("end", END)
+@pytest.mark.parametrize(("segment", "number"), [(0, 0), (1, 2), (1, -1), (3, 1)])
+def test_a_flipped_bit_costs_one_batch(end: str, segment: int, number: int) -> None:
+    random = Random(f"{end} {segment} {number}")
+    for byte in (*range(27), 35, 50, 58, HEADER_SIZE + 9):
+        bench = filled()
+        path = bench.log().segments[segment].path
+        END[end](bench)
+        at, damaged = list(batches(bytes(content(bench, path))))[number]
+        content(bench, path)[at + byte] ^= 1 << random.randrange(8)
+        if end != "running":
+            bench.start()
+        lost = set(range(2 * BATCHES)) - set(readable(bench))
+        assert bench.log().end_offset == 2 * BATCHES, byte
+        if end == "killed" and 12 <= byte < 16:
+            continue  # the epochs of the last segment are read from its batches, so a wrong one may be possible
+        assert lost == {damaged.base_offset, damaged.last_offset}, byte
+        assert bench.log().damaged
+        assert bench.log().repair_offset == bench.log().segments[segment].base
+
+
+@pytest.mark.parametrize("suffix", [names.INDEX, names.TIME_INDEX])
+@pytest.mark.parametrize("segment", [1, 3])
+def test_a_flipped_bit_in_an_index_costs_nothing(suffix: str, segment: int) -> None:
+    for byte in range(16):
+        bench = filled()
+        log = bench.log()
+        path = names.path_of(log.folder, log.segments[segment].base, suffix)
+        bench.stop()
+        content(bench, path)[-1 - byte] ^= 1 << byte % 8
+        bench.start()
+        log = bench.log()
+        for offset in range(2 * BATCHES):
+            assert whole_batches(bench.fetch(log, offset, 1))[0].base_offset == offset - offset % 2
+            assert bench.wait(lambda done: log.offset_for_time(START_MS + offset, done)).offset == offset  # noqa: B023
+        assert not log.damaged
+
+
+def test_a_wrong_index_is_rebuilt(caplog: pytest.LogCaptureFixture) -> None:
+    bench = filled()
+    path = names.path_of("t-0", 0, names.INDEX)
+    healthy = bytes(content(bench, path))
+    content(bench, path)[7] ^= 4
+    assert readable(bench) == [*range(2 * BATCHES)]
+    bench.settle()
+    assert f"{path}: the entry for offset" in caplog.text
+    assert content(bench, path) == healthy
+
+
+@pytest.mark.parametrize("end", ["stopped", "killed"])
+@pytest.mark.parametrize("segment", [0, 1])
+def test_a_missing_segment_is_an_error_and_not_a_gap(end: str, segment: int) -> None:
+    bench = filled()
+    gone = bench.log().segments[segment]
+    END[end](bench)
+    for name in bench.files.list("t-0"):
+        if names.base_of(name) == gone.base:
+            bench.files.remove(f"t-0/{name}")
+    for _ in range(2):
+        bench.start()
+        assert bench.log().damaged
+        assert bench.log().start_offset == 0
+        assert set(range(2 * BATCHES)) - set(readable(bench)) == set(range(gone.base, gone.end))
+        bench.stop()
+
+
+def test_a_lost_end_is_remembered_and_its_offsets_are_not_used_again() -> None:
+    bench = filled()
+    last = bench.log().segment
+    bench.stop()
+    bench.files.file(last.path).resize(last.size // 2)
+    for _ in range(2):
+        bench.start()
+        assert bench.log().incomplete
+        bench.stop()
+    bench.start()
+    log = bench.log()
+    end = log.end_offset
+    log.accept_loss()
+    assert log.append_as_leader(batch(1, keys=[b"48"]), 9, START_MS).first_offset == 2 * BATCHES
+    bench.settle()
+    assert readable(bench) == [*range(end), 2 * BATCHES]
+
+
+def test_a_raised_start_offset_in_the_checkpoint_deletes_nothing() -> None:
+    bench = filled()
+    bench.stop()
+    content(bench, names.START_OFFSETS)[-2] ^= 8
+    bench.start()
+    assert bench.log().start_offset == 0
+
+
+def test_a_repair_keeps_the_old_files_until_the_replica_is_in_sync() -> None:
+    bench = filled(file_delete_delay_ms=10)
+    log = bench.log()
+    base = log.segments[1].base
+    content(bench, log.segments[1].path)[500] ^= 1
+    readable(bench)
+    log.repair()
+    bench.settle()
+    assert (log.end_offset, log.damaged) == (base, False)
+    assert len([name for name in bench.files.list("t-0") if name.endswith(".damaged")]) == 3
+    log.discard_set_aside()
+    bench.settle()
+    assert not [name for name in bench.files.list("t-0") if name.endswith(".damaged")]
+    bench.crash()
+    bench.start()
+    assert not bench.log().damaged
+
+
+def test_salvage_lets_readers_pass_the_damage() -> None:
+    bench = filled()
+    log = bench.log()
+    first, second, third, _ = log.segments
+    bench.stop()
+    content(bench, first.path)[200] ^= 1
+    content(bench, second.path)[-1] ^= 1
+    bench.files.remove(third.path)
+    bench.start()
+    healthy = readable(bench)
+    run(bench, salvage(bench.log()))
+    bench.crash()
+    bench.start()
+    assert len(bench.all_batches(bench.log())) == len(healthy) // 2 + 2
+    assert not bench.log().damaged
+
+
+def test_the_scrubber_finds_damage_at_its_rate(caplog: pytest.LogCaptureFixture) -> None:
+    bench = filled()
+    log = bench.log()
+    content(bench, log.segments[2].path)[300] ^= 1
+    with caplog.at_level(logging.ERROR):
+        bench.settle(30_000)
+    assert bench.directory.scrubber.passes == 1
+    assert log.damage is not None
+    assert caplog.text.count(f"{log.segments[2].path} is damaged at byte {log.damage.position}, offset") == 1
+    assert bench.directory.scrubber.bytes_read > log.size - 200
+
+
+def test_the_cleaner_leaves_a_damaged_log_alone() -> None:
+    bench = filled(cleanup_policy="compact", min_cleanable_dirty_ratio=0.01)
+    bench.directory.scrubber._logs = {}
+    content(bench, bench.log().segments[0].path)[300] ^= 1
+    bench.settle(60_000)
+    assert bench.log().damaged
+    assert len(readable(bench)) == 2 * BATCHES - 2
+    assert not [name for name in bench.files.list("t-0") if name.endswith(names.CLEANED)]
+
+
+def test_a_pass_of_the_cleaner_continues_inside_a_segment(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate.kafka.log.cleaner._MOST_KEYS", 4)
+    bench = filled(cleanup_policy="compact", min_cleanable_dirty_ratio=0.01)
+    bench.settle(30_000)
+    assert bench.log().cleaned_offset == bench.log().segment.base
+    assert readable(bench) == [*range(2 * BATCHES)]
+
+
+def test_records_after_a_truncation_are_compacted_again() -> None:
+    bench = filled(cleanup_policy="compact", min_cleanable_dirty_ratio=0.01)
+    bench.settle(30_000)
+    bench.truncate(bench.log(), 14)
+    bench.settle(100)
+    bench.crash()
+    bench.start()
+    assert bench.log().cleaned_offset <= 14
+
+
+def test_a_compacted_folder_moves_without_the_checkpoints() -> None:
+    bench = LogBench(segment_bytes=1000, cleanup_policy="compact", min_cleanable_dirty_ratio=0.01)
+    log = bench.log()
+    for number in range(60):
+        log.append_as_leader(batch(1, size=40, keys=[b"%d" % (number if number % 8 < 3 else 0)]), 0, START_MS)
+    log.high_watermark = log.end_offset
+    bench.settle(40_000)
+    before = [(each.base_offset, each.crc) for each in bench.all_batches(log)]
+    assert len(before) < 50
+    bench.stop()
+    for name in [name for name in bench.files.list("") if name not in ("t-0", "meta.properties")]:
+        bench.files.remove(name)
+    bench.start()
+    assert [(each.base_offset, each.crc) for each in bench.all_batches(bench.log())] == before
+    assert not bench.log().damaged
+
+
+# ---- truncation
+
+
+def transactional(count: int) -> tuple[LogBench, PartitionLog]:
+    """One segment with a transaction at its beginning and at its end, and ``count`` batches between them."""
+    bench = LogBench()
+    log = bench.log()
+    marker = Record(b"\0\0\0\0", bytes(6), START_MS)
+    for sequence in range(2):
+        log.append_as_leader(
+            batch(attributes=TRANSACTIONAL, producer_id=7, producer_epoch=0, base_sequence=sequence), 0, START_MS
+        )
+        abort = build([marker], attributes=TRANSACTIONAL | CONTROL, producer_id=7, producer_epoch=0)
+        log.append_as_leader(abort, 0, START_MS, client=False)
+        if not sequence:
+            log.append_as_leader(batch(size=2000) * count, 0, START_MS, client=False)
+    return bench, log
+
+
+def test_a_truncation_reads_a_long_log_in_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    bench, log = transactional(3000)
+    bench.settle()
+    monkeypatch.setattr(type(bench.disk), "read", None)  # this is the read that waits for the drive
+    log.truncate(log.end_offset - 1)
+    steps = 0
+    while log.truncating:
+        assert log.end_offset == 3004, "nothing changes before all is read"
+        steps += bench.scheduler.step()
+    assert steps > log.size >> 20
+    assert (log.end_offset, log.segment.aborted) == (3003, 1)
+    assert log.producers.states[7].transaction == 3002
+
+
+def test_a_truncation_behind_the_last_marker_reads_nothing() -> None:
+    bench, log = transactional(10)
+    log.append_as_leader(batch(attributes=TRANSACTIONAL, producer_id=7, producer_epoch=0, base_sequence=2), 0, START_MS)
+    log.truncate(14)
+    assert (log.truncating, log.end_offset, log.producers.last_stable_offset(14)) == (False, 14, 14)
+    assert log.producers.states[7].transaction == -1
+    bench.settle()
+
+
+def test_a_cancelled_truncation_changes_nothing() -> None:
+    bench, log = transactional(10)
+    log.truncate(13)
+    bench.scheduler.step()
+    log.cancel_truncation()
+    bench.settle()
+    assert len(bench.all_batches(log)) == log.end_offset == 14
