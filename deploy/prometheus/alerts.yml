@@ -170,6 +170,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has lost {{ $value }} of its log directories"
           action: "Its log says why. Replace the disk and start the broker again: it copies its replicas from the others."
+      - alert: ReplicaDamaged
+        expr: quorate_kafka_damaged_replicas > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value }} damaged replicas that no other broker has repaired"
+          action: "Its log names the files. Start the other replicas' brokers, or see 'Damaged files' in docs/kafka.md."
       - alert: BrokerBusy
         expr: kafka_server_kafkarequesthandlerpool_requesthandleravgidle_percent < 0.2
         for: 10m
