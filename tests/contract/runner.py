@@ -23,7 +23,7 @@ def check(machine: Callable[[], RuleBasedStateMachine], examples: int, shrink: b
     )
     deadline = time.monotonic() + soaking.seconds(0)
     while True:
-        run_state_machine_as_test(machine, settings=chosen)  # type: ignore[no-untyped-call]  # Hypothesis
+        run_state_machine_as_test(machine, settings=chosen)  # type: ignore[arg-type]  # any factory works
         if time.monotonic() >= deadline:
             return
 

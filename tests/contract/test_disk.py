@@ -45,7 +45,7 @@ TREE: list[Operation] = [
 paths = st.sampled_from(PATHS)
 paths_or_root = st.sampled_from(("", *PATHS))
 sizes = st.integers(0, 12) | st.sampled_from((4096, 70_000))
-pieces = st.lists(st.binary(max_size=4) | st.binary(max_size=4).map(memoryview), max_size=6)
+pieces = st.lists(st.binary(max_size=4) | st.binary(max_size=4).map(lambda data: memoryview(data)), max_size=6)
 operations = st.one_of(
     st.builds(Write, paths, sizes, pieces),
     st.builds(Write, paths, st.just(0), st.sampled_from((0, 1, 17)).map(lambda count: [b"x" * 65536] * count)),

@@ -94,7 +94,7 @@ class Networks(RuleBasedStateMachine):
     @rule()
     def close_listener(self) -> None:
         """Its connections stay."""
-        self.same(lambda network: network.listener and network.listener.close())
+        self.same(lambda network: network.listener.close() if network.listener else None)
 
     # ---- connections
 

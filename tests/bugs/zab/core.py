@@ -285,6 +285,8 @@ BUGS: Final = (
         "observers-count",
         "An observer that is in sync counts towards the quorum of a new epoch.",
         Patch(Leader, "_consider_established", _establish_with_observers),
+        faults=("crash", "partition", "sniper", "slow_disk"),
+        options={"voters": 3, "observers": 1, "faults": 40, "sniper": 0.1, "core_only": True},
     ),
     _bug(
         "second-epoch-ack",
@@ -317,6 +319,8 @@ BUGS: Final = (
         "A learner follows a leader of an older epoch than it accepted, and the leader does not mind.",
         Patch(Learner, "_receive_leader_info", _accept_older_epochs),
         Patch(Leader, "_receive_info", _lead_newer_members),
+        faults=("crash", "partition", "sniper"),
+        options={"voters": 3, "faults": 40, "blind": True, "sniper": 0.1, "core_only": True},
     ),
     _bug(
         "accepted-epoch-in-memory",
