@@ -4,7 +4,13 @@ import subprocess
 from pathlib import Path
 
 import trustme
-from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, load_pem_private_key, pkcs12
+from cryptography.hazmat.primitives.serialization import (
+    BestAvailableEncryption,
+    Encoding,
+    PrivateFormat,
+    load_pem_private_key,
+    pkcs12,
+)
 from cryptography.x509 import load_pem_x509_certificate
 
 PASSWORD = "change it"
@@ -40,12 +46,24 @@ class Holder:
         return path
 
 
+def encrypted_key(holder: Holder, password: str) -> bytes:
+    """The holder's key in PEM, encrypted with ``password``."""
+    key = load_pem_private_key(holder.key.read_bytes(), None)
+    return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(password.encode()))
+
+
 def trust_store(authority: trustme.CA, path: Path, kind: str) -> Path:
     """A store that believes ``authority``."""
     pem = path.with_name(f"{path.name}.authority")
     authority.cert_pem.write_to_path(pem)
     keytool("-importcert", path, kind, "-noprompt", "-alias", "authority", "-file", str(pem))
     return path
+
+
+def pkcs12_trust_store(authority: trustme.CA, path: Path) -> Path:
+    """A PKCS12 store that trusts ``authority``, made without starting Java."""
+    entry = pkcs12.PKCS12Certificate(load_pem_x509_certificate(authority.cert_pem.bytes()), b"authority")
+    return replaced(path, pkcs12.serialize_java_truststore([entry], BestAvailableEncryption(PASSWORD.encode())))
 
 
 def keytool(command: str, path: Path, kind: str, *options: str) -> None:

@@ -52,7 +52,7 @@ class SecureWorlds(Worlds):
 
         def calling() -> ssl.SSLContext:
             context = restricted(connecting(), protocols, suites)
-            context.check_hostname = get("ssl.endpoint.identification.algorithm", "https").lower() == "https"
+            context.check_hostname = self._config.security.verifies_host_names(listener)
             return context
 
         return self._process.secured(

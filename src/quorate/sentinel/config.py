@@ -117,7 +117,6 @@ class SentinelConfig:
     acl_pubsub_default: str = "resetchannels"
     timeout_s: int = 0
     """Seconds after which an idle client is closed; 0 = never."""
-    tcp_keepalive_s: int = 300
     tcp_backlog: int = 511
     max_clients: int = 10_000
     tls: TlsConfig = field(default_factory=TlsConfig)

@@ -58,7 +58,6 @@ _HEEDED: dict[str, tuple[str, Callable[[str], Any]]] = {
     "acllog-max-len": ("acllog_max_len", number),
     "acl-pubsub-default": ("acl_pubsub_default", one_of("allchannels", "resetchannels")),
     "timeout": ("timeout_s", number),
-    "tcp-keepalive": ("tcp_keepalive_s", number),
     "tcp-backlog": ("tcp_backlog", number),
     "maxclients": ("max_clients", lambda text: number(text, 1)),
 }
@@ -114,7 +113,7 @@ replica-lazy-flush replica-priority replica-read-only replica-serve-stale-data r
 server_cpulist set-max-intset-entries set-max-listpack-entries set-max-listpack-value set-proc-title shutdown-on-sigint shutdown-on-sigterm
 shutdown-timeout slave-announce-ip slave-announce-port slave-ignore-maxmemory slave-lazy-flush slave-priority slave-read-only
 slave-serve-stale-data slaveof slot-migration-max-failover-repl-bytes slowlog-log-slower-than slowlog-max-len socket-mark-id
-stop-writes-on-bgsave-error stream-node-max-bytes stream-node-max-entries supervised tls-auth-clients-user tls-auto-reload-interval tls-ciphersuites tls-cluster
+stop-writes-on-bgsave-error stream-node-max-bytes stream-node-max-entries supervised tcp-keepalive tls-auth-clients-user tls-auto-reload-interval tls-ciphersuites tls-cluster
 tls-dh-params-file tls-session-cache-size tls-session-cache-timeout tls-session-caching tracking-table-max-keys unixsocket unixsocketgroup
 unixsocketperm use-exit-on-panic watchdog-period zset-max-listpack-entries zset-max-listpack-value zset-max-ziplist-entries zset-max-ziplist-value
 """

@@ -23,7 +23,6 @@ TLS = frozenset(
         "ssl.keystore.password",
         "ssl.keystore.type",
         "ssl.principal.mapping.rules",
-        "ssl.protocol",
         "ssl.truststore.location",
         "ssl.truststore.password",
         "ssl.truststore.type",
@@ -81,6 +80,14 @@ class Security:
 
     def get(self, listener: str, name: str, default: str = "") -> str:
         return self._texts.get(f"listener.name.{listener.lower()}.{name}") or self._texts.get(name) or default
+
+    def verifies_host_names(self, listener: str) -> bool:
+        """False if ``ssl.endpoint.identification.algorithm`` is set and empty, as in Kafka. Raises ConfigError."""
+        name = "ssl.endpoint.identification.algorithm"
+        algorithm = self._texts.get(f"listener.name.{listener.lower()}.{name}", self._texts.get(name, "https"))
+        if algorithm.lower() not in ("https", ""):
+            raise ConfigError(f"{name}: invalid value {algorithm!r}, expected https or an empty value", self._file)
+        return bool(algorithm)
 
     def mechanisms(self, listener: str) -> list[str]:
         """Raises ConfigError for one that we do not have."""

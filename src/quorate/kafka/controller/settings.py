@@ -4,13 +4,17 @@ Brokers check what is meant for brokers before they pass it on (``admin``); all 
 """
 
 from collections.abc import Callable, Iterable
+from logging import getLogger
 
 from quorate.kafka.config import definitions, groups
+from quorate.kafka.config.served import SERVED
 from quorate.kafka.controller.bootstrap import METADATA_VERSION, SUPPORTED
 from quorate.kafka.controller.draft import ELR_FEATURE, MIN_ISR, Draft, duplicates, result
 from quorate.kafka.controller.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.varints import STRING_MAX
+
+log = getLogger(__name__)
 
 SET, DELETE, APPEND, SUBTRACT = range(4)
 """Operations of IncrementalAlterConfigs."""
@@ -25,7 +29,7 @@ _Changes = dict[str, str | None]
 def creation_settings(draft: Draft, topic: str, wanted: Iterable[Message]) -> dict[str, str]:
     """Of a new topic. Raises KafkaError (INVALID_CONFIG)."""
     settings = {row["name"]: row["value"] for row in wanted}
-    _check_topic(settings)
+    _check_topic(topic, settings)
     return settings
 
 
@@ -33,11 +37,17 @@ def effective_settings(draft: Draft, settings: dict[str, str]) -> list[Message]:
     return definitions.topic_entries(settings, draft.image.config(BROKER, ""), draft.get)
 
 
-def _check_topic(settings: _Changes) -> None:
+def _check_topic(topic: str, settings: _Changes) -> None:
     missing = [name for name, value in settings.items() if value is None]
     if missing:
         raise KafkaError(ErrorCode.INVALID_CONFIG, f"Null value not supported for topic configs: {','.join(missing)}")
-    definitions.check_topic({name: value for name, value in settings.items() if value is not None})
+    given = {name: value for name, value in settings.items() if value is not None}
+    definitions.check_topic(given)
+    for name, value in given.items():
+        definition = definitions.topic()[name]
+        served = definition.internal or any(synonym in SERVED for synonym, _ in definition.synonyms)
+        if not served and definition.parse(value) != definition.default:
+            log.warning("topic %s: %s is a setting of Kafka's that has no effect here", topic, name)
 
 
 def alter(draft: Draft, request: Message) -> Message:
@@ -118,7 +128,7 @@ def _alter_one(draft: Draft, type_: int, name: str, changes: _Changes) -> None:
             raise KafkaError(ErrorCode.INVALID_REQUEST, "Default topic resources are not allowed.")
         if name not in image.topics:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"The topic '{name}' does not exist.")
-        _check_topic({key: value for key, value in after.items() if changes.get(key, "") is not None})
+        _check_topic(name, {key: value for key, value in after.items() if changes.get(key, "") is not None})
     elif type_ == BROKER:
         _check_broker(draft, name, changes)
     elif type_ in (GROUP, CLIENT_METRICS):

@@ -1,0 +1,113 @@
+"""Single requests to a real Kafka node, for the tests of its options."""
+
+import time
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from tests.support.kafka import Node
+from tests.support.kafkawire import Fields, Wire
+from tests.support.logs import all_records
+from tests.support.processes import wait_until
+
+from quorate.kafka.protocol import ErrorCode
+from quorate.kafka.protocol.batches import Record, batches, build
+
+TIMEOUT_S = 60.0
+HOUR = 3_600_000
+_TOPIC_RESOURCE = 2
+_LOADING = (ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.NOT_COORDINATOR)
+
+
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+def ask(node: Node, api: str, version: int, **fields: Any) -> Fields:
+    with Wire(node.host, node.port, TIMEOUT_S) as wire:
+        return wire.ask(api, version, **fields)
+
+
+def configure(node: Node, settings: Mapping[str, object], without: Sequence[str] = ()) -> None:
+    """Change the file of a node that does not run."""
+    lines = [line for line in node.config.read_text().splitlines() if line.partition("=")[0] not in without]
+    node.config.write_text("\n".join([*lines, *[f"{name}={value}" for name, value in settings.items()], ""]))
+
+
+def when_loaded(request: Callable[[], int]) -> int:
+    """Repeat a request to a coordinator until that has loaded its partition. Returns the error code."""
+    codes: list[int] = []
+
+    def loaded() -> bool:
+        codes.append(request())
+        return codes[-1] not in _LOADING
+
+    wait_until(loaded, TIMEOUT_S, "the coordinator has loaded its partition")
+    return codes[-1]
+
+
+def commit(node: Node, group: str, topic: str, offset: int, metadata: str = "") -> int:
+    partitions = [{"partition_index": 0, "committed_offset": offset, "committed_metadata": metadata}]
+    response = ask(node, "OffsetCommit", 5, group_id=group, topics=[{"name": topic, "partitions": partitions}])
+    return int(response["topics"][0]["partitions"][0]["error_code"])
+
+
+class Topic:
+    """Partition 0 of a topic, as ``node`` serves it."""
+
+    def __init__(self, node: Node, name: str) -> None:
+        self.node = node
+        self.name = name
+
+    def create(self, settings: Mapping[str, object] | None = None, replicas: Sequence[int] = ()) -> "Topic":
+        """``replicas`` defaults to the node alone. Returns when the node leads the partition."""
+        topic = {
+            "name": self.name,
+            "num_partitions": -1,
+            "replication_factor": -1,
+            "assignments": [{"partition_index": 0, "broker_ids": list(replicas or [self.node.number])}],
+            "configs": [{"name": name, "value": str(value)} for name, value in (settings or {}).items()],
+        }
+        [result] = ask(self.node, "CreateTopics", 4, topics=[topic], timeout_ms=60_000)["topics"]
+        assert result["error_code"] == 0, result
+        wait_until(lambda: self.fetch()["error_code"] == 0, TIMEOUT_S, f"{self.name} has a leader")
+        return self
+
+    def send(self, batch: bytes, acks: int = -1, **fields: Any) -> Fields:
+        """The response for the partition, with the request's ``throttle_time_ms``."""
+        data = [{"name": self.name, "partition_data": [{"index": 0, "records": batch}]}]
+        response = ask(self.node, "Produce", 8, acks=acks, timeout_ms=60_000, topic_data=data, **fields)
+        return {**response["responses"][0]["partition_responses"][0], "throttle": response["throttle_time_ms"]}
+
+    def produce(self, key: bytes | None = b"k", value: bytes | None = b"v", age_ms: int = 0, acks: int = -1) -> int:
+        """Write one record. Returns the error code."""
+        return int(self.send(build([Record(key, value, now_ms() - age_ms)]), acks)["error_code"])
+
+    def fetch(self, offset: int = 0, **fields: Any) -> Fields:
+        """The response for the partition, with the request's ``session_id``."""
+        partitions = [{"partition": 0, "fetch_offset": offset, "partition_max_bytes": 1 << 24}]
+        topics = [{"topic": self.name, "partitions": partitions}]
+        response = ask(self.node, "Fetch", 11, replica_id=-1, max_bytes=1 << 24, topics=topics, **fields)
+        return {**response["responses"][0]["partitions"][0], "session_id": response["session_id"]}
+
+    def record_keys(self) -> list[bytes | None]:
+        """Of all records from offset 0 on."""
+        found: list[bytes | None] = []
+        offset = 0
+        while data := self.fetch(offset)["records"]:
+            found += [record.key for record in all_records(data)]
+            offset = [batch.base_offset + batch.last_offset_delta for _, batch in batches(data)][-1] + 1
+        return found
+
+    def partitions(self) -> list[Fields]:
+        partitions: list[Fields] = ask(self.node, "Metadata", 9, topics=[{"name": self.name}])["topics"][0][
+            "partitions"
+        ]
+        return partitions
+
+    def setting(self, name: str) -> str:
+        resources = [{"resource_type": _TOPIC_RESOURCE, "resource_name": self.name, "configuration_keys": [name]}]
+        return str(ask(self.node, "DescribeConfigs", 2, resources=resources)["results"][0]["configs"][0]["value"])
+
+    def files(self, pattern: str) -> list[Path]:
+        return sorted((self.node.folder / "data" / f"{self.name}-0").glob(pattern))

@@ -1,0 +1,85 @@
+"""The keys of node.toml have their effect in real processes."""
+
+import json
+import signal
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+from kazoo.client import KazooClient
+from tests.support.ensembles import OURS, Ensemble
+from tests.support.kvcluster import KvCluster
+from tests.support.processes import wait_until
+from tests.support.registrynodes import RegistryNode
+from tests.support.sockets import TIMEOUT_S, listeners
+
+SETTINGS = """
+heartbeat_ms = 20
+election_timeout_ms = 2000
+lease_ms = 2000
+clock_error_ppm = 100000
+consul.session_ttl_min = "2s"
+consul.kv_max_value_size = 100
+consul.txn_max_req_len = 300
+"""
+
+
+@pytest.fixture(scope="module")
+def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KvCluster]:
+    with KvCluster(tmp_path_factory.mktemp("store"), 2, settings=SETTINGS) as cluster:
+        yield cluster
+
+
+def status(address: str, path: str, body: bytes | None = None, timeout: float = TIMEOUT_S) -> int:
+    """Of a PUT, or without a body of a GET; 0 for a timeout."""
+    request = urllib.request.Request(f"http://{address}/v1/{path}", body, method="GET" if body is None else "PUT")
+    try:
+        with urllib.request.urlopen(request, timeout=timeout) as response:
+            return int(response.status)
+    except urllib.error.HTTPError as error:
+        return error.code
+    except TimeoutError:
+        return 0
+
+
+def test_the_limits_of_consuls_api(store: KvCluster) -> None:
+    address = store.http(1)
+    assert [status(address, "kv/key", bytes(size)) for size in (100, 101)] == [200, 413]
+    reads = [json.dumps([{"KV": {"Verb": "get", "Key": "key"}}] * count).encode() for count in (1, 20)]
+    assert [status(address, "txn", body) for body in reads] == [200, 413]
+    assert [status(address, "session/create", b'{"TTL": "%ds"}' % ttl) == 200 for ttl in (2, 1)] == [True, False]
+
+
+def test_a_leader_with_a_lease_reads_without_the_others(store: KvCluster) -> None:
+    def reads_alone() -> bool:
+        leader = store.steady()
+        assert status(store.http(leader), "kv/leased", b"value") == 200
+        store.signal(3 - leader, signal.SIGSTOP)
+        try:
+            return status(store.http(leader), "kv/leased?consistent", timeout=2) == 200
+        finally:
+            store.signal(3 - leader, signal.SIGCONT)
+
+    wait_until(reads_alone, TIMEOUT_S, "a read within the lease")
+
+
+def test_a_registry_listens_everywhere_and_shows_spring_its_instances(tmp_path: Path) -> None:
+    with Ensemble([OURS], tmp_path) as ensemble, ExitStack() as stack:
+        node = RegistryNode(tmp_path, 1, ensemble, 'curator = "/discovery"\nspring = true\n')
+        port = int(node.address.rpartition(":")[2])
+        with (tmp_path / "node1.toml").open("a") as file:
+            file.write(f'listen = "0.0.0.0:{port}"\n')
+        stack.callback(node.process.stop)
+        node.start()
+        assert list(listeners(port)) == ["*"]
+        node.ask("PUT", "/v1/agent/service/register", {"Name": "web", "Port": 80, "Meta": {"zone": "a"}})
+        client = stack.enter_context(closing(KazooClient(ensemble.addresses)))
+        client.start(TIMEOUT_S)
+        stack.callback(client.stop)
+        path = "/discovery/web"
+        wait_until(lambda: bool(client.exists(path) and client.get_children(path)), TIMEOUT_S, "Curator's znode")
+        [name] = client.get_children(path)
+        assert json.loads(client.get(f"{path}/{name}")[0])["payload"]["metadata"]["zone"] == "a"
