@@ -232,7 +232,7 @@ def _group(member: _Member, group: int, folder: str) -> int:
                     # a newer one has taken its place
                     index = found
                     file.seek(0)
-                    file.truncate()
+                    os.ftruncate(file.fileno(), 0)
                 if offset != file.tell():
                     raise QuorateError(f"a chunk from offset {offset}, expected {file.tell()}")
                 file.write(chunk[CHUNK.size :])

@@ -389,12 +389,19 @@ class Store:
                 self._snapshot_done(zxid, began)
             if self._writer is writer:
                 self._writer = None
+            self._error = self._error or error
             done(error)
 
         def ended(error: StorageError | None) -> None:
             if self._writer is writer:
                 self._writer = None
-            self._data_disk.submit([Remove(temporary)], lambda _: done(error))
+
+            def removed(failure: StorageError | None) -> None:
+                # A failed write has ended the data's disk. Without snapshots, the log would grow until it fills its own.
+                self._error = self._error or failure
+                done(error)
+
+            self._data_disk.submit([Remove(temporary)], removed)
 
         writer = self._writer = self._writer_of(tree, temporary, _REST, written)
         writer.start()
