@@ -1,6 +1,7 @@
 # make up      a three-member ensemble on this machine (ARGS="--nodes 1 --port-base 2181")
 # make test    everything that shows that it works (ARGS="tests/unit -k zab"); with COMPILED=1 what compiled modules are part of
 # make soak    the long runs: chaos, seeds and damaged inputs, for an hour (MINUTES=10)
+# make coverage  the tests with real processes, and which lines, deletions and options those missed (ARGS="tests/options" adds to the last run)
 # make lint    style and types
 # make wheel   dist/quorate_server-….whl; with COMPILED=1 for this platform, with hot modules compiled (minutes)
 # make bench   ours beside Apache's, in one run; `make bench-deps` installs what all benchmarks need
@@ -23,9 +24,9 @@ TESTS := $(BIN)/python -m pytest
 endif
 
 # pytest keeps the assertions that it has rewritten, also where the environment tells Python not to write bytecode
-test soak: export PYTHONDONTWRITEBYTECODE =
+test soak coverage: export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: up test soak test-deps lint wheel bench bench-deps clean
+.PHONY: up test soak coverage test-deps lint wheel bench bench-deps clean
 
 up: $(VENV)/runtime.stamp
 	@$(BIN)/python -m compileall -q src/quorate
@@ -38,6 +39,13 @@ test: $(VENV)/test.stamp test-deps $(PACKAGE)
 soak: $(VENV)/test.stamp test-deps
 	@$(BIN)/python -m compileall -q src/quorate
 	QUORATE_SOAK_MINUTES=$(MINUTES) $(BIN)/python -m pytest -m "soak or chaos" $(ARGS)
+
+REAL_PROCESSES := $(filter-out tests/unit tests/simulation tests/contract,$(patsubst %/,%,$(sort $(dir $(wildcard tests/*/test_*.py))))) tests/unit/cli
+
+coverage: $(VENV)/test.stamp test-deps
+	@$(BIN)/python -m compileall -q src/quorate tests/measurement
+	$(if $(ARGS),,rm -rf build/coverage)
+	scripts/coverage -n auto --dist loadfile --no-loadscope-reorder $(or $(ARGS),$(REAL_PROCESSES))
 
 test-deps:
 	@scripts/test-deps
