@@ -60,23 +60,29 @@ class _Timer:
     def __init__(self, environment: "AsyncioEnvironment", when: int, callback: Callable[[], None]) -> None:
         self._environment = environment
         self._when = when
-        self._callback = callback
+        self._callback: Callable[[], None] | None = callback
         self._arm()
 
     def _arm(self) -> None:
         # Loops count in milliseconds from a time they looked up a while ago: aim late, and look again when called.
         delay = self._when - time.monotonic_ns()
         delay_ms = 0 if delay <= 0 else -(-delay // MILLISECOND)
-        self._handle = self._environment.loop.call_later(delay_ms / 1000, self._fire)
+        self._handle: asyncio.TimerHandle | None = self._environment.loop.call_later(delay_ms / 1000, self._fire)
 
     def _fire(self) -> None:
         if time.monotonic_ns() < self._when:
             self._arm()
-        else:
-            self._callback()
+            return
+        callback = self._callback
+        self._callback = self._handle = None
+        if callback is not None:
+            callback()
 
     def cancel(self) -> None:
-        self._handle.cancel()
+        if self._handle is not None:
+            self._handle.cancel()
+        # both form reference cycles, and the garbage collector seldom runs (``runtime.loop``)
+        self._callback = self._handle = None
 
 
 class AsyncioEnvironment:

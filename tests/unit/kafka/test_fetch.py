@@ -1,11 +1,13 @@
 """Fetch: waiting for records, sessions, limits, and who may read where."""
 
+import gc
 from typing import Any
 
 import pytest
 from tests.support.kafkanodes import Client, Nodes
 from tests.unit.kafka.asking import batch, create, fetch, leader_of, produce, values
 
+from quorate.kafka.log import Slice
 from quorate.kafka.protocol import Api, ErrorCode, Message
 
 
@@ -46,6 +48,28 @@ def test_a_fetch_waits_for_records() -> None:
     assert answer() is None
     produce(Client(nodes, 1), "t", batch("a"))
     nodes.until(lambda: answer() is not None, 0.01)
+
+
+def test_an_answered_fetch_keeps_no_segment_open() -> None:
+    """A deleted segment takes disk space for as long as it is open, and servers seldom run the garbage collector."""
+
+    def slices() -> int:
+        return sum(type(found) is Slice for found in gc.get_objects())
+
+    nodes, client = one_node("t")
+    gc.collect()
+    gc.disable()
+    try:
+        before = slices()
+        answer = client.begin(
+            Api.FETCH, 11, max_wait_ms=60_000, min_bytes=1, max_bytes=1 << 20, session_epoch=-1, topics=[wanted("t", 0)]
+        )
+        produce(Client(nodes, 1), "t", batch("a" * 100_000))
+        nodes.until(lambda: answer() is not None)
+        assert values(fetch(client, "t", 0)["records"])
+        assert slices() == before
+    finally:
+        gc.enable()
 
 
 def test_a_fetch_waits_for_as_much_as_it_wants() -> None:

@@ -277,6 +277,7 @@ class ClientConnection:
                     log.exception("client %s on %s is dropped: a response was sent in part", self.host, self.listener)
                     self.abort()
                     connection = None
+            request.reply = ()  # its parts keep files open, also deleted ones
         if not waiting:
             self.heard_at = now
         if self._frames.whole and not self._busy:

@@ -416,6 +416,7 @@ class Fetching:
 
     def _end(self) -> None:
         self.over = True
+        self._slices.clear()  # they keep files open, and the deadlines may keep this object for long
         session = self._session
         if session.fetching is self:
             session.fetching = None

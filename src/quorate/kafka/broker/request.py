@@ -142,6 +142,8 @@ class Request:
         if self.answered:
             return
         self.answered = True
+        # these refer to the handler's state, which refers to this request
+        self.cancelled = self.hurry = None
         self.reply = parts
         self.connection.answered(self)
 
