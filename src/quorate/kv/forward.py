@@ -15,6 +15,7 @@ from quorate.consul.blocking import HOLD, PAUSE
 from quorate.kv import coordinators, wire
 from quorate.kv.config import split
 from quorate.kv.service import KvService
+from quorate.runtime.callbacks import recursive
 from quorate.runtime.environment import MILLISECOND, Connection, Environment
 
 TIMEOUT = 10_000 * MILLISECOND
@@ -73,9 +74,10 @@ class Forwarder:
         """Repeat ``once`` while its status is in ``again``, until the time is up."""
         end = self._env.now() + HOLD
 
-        def answered(status: int, body: bytes) -> None:
+        @recursive
+        def answered(itself: Told, status: int, body: bytes) -> None:
             if status in again and self._env.now() < end:
-                self._env.call_at(self._env.now() + PAUSE, lambda: once(answered))
+                self._env.call_at(self._env.now() + PAUSE, lambda: once(itself))
             else:
                 told(status, body)
 

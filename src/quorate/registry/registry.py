@@ -36,6 +36,7 @@ from quorate.registry.records import (
     instance_name,
 )
 from quorate.registry.writes import UNAVAILABLE, UNKNOWN, Done, Refused, Writer
+from quorate.runtime.callbacks import recursive
 from quorate.runtime.environment import MILLISECOND, Environment
 
 __all__ = ["ROOT", "UNAVAILABLE", "UNKNOWN", "Done", "Edit", "EditNode", "Refused", "Registry"]
@@ -209,13 +210,14 @@ class Registry:
                 return after
             return after._replace(owner=before.owner, override=before.override, reason=before.reason)
 
-        def registered(problem: str) -> None:
+        @recursive
+        def registered(itself: Done, problem: str) -> None:
             if problem or not unchanged:
                 done(problem)
             else:
                 # the same registration again is a sign of life
                 check = unchanged.pop()
-                self._beat(Question(instance.key, check.id, check.status), registered, check.output)
+                self._beat(Question(instance.key, check.id, check.status), itself, check.output)
 
         self.change(instance.key, edit, registered)
 
@@ -292,11 +294,12 @@ class Registry:
         """Remove the node with all its instances."""
         left = [instance.key for instance in self.catalogue.on_node(name)]
 
-        def removed(problem: str = "") -> None:
+        @recursive
+        def removed(itself: Done, problem: str = "") -> None:
             if problem not in ("", UNKNOWN):
                 done(problem)
             elif left:
-                self.deregister(left.pop(), removed)
+                self.deregister(left.pop(), itself)
             else:
                 self.change_node(name, lambda _: None, done)
 

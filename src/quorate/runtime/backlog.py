@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Protocol
 
+from quorate.runtime.callbacks import recursive
 from quorate.runtime.environment import MILLISECOND, Environment
 
 UNREAD_MAX = 128 << 20
@@ -60,9 +61,10 @@ class Backlog:
     def run_parts(self, parts: Iterator[None], done: Callable[[], None] = lambda: None) -> None:
         """The same for work in many parts, with others' between them. ``done`` is called after the last one."""
 
-        def go_on() -> None:
+        @recursive
+        def go_on(itself: Callable[[], None]) -> None:
             for _ in parts:
-                self.run(go_on)
+                self.run(itself)
                 return
             done()
 

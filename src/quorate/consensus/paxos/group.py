@@ -28,6 +28,7 @@ from quorate.errors import (
     StorageError,
     UsageError,
 )
+from quorate.runtime.callbacks import recursive
 from quorate.runtime.environment import Environment
 from quorate.storage.disk import Disk
 
@@ -363,7 +364,8 @@ class Group:
             self._owner.failed(f"the disk failed: {error}")
             return
 
-        def step() -> None:
+        @recursive
+        def step(itself: Callable[[], None]) -> None:
             try:
                 next(steps)
             except StopIteration:
@@ -373,7 +375,7 @@ class Group:
             except StorageError as error:
                 self._owner.failed(f"the disk failed: {error}")
             else:
-                env.call_soon(step)
+                env.call_soon(itself)
 
         def named(error: StorageError | None) -> None:
             if error is not None:

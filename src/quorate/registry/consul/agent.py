@@ -31,6 +31,7 @@ from quorate.registry.consul.shapes import (
 from quorate.registry.consul.wanted import filter_of
 from quorate.registry.records import CRITICAL, OWN_NODE, PASSING, WARNING, Check, Instance, Node
 from quorate.registry.registry import UNKNOWN, Done
+from quorate.runtime.callbacks import recursive
 from quorate.runtime.http import Pending, Request, Response
 
 _TRUE, _FALSE = ("1", "t", "T", "TRUE", "true", "True"), ("0", "f", "F", "FALSE", "false", "False")
@@ -90,10 +91,11 @@ class AgentFamily:
             new = _named(new, known.id)._replace(checks=tuple(checks))
 
         def ask(done: Done) -> None:
-            def registered(problem: str) -> None:
+            @recursive
+            def registered(itself: Done, problem: str) -> None:
                 if problem == _TAKEN:
                     other = _named(new, id_on_host(id_, host))
-                    backend.registry.register(other, registered, keep_checks=not replace)
+                    backend.registry.register(other, itself, keep_checks=not replace)
                     return
                 # an id belongs to one service of a host: the old one of another name ends
                 old = [
@@ -106,7 +108,7 @@ class AgentFamily:
                 if problem or not old:
                     done(problem)
                 else:
-                    backend.registry.deregister(old[0], lambda wrong: registered("" if wrong == UNKNOWN else wrong))
+                    backend.registry.deregister(old[0], lambda wrong: itself("" if wrong == UNKNOWN else wrong))
 
             def refuse(before: Instance) -> str:
                 return "" if _is_agents(before, host) or before.source != SOURCE else _TAKEN

@@ -14,6 +14,7 @@ from quorate.registry.consul.wanted import filter_of, has_meta, has_tags, named,
 from quorate.registry.consul.written import Written
 from quorate.registry.records import OWN_NODE, Instance, Key, Node
 from quorate.registry.registry import UNKNOWN, Done
+from quorate.runtime.callbacks import recursive
 from quorate.runtime.http import Pending, Request, Response
 
 
@@ -176,12 +177,13 @@ class CatalogFamily:
             if found is not None and all(key.id != id_ for key in keys):
                 keys.append(found.key)
 
-        def following(problem: str) -> None:
+        @recursive
+        def following(itself: Done, problem: str) -> None:
             if problem or not keys:
                 done(problem)
                 return
             key = keys.pop(0)
-            self._backend.registry.change(key, lambda before: given.instance_edit(key, before), following)
+            self._backend.registry.change(key, lambda before: given.instance_edit(key, before), itself)
 
         following("")
 
