@@ -5,7 +5,7 @@ An answer is made once for all clients that ask for it before the next change, a
 
 import json
 import zlib
-from collections import Counter
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -108,7 +108,8 @@ class Applications:
         self._written: dict[Key, _Written] = {}
         self._statuses: dict[str, int] = {}
         """How many instances have each."""
-        self._changes: dict[Key, _Change] = {}
+        self._changes: OrderedDict[Key, _Change] = OrderedDict()
+        """The oldest first."""
         self._answers: dict[tuple[object, Shape], bytes | list[Told]] = {}
         """Those that are being made have a list of who waits."""
         self._answers_of = -1
@@ -211,10 +212,7 @@ class Applications:
 
         Their version is the catalogue's index: a client that sees the same one again, perhaps at another member, looks no further.
         """
-        now = self._env.now()
-        for key in [key for key, change in self._changes.items() if change.until <= now]:
-            del self._changes[key]
-            self._answers_of = -1
+        self._drop_old_changes()
 
         def write() -> Writing:
             apps: dict[str, list[_Change]] = {}
@@ -277,6 +275,13 @@ class Applications:
         self._changes[key] = _Change(
             self._env.now() + RECENT, self._env.wall_ms(), written or self._written[key], action
         )
+        self._drop_old_changes()
+
+    def _drop_old_changes(self) -> None:
+        now = self._env.now()
+        while self._changes and next(iter(self._changes.values())).until <= now:
+            self._changes.popitem(last=False)
+            self._answers_of = -1
 
     def _node_changed(self, name: str, before: Node | None, after: Node | None) -> None:
         """Its address and its health are those of its instances."""

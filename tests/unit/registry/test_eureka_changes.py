@@ -1,0 +1,22 @@
+"""The recent changes that Eureka's clients may ask for."""
+
+from tests.support.logs import VirtualTime
+
+from quorate.registry.catalogue import Catalogue
+from quorate.registry.eureka.applications import RECENT, Applications
+from quorate.registry.records import Instance
+from quorate.runtime.backlog import Backlog
+from quorate.simulation.scheduler import Scheduler
+
+
+def test_old_changes_are_dropped_though_no_client_asks_for_them() -> None:
+    scheduler, catalogue = Scheduler(), Catalogue()
+    env = VirtualTime(scheduler, 1)
+    applications = Applications(env, catalogue, Backlog(env))
+    for number in range(10):
+        instance = Instance("web", f"web-{number}")
+        catalogue.put(instance)
+        catalogue.remove(instance.key, number)
+        scheduler.at(scheduler.now + RECENT // 2, lambda: None)
+        scheduler.step()
+    assert [key.id for key in applications._changes] == ["web-8", "web-9"]
