@@ -279,6 +279,9 @@ class Kafka(Workload):
             return self.reader.get_watermark_offsets(TopicPartition(topic, 0), TIMEOUT)
         return 0, 0
 
+    def _wait_until_stable(self, topic: str, end: int) -> None:
+        wait_until(lambda: self._watermarks(topic)[1] >= end, TIMEOUT, f"{topic} is stable up to offset {end}")
+
     def _read(self) -> dict[str, dict[int, Record]]:
         """All committed records of the modelled and the internal topics, by offset."""
         found = defaultdict[str, dict[int, Record]](dict)
@@ -300,7 +303,7 @@ class Kafka(Workload):
     def verify(self) -> None:
         ends = {topic: max(log, default=-1) + 1 for topic, log in self.logs.items()} | {"table": self.table_end}
         for topic, end in ends.items():
-            wait_until(lambda: self._watermarks(topic)[1] >= end, TIMEOUT, f"{topic} is stable up to {end}")  # noqa: B023
+            self._wait_until_stable(topic, end)
         while True:
             began = time.monotonic()
             found = self._read()

@@ -11,6 +11,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from tests.longlife.harness import TIMEOUT, Server, Workload
 from tests.support.kvcluster import KvCluster
+from tests.support.processes import wait_until
 
 from quorate.kv.client.errors import Compacted
 
@@ -45,13 +46,17 @@ def servers_of(cluster: KvCluster) -> dict[str, Server]:
     }
 
 
-def restart_all(cluster: KvCluster) -> None:
-    members = list(cluster.processes)
-    for sid in members:
-        cluster.kill(sid)
-    for sid in members:
+def start_all(cluster: KvCluster) -> None:
+    for sid in cluster.ports:
         cluster.start(sid)
+    wait_until(lambda: all(map(cluster.status, cluster.ports)), 2 * TIMEOUT, "all members listen")
     cluster.steady()
+
+
+def restart_all(cluster: KvCluster) -> None:
+    for sid in cluster.ports:
+        cluster.kill(sid)
+    start_all(cluster)
 
 
 def metrics_of(cluster: KvCluster) -> Counter[str]:
@@ -73,9 +78,7 @@ class Store(Workload):
 
     def start(self) -> None:
         self.cluster = self.stack.enter_context(KvCluster(self.folder, settings=SETTINGS, started=False))
-        for sid in self.cluster.ports:
-            self.cluster.start(sid)
-        self.cluster.steady()
+        start_all(self.cluster)
         self.client = self.stack.enter_context(self.cluster.client(TIMEOUT))
         self.agents = [consul.Consul("127.0.0.1", ports[2]) for ports in self.cluster.ports.values()]
         self.model: dict[str, bytes] = {}

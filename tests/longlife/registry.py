@@ -21,10 +21,15 @@ _DEREGISTER_SECONDS = 60
 _SERVICES = 10
 
 
-class _Health(BaseHTTPRequestHandler):
+class _Target(ThreadingHTTPServer):
     """The target of the HTTP and TCP checks."""
 
-    server: Any
+    healthy = True
+    request_queue_size = 128
+
+
+class _Health(BaseHTTPRequestHandler):
+    server: _Target
 
     def do_GET(self) -> None:
         self.send_response(200 if self.server.healthy else 503)
@@ -52,8 +57,7 @@ class Registry(Workload):
         self.znodes.start(TIMEOUT)
         self.stack.callback(self.znodes.close)
         self.stack.callback(self.znodes.stop)
-        self.target: Any = self.stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), _Health))
-        self.target.healthy = True
+        self.target = self.stack.enter_context(_Target(("127.0.0.1", 0), _Health))
         threading.Thread(target=self.target.serve_forever, daemon=True).start()
         self.stack.callback(self.target.shutdown)
         self.model = {"probed": 1, "steady": 2, "steady-eureka": 3}
@@ -89,7 +93,8 @@ class Registry(Workload):
         self.loop.run(eureka.send_heartbeat(url, "STEADY-EUREKA", "steady-eureka", 1))
         self._register(number, agent, url)
         self._observe(self.agents[(number + 1) % 3])
-        self.loop.run(eureka.get_delta(url))
+        # the other nodes must drop old changes without being asked for them
+        self.loop.run(eureka.get_delta(self.urls[0]))
         # a blocking read that times out
         name = f"never-{number}"
         assert not agent.health.service(name, index=agent.health.service(name)[0], wait="10ms")[1]
@@ -106,7 +111,9 @@ class Registry(Workload):
         """Every name is new, so that state which outlives its service adds up."""
         service = agent.agent.service
         name = f"tcp-{number}"
-        assert service.register(name, port=number + 1, check=consul.Check.tcp(*self.target.server_address, "1s"))
+        assert service.register(
+            name, port=number + 1, check=consul.Check.tcp("127.0.0.1", self.target.server_port, "1s")
+        )
         self.model[name] = number + 1
         self.expect_expiry("TCP check", name, time.monotonic())
         began = time.monotonic()

@@ -11,7 +11,7 @@ from tests.support.processes import wait_until
 from tests.support.redis import MASTER_NAME, OURS, REDIS, DataServer, Fleet, SentinelNode, why_no
 
 _KEYS = 50
-_FORGET_SECONDS = 30
+_FORGET_SECONDS = 20
 _IDLE_SECONDS = 3
 _EVENTS = (
     *("monitor", "sdown", "odown", "new-epoch", "try-failover", "vote-for-leader", "elected-leader", "selected-slave"),
@@ -41,12 +41,12 @@ class Sentinel(Workload):
         ]
         self.fleet = self.stack.enter_context(Fleet(self.folder, [OURS] * 3, lines=lambda kind: lines))
         self.fleet.ready()
-        sentinels = redis.Sentinel(self.fleet.addresses, socket_timeout=TIMEOUT)  # type: ignore[no-untyped-call]
-        self.master = sentinels.master_for(MASTER_NAME, decode_responses=True)  # type: ignore[no-untyped-call]
+        sentinels = redis.Sentinel(self.fleet.addresses, socket_timeout=TIMEOUT)
+        self.master = sentinels.master_for(MASTER_NAME, decode_responses=True)
         self.model: dict[str, str] = {}
         self.epoch = 0
         self.idle: dict[int, socket.socket] = {}
-        self.stack.callback(lambda: [connection.close() for connection in self.idle.values()])
+        self.stack.callback(self._close_idle)
         # a replica and a sentinel that come and go
         self.extra_replica = DataServer(self.folder / "extra-replica", settings={"replica-priority": "0"})
         self.extra_sentinel = SentinelNode(self.folder / "extra-sentinel", REDIS)
@@ -57,6 +57,10 @@ class Sentinel(Workload):
     def servers(self) -> dict[str, Server]:
         nodes = enumerate(self.fleet.sentinels, 1)
         return {f"sentinel {number}": Server(node.process.pid, node.process.log) for number, node in nodes}
+
+    def _close_idle(self) -> None:
+        for connection in self.idle.values():
+            connection.close()
 
     def round(self, number: int) -> None:
         key, value = f"key-{number % _KEYS}", str(number)
@@ -71,8 +75,9 @@ class Sentinel(Workload):
         self.idle[number].setblocking(False)
         for closed in self.observe_expiry("idle client timeout", [at for at, one in self.idle.items() if _open(one)]):
             self.idle.pop(closed).close()  # type: ignore[call-overload]  # an int
-        if number % 7 == 3:
-            self._fail_over(node, crash=number % 2 == 0)
+        # a failover restarts the time after which a replica is forgotten
+        if number % 7 == 3 and not self.pending("replica forgotten"):
+            self._fail_over(node, crash=self.jobs["planned failover"] > self.jobs["failover after a crash"])
         if self.slow:
             self._come_and_go()
         self.jobs["notification script"] = self.notifications.read_text().count("+switch-master")
@@ -122,7 +127,7 @@ class Sentinel(Workload):
 
     def verify(self) -> None:
         with self.fleet.master().client() as client:
-            assert dict(zip(self.model, client.mget(list(self.model)), strict=True)) == self.model  # type: ignore[arg-type]
+            assert dict(zip(self.model, client.mget(list(self.model)), strict=True)) == self.model
         assert max(int(node.master()["config-epoch"]) for node in self.fleet.sentinels) >= self.epoch
 
     def restart(self) -> None:

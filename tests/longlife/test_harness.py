@@ -13,8 +13,8 @@ def test_a_leak_in_every_round_is_found(name: str, each: int) -> None:
 
 
 def test_a_warm_up_a_single_step_and_a_sawtooth_are_no_leaks() -> None:
-    for extra in (lambda at: min(at, 20), lambda at: 100 * (at > 25), lambda at: at % 8 * at):
-        assert not leaks([STEADY._replace(open_files=30 + extra(number)) for number in range(40)])  # type: ignore[no-untyped-call]
+    for extras in zip(*[(min(at, 20), 100 * (at > 25), at % 8 * at) for at in range(40)], strict=True):
+        assert not leaks([STEADY._replace(open_files=30 + extra) for extra in extras])
 
 
 def test_every_line_above_info_must_be_expected() -> None:

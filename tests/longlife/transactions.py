@@ -33,7 +33,8 @@ class Transactions(Workload):
         if reason := why_no_postgres() or why_no_mariadb():
             pytest.skip(reason)
         enter = self.stack.enter_context
-        self.store = enter(KvCluster(self.folder, 1, settings=kv.SETTINGS))
+        self.store = enter(KvCluster(self.folder, 1, settings=kv.SETTINGS, started=False))
+        kv.start_all(self.store)
         self.ensemble = enter(Ensemble([OURS], self.folder / "ensemble", zookeeper.SETTINGS))
         self.bank = Bank(enter(Postgres(self.folder / "postgres")), enter(MariaDB(self.folder / "mariadb")))
         for run in (self.bank.pg_run, self.bank.my_run):
