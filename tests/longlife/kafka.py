@@ -340,7 +340,8 @@ class Kafka(Workload):
         keys = {record.key for record in found.values()}
         removed = [record for offset, record in before.items() if offset not in found]
         self.jobs[f"compaction {topic}"] += any(record.value is not None for record in removed)
-        self.jobs[f"tombstone removal {topic}"] += any(one.value is None and one.key not in keys for one in removed)
+        # the last record of a key goes only if it is a tombstone
+        self.jobs[f"tombstone removal {topic}"] += any(record.key not in keys for record in removed)
 
     def restart(self) -> None:
         for member in self.members.values():

@@ -36,5 +36,5 @@ def test_a_compaction_during_an_abort() -> None:
             write(bench, Record(b"a", b"x" * 100, START_MS))
         bench.settle(100)
         bench.env.call_at(bench.env.now() + delay, partial(abort_without_waiting, bench, 7))
-        assert compacted(bench, {}), delay
+        assert compacted(bench), delay
         assert not bench.failures
