@@ -25,7 +25,7 @@ TIMES = 3
 MIN_ROUNDS = 40
 SLOW_JOBS_SECONDS = 300
 """A run of at least this length also requires the jobs whose interval cannot be set below a minute."""
-_SLICE_PERIOD, _SOAK_PERIOD = 0.2, 1.0
+_SLICE_PERIOD, _SOAK_PERIOD = 0.2, 2.0
 """Seconds from the start of one round to the start of the next."""
 _OVERTIME = 200
 """Seconds beyond a run's length within which the jobs must have reached their counts."""
