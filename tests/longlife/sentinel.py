@@ -45,6 +45,8 @@ class Sentinel(Workload):
         self.master = sentinels.master_for(MASTER_NAME, decode_responses=True)
         self.model: dict[str, str] = {}
         self.epoch = 0
+        self.next_failover = 3
+        """The number of a round."""
         self.idle: dict[int, socket.socket] = {}
         self.stack.callback(self._close_idle)
         # a replica and a sentinel that come and go
@@ -76,7 +78,8 @@ class Sentinel(Workload):
         for closed in self.observe_expiry("idle client timeout", [at for at, one in self.idle.items() if _open(one)]):
             self.idle.pop(closed).close()  # type: ignore[call-overload]  # an int
         # a failover restarts the time after which a replica is forgotten
-        if number % 7 == 3 and not self.pending("replica forgotten"):
+        if number >= self.next_failover and not self.pending("replica forgotten"):
+            self.next_failover = number + 7
             self._fail_over(node, crash=self.jobs["planned failover"] > self.jobs["failover after a crash"])
         if self.slow:
             self._come_and_go()
