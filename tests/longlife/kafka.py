@@ -7,6 +7,7 @@ member that never sends a heartbeat) go through kafka-python's protocol classes.
 import contextlib
 import time
 from collections import defaultdict
+from collections.abc import Hashable
 from typing import Any, NamedTuple
 
 from confluent_kafka import (
@@ -109,6 +110,8 @@ class Kafka(Workload):
         self.position = -1
         """The offset that the last committed transaction stored for the group "pipeline"."""
         self.seen: dict[str, dict[int, Record]] = {topic: {} for topic in _COMPACTED}
+        self.deleted: dict[str, set[Hashable]] = {topic: set() for topic in _COMPACTED}
+        """Names in keys that have got a tombstone, which the cleaner has yet to remove."""
 
     def servers(self) -> dict[str, Server]:
         return {
@@ -185,6 +188,7 @@ class Kafka(Workload):
         self.table = {key: kept for key, kept in (self.table | writes).items() if kept is not None}
         self.table_end = max(offset or 0 for offset in offsets) + 1
         self.position = number
+        self.deleted["table"].update(key.decode() for key, written in writes.items() if written is None)
 
     def _consume(self) -> None:
         for kind, member in self.members.items():
@@ -258,12 +262,12 @@ class Kafka(Workload):
         transactions = self._transactions()
         ongoing = [name for name, entry in transactions.items() if entry["transaction_state"] == "Ongoing"]
         self.observe_expiry("transaction timeout", ongoing)
-        self.observe_expiry("transactional id expiry", transactions)
+        self.deleted["__transaction_state"].update(self.observe_expiry("transactional id expiry", transactions))
         self.observe_expiry("producer expiry", self._producers())
         groups = {entry["group_id"]: entry["group_state"] for entry in self._list("ListGroups", 4, "groups")}
         self.observe_expiry("member expiry", [name for name, state in groups.items() if state != "Empty"])
         for job in ("group expiry", "offset expiry", *self.SLOW_JOBS):
-            self.observe_expiry(job, groups)
+            self.deleted["__consumer_offsets"].update(self.observe_expiry(job, groups))
         folders = [path.name for node in self.cluster.nodes for path in (node.folder / "data").glob("brief-*")]
         self.observe_expiry("topic removal", {"-".join(name.split("-")[:2]) for name in folders})
         folder = self.cluster.nodes[0].folder
@@ -337,11 +341,12 @@ class Kafka(Workload):
 
     def _observe_compaction(self, topic: str, found: dict[int, Record]) -> None:
         before, self.seen[topic] = self.seen[topic], found
-        keys = {record.key for record in found.values()}
         removed = [record for offset, record in before.items() if offset not in found]
         self.jobs[f"compaction {topic}"] += any(record.value is not None for record in removed)
-        # the last record of a key goes only if it is a tombstone
-        self.jobs[f"tombstone removal {topic}"] += any(record.key not in keys for record in removed)
+        keys = b"\n".join(record.key or b"" for record in found.values())
+        gone = {name for name in self.deleted[topic] if str(name).encode() not in keys}
+        self.deleted[topic] -= gone
+        self.jobs[f"tombstone removal {topic}"] += len(gone)
 
     def restart(self) -> None:
         for member in self.members.values():
