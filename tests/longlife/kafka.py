@@ -85,7 +85,7 @@ class Kafka(Workload):
         *("metadata snapshot", "metadata snapshot removal", "metadata roll", "metadata trimming"),
     )
     SLOW_JOBS = ("offset expiry by offsets.retention.minutes",)
-    EXPECTED_AT_START = ("is silent and fenced",)
+    EXPECTED_AT_START = ("is silent and fenced", "this leader may have lost records; it compares logs")
 
     def start(self) -> None:
         settings = {name: str(value) for name, value in SETTINGS.items()}
