@@ -1,12 +1,14 @@
 """Followers and their leaders, in virtual time: nothing waits for a fetch that has nothing to tell."""
 
+from typing import Any
 from unittest.mock import patch
 
+import pytest
 from tests.support.kafkanodes import Client, Nodes
 from tests.unit.kafka.asking import batch, create, leader_of, produce
 
 from quorate.kafka.broker import fetchers
-from quorate.kafka.protocol import ErrorCode, KafkaError
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError
 from quorate.kafka.protocol.fetch import write_fetch
 from quorate.simulation.scheduler import MILLISECOND
 
@@ -67,3 +69,24 @@ def test_a_follower_asks_for_nothing_while_all_its_partitions_rest() -> None:
     # two followers, each with six pauses that double from 20 ms
     assert 0 < sent.call_count < 40
     assert produce(client, "first", batch("y"))["error_code"] == 0
+
+
+def test_records_for_an_offset_that_the_follower_has_left_are_ignored(caplog: pytest.LogCaptureFixture) -> None:
+    """Two fetches are in flight and get the same records. The follower sends a third before the second response."""
+    nodes, client = three_nodes()
+    answered, last = fetchers.Fetcher._answered, dict[fetchers.Fetcher, int]()
+
+    def slowly(fetcher: fetchers.Fetcher, *arguments: Any) -> None:
+        env = fetcher._hub.env
+        last[fetcher] = max(last.get(fetcher, 0), env.now()) + 5 * MILLISECOND
+        env.call_at(last[fetcher], lambda: answered(fetcher, *arguments))
+
+    leader = Client(nodes, leader_of(nodes, "first"))
+    with patch.object(fetchers.Fetcher, "_answered", slowly):
+        for number in range(10):
+            # a new partition makes the follower send a second fetch
+            wanted = {"name": f"new-{number}", "num_partitions": 3, "replication_factor": 3}
+            client.begin(Api.CREATE_TOPICS, 7, topics=[wanted], timeout_ms=10_000)
+            for _ in range(5):
+                assert produce(leader, "first", batch("x"))["error_code"] == 0
+    assert "the leader sent offset" not in caplog.text

@@ -44,11 +44,13 @@ Key = tuple[bytes, int]
 class _Place:
     """One partition that is followed. ``position``: as the leader's session has it; None if the session does not have the partition."""
 
-    __slots__ = ("backoff", "position", "replica", "resting")
+    __slots__ = ("backoff", "moved_in", "position", "replica", "resting")
 
     def __init__(self, replica: PartitionReplica) -> None:
         self.replica = replica
         self.position: FetchPosition | None = None
+        self.moved_in = 0
+        """The number of the first request with the offset of ``position``."""
         self.backoff = 0
         """Nanoseconds to wait after the next error."""
         self.resting = False
@@ -119,6 +121,7 @@ class Fetcher:
         "_hub",
         "_places",
         "_scheduled",
+        "_sent",
         "_server",
         "_session",
         "_session_epoch",
@@ -139,6 +142,8 @@ class Fetcher:
         self._server: ServerConnection | None = None
         self._under_way = 0
         """Requests without an answer."""
+        self._sent = 0
+        """The number of the last request."""
         self._session = 0
         self._session_epoch = 0
         self._backoff = 0
@@ -237,6 +242,8 @@ class Fetcher:
                 if own.durable_offset < own.end_offset:
                     return  # it will be told when that is stored
                 continue
+            if place.position is None or place.position.offset != position.offset:
+                place.moved_in = self._sent + 1
             place.position = position
             wanted.append(
                 FetchPartition(
@@ -273,6 +280,7 @@ class Fetcher:
         if self._session:
             self._session_epoch = 1 if self._session_epoch == _EPOCH_MAX else self._session_epoch + 1
         self._under_way += 1
+        self._sent += 1
         correlation = server.next_correlation_id()
         frame = write_fetch(_VERSION, correlation, server.client_id, request)
         server.exchange(correlation, frame, partial(self._answered, server))
@@ -303,6 +311,9 @@ class Fetcher:
             if place.position.offset != place.replica.log.end_offset and not place.replica.log.damaged:
                 # a second answer with the same records
                 self._changed[key] = self._forgotten[key] = None
+                continue
+            if row.records and self._sent - self._under_way < place.moved_in:
+                # the same, after the next request has left: its response has the records that follow
                 continue
             start = place.replica.log.start_offset
             try:
