@@ -85,7 +85,11 @@ class Kafka(Workload):
         *("metadata snapshot", "metadata snapshot removal", "metadata roll", "metadata trimming"),
     )
     SLOW_JOBS = ("offset expiry by offsets.retention.minutes",)
-    EXPECTED_AT_START = ("is silent and fenced", "this leader may have lost records; it compares logs")
+    EXPECTED_AT_START = (
+        "is silent and fenced",
+        "this leader may have lost records; it compares logs",
+        "the log is read from this segment on",  # killed between a compaction and the write of the manifest
+    )
 
     def start(self) -> None:
         settings = {name: str(value) for name, value in SETTINGS.items()}
