@@ -15,7 +15,6 @@ from quorate.kafka.log.aborted import unpack_aborted
 from quorate.kafka.log.copying import Copy
 from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.producers import Aborted
 from quorate.kafka.log.reading import check_end, read_aborted, scan_of
 from quorate.kafka.log.scanning import Scan
 from quorate.kafka.log.segment import MOST_OFFSETS, Segment
@@ -155,14 +154,18 @@ class _Cleaning:
     def run(self, dirty: int, end: int, now_ms: int) -> Steps:
         partition = self._partition
         self._check()
-        aborted: list[Aborted] = []
+        transactions, dirty_transactions = Transactions(), Transactions()
+        first_dirty = partition.segments[partition.segment_of(dirty)].base
+
+        def take(entries: bytes) -> None:
+            transactions.add(unpack_aborted(entries))
+            dirty_transactions.add(unpack_aborted(entries, first_dirty))
+
         for segment in [segment for segment in partition.segments if segment.aborted]:
-            yield from read_aborted(partition, segment, lambda entries: aborted.extend(unpack_aborted(entries)))
+            yield from read_aborted(partition, segment, take)
         self._check()
-        keys = yield from _note_keys(partition, dirty, end, aborted, self._turns)
-        sieve = Sieve(
-            keys, Transactions(aborted), partition.producers.states, now_ms, partition.settings.delete_retention_ms
-        )
+        keys = yield from _note_keys(partition, dirty, end, dirty_transactions, self._turns)
+        sieve = Sieve(keys, transactions, partition.producers.states, now_ms, partition.settings.delete_retention_ms)
         before = partition.size
         for group in _groups(partition, keys.end):
             copy = Copy(partition, group[0])
@@ -208,12 +211,11 @@ def _whole(partition: PartitionLog, scan: Scan, batch: Batch) -> Generator[Step,
 
 
 def _note_keys(
-    partition: PartitionLog, dirty: int, end: int, aborted: list[Aborted], turns: _Turns
+    partition: PartitionLog, dirty: int, end: int, transactions: Transactions, turns: _Turns
 ) -> Generator[Step, Any, Keys]:
     """Those of the segments that are not clean up to ``end``, or as many as may be."""
     keys = Keys()
     segments = [segment for segment, following in _ended(partition) if dirty < following <= end]
-    transactions = Transactions([entry for entry in aborted if entry.last_offset >= segments[0].base])
     for segment in segments:
         scan = scan_of(partition, segment)
         yield from scan.next()

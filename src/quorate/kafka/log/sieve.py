@@ -7,8 +7,9 @@ A batch keeps its range of offsets and sequence numbers when it loses records. I
 a gap between two segments always means lost records.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from hashlib import blake2b
+from heapq import heappop, heappush
 from typing import Final
 
 from quorate.kafka.log.producers import Aborted, Producer, read_marker
@@ -25,18 +26,22 @@ class Transactions:
 
     __slots__ = ("_aborted", "_committed", "_next")
 
-    def __init__(self, aborted: list[Aborted]) -> None:
-        """``aborted``: those that end where the pass begins, or later."""
-        self._next = sorted(aborted, key=lambda entry: -entry.first_offset)
-        """The next one to begin is the last."""
+    def __init__(self) -> None:
+        self._next: list[tuple[int, Aborted]] = []
+        """A heap of the aborted transactions that have not begun yet, by their first offsets."""
         self._aborted: dict[int, tuple[Aborted, bool]] = {}
         """By producer: the transaction, and whether any of its batches were met."""
         self._committed: set[int] = set()
         """Producers with batches in a transaction that is committed."""
 
+    def add(self, aborted: Iterable[Aborted]) -> None:
+        """Before the pass: aborted transactions that end where it begins, or later."""
+        for entry in aborted:
+            heappush(self._next, (entry.first_offset, entry))
+
     def _begin(self, offset: int) -> None:
-        while self._next and self._next[-1].first_offset <= offset:
-            entry = self._next.pop()
+        while self._next and self._next[0][0] <= offset:
+            _, entry = heappop(self._next)
             self._aborted.setdefault(entry.producer_id, (entry, False))
 
     def is_aborted(self, batch: Batch) -> bool:
