@@ -72,10 +72,6 @@ def test_a_compacted_partition_survives_the_cleaner_and_a_move(single: Cluster, 
     node.stop()
     (tmp_path / "second").mkdir()
     shutil.move(node.folder / "data" / "state-0", tmp_path / "second")
-    shutil.copy(node.folder / "data" / "meta.properties", tmp_path / "second")
-    lines = (tmp_path / "second" / "meta.properties").read_text().splitlines()
-    lines = ["directory.id=A1Z3aUprQ2mPq5ZJ3wYt7A" if line.startswith("directory.id") else line for line in lines]
-    (tmp_path / "second" / "meta.properties").write_text("\n".join(lines))
     configure(node, {"log.dirs": f"{node.folder / 'data'},{tmp_path / 'second'}"})
     start(single, node)
     assert read(single, "state") == (found, KafkaError._PARTITION_EOF)

@@ -60,6 +60,12 @@ class Folders:
                 failures[path] = str(error)
         if config.broker and failures.keys() >= set(config.log_dirs):
             raise StorageError(f"no log directory can be used: {'; '.join(failures.values())}")
+        if self._with_partitions and not self._found:
+            # beside a known folder it is a new disk to which partitions were moved; their topic ids are checked later
+            raise UsageError(
+                f"{self._with_partitions[0]}/{PROPERTIES} is missing, so the cluster of the partitions in this folder"
+                " is unknown: restore the file, or move the partitions away"
+            )
         self.cluster_id = self._cluster_id()
         if config.controller and list(config.voters) == [config.node_id]:
             self._require_metadata(disks)
@@ -98,11 +104,6 @@ class Folders:
         if partitions:
             self._with_partitions.append(path)
         if identity is None:
-            if partitions:
-                raise UsageError(
-                    f"{path}/{PROPERTIES} is missing, so the cluster of the partitions in this folder"
-                    f" ({partitions[0]}) is unknown: restore the file, or move the partitions away"
-                )
             return
         if identity.node_id != config.node_id:
             raise UsageError(f"{path}: it belongs to node {identity.node_id}, and node.id is {config.node_id}")
