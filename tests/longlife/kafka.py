@@ -88,7 +88,6 @@ class Kafka(Workload):
     EXPECTED_AT_START = (
         "is silent and fenced",
         "this leader may have lost records; it compares logs",
-        "the log is read from this segment on",  # killed between a compaction and the write of the manifest
     )
 
     def start(self) -> None:

@@ -23,6 +23,8 @@ from confluent_kafka.admin import (
 )
 from tests.support.kafka import APACHE, OURS, Cluster, Node, why_no_apache
 
+from quorate.kafka.log.names import MANIFEST
+
 pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
 
 RECORDS = 300
@@ -139,8 +141,10 @@ def test_a_cluster_of_ours_goes_on_with_apache_kafka_and_comes_back(tmp_path: Pa
         )
         assert admin.describe_acls(everything).result(PATIENCE) == [rule]
 
+    assert [*tmp_path.rglob(MANIFEST)]
     with Cluster(APACHE, tmp_path, 3, values) as apache:
         judge(apache)
+        assert not [*tmp_path.rglob(MANIFEST)], "a manifest must not describe files that Apache Kafka changes"
         second = read(apache.bootstrap, "readers", RECORDS - READ)
         assert [int(value) for value in first + second] == list(range(RECORDS))
         write(apache.bootstrap, range(RECORDS, RECORDS + 10))

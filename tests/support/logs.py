@@ -116,7 +116,7 @@ class LogBench:
         results: list[Any] = []
         ask(results.append)
         while not results:
-            assert self.scheduler.step(), "nothing is left to happen"
+            assert self.scheduler.step(), f"nothing is left to happen; failures: {self.failures}"
         (result,) = results
         return result
 

@@ -299,3 +299,46 @@ def test_a_cancelled_truncation_changes_nothing() -> None:
     log.cancel_truncation()
     bench.settle()
     assert len(bench.all_batches(log)) == log.end_offset == 14
+
+
+# ---- recovery of compacted logs
+
+
+@pytest.mark.parametrize("lost", ["index", "snapshot"])
+def test_recovery_does_not_reopen_a_transaction_whose_marker_was_compacted(lost: str) -> None:
+    bench = LogBench(
+        segment_bytes=1000, cleanup_policy="compact", min_cleanable_dirty_ratio=0.01, delete_retention_ms=0
+    )
+    log = bench.log()
+    producer: dict[str, Any] = {"producer_id": 7, "producer_epoch": 0}
+    for number in range(6):
+        log.append_as_leader(batch(size=500, keys=[b"%d" % number]), 0, START_MS)
+    log.append_as_leader(batch(keys=[b"k"], attributes=TRANSACTIONAL, base_sequence=0, **producer), 0, START_MS)
+    log.roll(log.end_offset)
+    spanned = log.segment
+    commit = build([Record(b"\0\0\0\1", bytes(6), START_MS)], attributes=TRANSACTIONAL | CONTROL, **producer)
+    log.append_as_leader(commit, 0, START_MS, client=False)
+    log.append_as_leader(batch(size=700, keys=[b"stays"]), 0, START_MS)
+    log.append_as_leader(batch(keys=[b"k"], base_sequence=1, **producer), 0, START_MS)
+    for _ in range(6):
+        log.append_as_leader(batch(size=500, keys=[b"k"]), 0, START_MS)
+        log.high_watermark = log.end_offset
+        bench.settle(31_000)
+    bench.stop()
+    if lost == "index":
+        bench.files.remove(names.path_of("t-0", spanned.base, names.INDEX))
+    else:
+        for offset in [offset for offset in log.snapshots if offset > spanned.base]:
+            bench.files.remove(names.path_of("t-0", offset, names.SNAPSHOT))
+    bench.start()
+    assert bench.log().last_stable_offset == log.end_offset
+
+
+def test_damage_before_the_start_offset_does_not_stop_the_cleaner() -> None:
+    bench = filled(cleanup_policy="compact,delete", min_cleanable_dirty_ratio=0.01)
+    log = bench.log()
+    content(bench, log.segments[0].path)[200] ^= 1
+    log.delete_before(6)
+    bench.settle(30_000)
+    assert log.cleaned_offset == log.segment.base
+    assert readable(bench) == [*range(6, 2 * BATCHES)]

@@ -38,7 +38,7 @@ def clean_dirtiest(logs: Iterable[PartitionLog], now_ms: int) -> Generator[Step,
     best: tuple[float, PartitionLog, int, int] | None = None
     for partition in logs:
         if partition.settings.compact and len(partition.segments) > 1:
-            if partition.uncleanable or partition.damaged or partition.truncating:
+            if partition.uncleanable or partition.damaged or partition.truncating or partition.compacting:
                 continue
             dirty = max(partition.cleaned_offset, partition.start_offset)
             end = _cleanable_end(partition, now_ms)
@@ -191,12 +191,12 @@ class _Cleaning:
         sieve.segment_end = partition.following(group[-1])
         for segment in group:
             scan = scan_of(partition, segment)
-            yield from scan.next()
+            yield from scan.next_from(partition.start_offset)
             while (batch := scan.batch) is not None:
                 data, at = yield from _whole(partition, scan, batch)
                 yield from copy.add(sieve.sift(data, at, batch))
                 yield from self._turns.rest()
-                yield from scan.next()
+                yield from scan.next_from(partition.start_offset)
             check_end(partition, segment, scan)
         yield from copy.end(sieve.aborted)
         sieve.aborted = []
@@ -218,7 +218,7 @@ def _note_keys(
     segments = [segment for segment, following in _ended(partition) if dirty < following <= end]
     for segment in segments:
         scan = scan_of(partition, segment)
-        yield from scan.next()
+        yield from scan.next_from(partition.start_offset)
         while (batch := scan.batch) is not None:
             data, at = yield from _whole(partition, scan, batch)
             if batch.control:
@@ -229,7 +229,7 @@ def _note_keys(
                     return keys
                 keys.add(data, at, batch)
             yield from turns.rest()
-            yield from scan.next()
+            yield from scan.next_from(partition.start_offset)
         check_end(partition, segment, scan)
     keys.end = end
     return keys

@@ -76,13 +76,9 @@ class Copy:
         if set_aside:
             aside = damaged_path(segment.path, partition.volume.env.wall_ms())
             operations += Rename(segment.path, aside), Allocate(segment.path, 0)
-        snapshot = segment.base in partition.snapshots
-        if snapshot:
-            partition.snapshots.remove(segment.base)  # it stays: only those of the other segments go
         number = partition.segments.index(group[0])
+        # the first snapshot goes, too: it may have an open transaction whose marker the copy lacks
         operations += remove(partition, group)
-        if snapshot:
-            partition.snapshots.append(segment.base)
         operations += [Rename(path + SWAP, path) for path in paths]
         partition.changing = segment
         if number < len(partition.segments):

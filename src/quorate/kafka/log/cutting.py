@@ -91,7 +91,7 @@ def _plan(log: LogFiles, offset: int) -> Generator[Step, Any, _Plan]:
     yield volume.submit(*(old.finish() if offset > old.base else ()))
     if offset > old.base:
         scan = yield from seek(log, old, offset)
-        yield from reopen(volume, kept, scan.position)
+        yield from reopen(volume, kept, scan.position, log.start_offset)
         yield from read_aborted(
             log, old, lambda entries: kept.add_aborted(entries[: count_before(entries, kept.end) * ENTRY_SIZE])
         )
@@ -99,8 +99,9 @@ def _plan(log: LogFiles, offset: int) -> Generator[Step, Any, _Plan]:
         return _Plan(number, kept, None)
     damages: list[Damage] = []
     producers = yield from restore_producers(volume, [*log.segments[:number], kept], log.snapshots, kept.end, damages)
-    if damages:
-        raise DamageError(damages[0])
+    for damage in damages:
+        if damage.end > log.start_offset:
+            raise DamageError(damage)
     return _Plan(number, kept, producers)
 
 

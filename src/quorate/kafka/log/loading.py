@@ -13,7 +13,7 @@ from collections.abc import Generator
 from contextlib import suppress
 from functools import partial
 from itertools import pairwise
-from logging import getLogger
+from logging import INFO, WARNING, getLogger
 from typing import Any, Final, NamedTuple
 
 from quorate.kafka.log.aborted import ENTRY_SIZE as ABORTED_ENTRY_SIZE
@@ -179,7 +179,9 @@ def _open_synced(
             problem = "the next segment is missing"
         if problem or (manifest is not None and summary is None):
             if problem and opened.size:
-                log.warning("%s: %s; the log is read from this segment on", segment.path, problem)
+                # after a crash, the cleaner may have replaced the segment just before
+                level = WARNING if synced == _NOWHERE else INFO
+                log.log(level, "%s: %s; the log is read from this segment on", segment.path, problem)
             return number
         segments[number] = opened
     return len(segments)

@@ -65,11 +65,11 @@ def steady(log: LogFiles, look: Callable[[], Generator[Step, Any, Result]]) -> G
         KafkaError: a DamageError has been reported to the log.
     """
     while not log.gone:
-        if log.changing:
-            yield log.volume.submit()  # comes back when what was submitted before is done
-            continue
         cuts = log.cuts
         try:
+            if log.changing:
+                yield log.volume.submit()  # comes back when what was submitted before is done
+                continue
             found = yield from look()
         except (StorageError, KafkaError) as error:
             if cuts != log.cuts or log.gone:
@@ -142,7 +142,7 @@ def scan_of(log: LogFiles, segment: Segment) -> Scan:
 
 def check_end(log: LogFiles, segment: Segment, scan: Scan) -> None:
     """Raises DamageError if records are missing after a scan that has reached the end of its segment."""
-    if log.written_from <= scan.following < scan.limit and segment is not log.segment:
+    if log.written_from <= scan.following < scan.limit > log.start_offset and segment is not log.segment:
         raise DamageError(missing(segment, scan.following, scan.limit))
 
 

@@ -14,7 +14,7 @@ from quorate.kafka.log.damage import Damage, DamageError
 from quorate.kafka.log.epochs import LeaderEpochs
 from quorate.kafka.log.names import ABORTED, INDEX, SNAPSHOT, TIME_INDEX, damaged_path, path_of
 from quorate.kafka.log.producers import ProducerStates
-from quorate.kafka.log.scanning import CHUNK, Scan, index_batch, restore_producers
+from quorate.kafka.log.scanning import CHUNK, Scan, index_batch, read_snapshot, restore_producers
 from quorate.kafka.log.segment import Segment
 from quorate.kafka.log.volume import Step, Steps, Volume
 from quorate.kafka.protocol.batches import HEADER_SIZE, LENGTH_END, PLACE, Batch
@@ -65,7 +65,7 @@ class Recovery:
         segments, snapshots = self._segments, self._snapshots
         base, folder = segments[first].base, segments[first].folder
         self._epochs.cut_end(base)
-        for snapshot in [snapshot for snapshot in snapshots if snapshot > base]:
+        for snapshot in [snapshot for snapshot in snapshots if snapshot > max(base, self._synced)]:
             snapshots.remove(snapshot)
             self.operations.append(Remove(path_of(folder, snapshot, SNAPSHOT)))
         self.producers = yield from restore_producers(
@@ -79,8 +79,7 @@ class Recovery:
                     break
                 if self._written_from <= segments[number - 1].end < segment.base:
                     self._skipped(segment.base)
-                snapshots.append(segment.base)
-                self.operations.append(Write(path_of(folder, segment.base, SNAPSHOT), 0, [self.producers.pack()]))
+                yield from self._begin(segment)
             if not (yield from self._read(number)):
                 self.drop(number + 1)
                 break
@@ -89,6 +88,18 @@ class Recovery:
         if len(self._gaps) == 1 and self._gaps[0].end == segments[-1].end:
             # no later batch confirms the offset of the last one, and nothing else looks compacted
             self.damages += self._gaps
+
+    def _begin(self, segment: Segment) -> Steps:
+        """Continue with the segment's snapshot if that was synced: compaction or damage may have removed batches."""
+        folder, base = segment.folder, segment.base
+        saved = (yield from read_snapshot(self._volume, folder, base)) if base in self._snapshots else None
+        if saved is not None:
+            self.producers = saved
+            return
+        if base not in self._snapshots:
+            self._snapshots.append(base)
+        path = path_of(folder, base, SNAPSHOT)
+        self.operations += Remove(path), Write(path, 0, [self.producers.pack()])
 
     def _continues(self, before: Segment, segment: Segment) -> Generator[Step, Any, bool]:
         """Whether an unsynced segment belongs behind the one before it.

@@ -96,6 +96,15 @@ class Scan:
             yield from self._fail(problem, batch.size)
         self.batch = batch
 
+    def next_from(self, start: int) -> Steps:
+        """As ``next``, but damage before the offset ``start`` is skipped: those records are deleted."""
+        while True:
+            try:
+                return (yield from self.next())
+            except DamageError as error:
+                if error.damage.end > start:
+                    raise
+
     def advance(self, below: int, stop: int) -> Steps:
         """Verify the batches that are before the offset ``below`` and end by the byte ``stop``.
 
@@ -254,6 +263,20 @@ def index_batch(segment: Segment, position: int, batch: Batch) -> None:
         segment.condense(RECENT // 2)
 
 
+def read_snapshot(volume: Volume, folder: str, offset: int) -> Generator[Step, Any, ProducerStates | None]:
+    """The producers' states at ``offset``; None if the snapshot is missing or damaged."""
+    path = path_of(folder, offset, SNAPSHOT)
+    if not volume.disk.exists(path):
+        return None
+    content = yield volume.read(path, 0, volume.disk.size(path))
+    found = unpack_producers(content, volume.env.wall_ms(), volume.producer_expiration_ms)
+    if found is None:
+        log.warning("%s is damaged: the producers' states are read from the log instead", path)
+    else:
+        found.restored(offset)
+    return found
+
+
 def restore_producers(
     volume: Volume, segments: list[Segment], snapshots: Iterable[int], end: int, damages: list[Damage]
 ) -> Generator[Step, Any, ProducerStates]:
@@ -264,15 +287,9 @@ def restore_producers(
     found: ProducerStates | None = None
     start = 0
     for snapshot in sorted([snapshot for snapshot in snapshots if snapshot <= end], reverse=True):
-        path = path_of(segments[0].folder, snapshot, SNAPSHOT)
-        if volume.disk.exists(path):
-            content = yield volume.read(path, 0, volume.disk.size(path))
-            found = unpack_producers(content, volume.env.wall_ms(), volume.producer_expiration_ms)
-            if found is not None:
-                found.restored(snapshot)
-                start = snapshot
-                break
-            log.warning("%s is damaged: the producers' states are read from the log instead", path)
+        if (found := (yield from read_snapshot(volume, segments[0].folder, snapshot))) is not None:
+            start = snapshot
+            break
     found = found or ProducerStates()
     for segment in segments:
         if segment.base >= end or segment.end <= start:
@@ -288,10 +305,10 @@ def restore_producers(
     return found
 
 
-def reopen(volume: Volume, segment: Segment, size: int) -> Steps:
+def reopen(volume: Volume, segment: Segment, size: int, start: int = 0) -> Steps:
     """Make a new ``segment`` ready for appends, from its index files and the end of its first ``size`` bytes.
 
-    Index entries beyond ``size`` do not count. Raises DamageError.
+    Index entries beyond ``size`` do not count. Raises DamageError for damage from the offset ``start`` on.
     """
     offsets, positions = unpack_index((yield from _read_all(volume, segment, INDEX)))
     saved = bisect_left(positions, size)
@@ -308,10 +325,10 @@ def reopen(volume: Volume, segment: Segment, size: int) -> Steps:
     )
     newest, relative = TIME_ENTRY.unpack_from(content, (times - 1) * TIME_ENTRY.size) if times else (-1, 0)
     segment.restore(saved, scan.position, times, newest, segment.base + relative)
-    yield from scan.next()
+    yield from scan.next_from(start)
     while scan.batch is not None:
         index_batch(segment, scan.position, scan.batch)
-        yield from scan.next()
+        yield from scan.next_from(start)
     segment.first_time = yield from first_time(volume, segment)
 
 
