@@ -223,8 +223,6 @@ class Move:
         source = self.source = replica.log
         self._key = (source.topic, source.partition)
         self.copy = target.create(source.topic, source.partition, source.topic_id)
-        if source.start_offset:
-            self.copy.truncate_fully(source.start_offset)
         self._detached = False
         self._over = False
         self._steps = iter((self._harden, self._detach, self._harden, self._switch))
@@ -258,6 +256,8 @@ class Move:
                 if each.volume.error is not None:
                     raise each.volume.failure()
             self._cut()
+            if copy.end_offset < source.start_offset:
+                copy.truncate_fully(source.start_offset)  # retention or DeleteRecords has passed the copy
         except KafkaError as error:
             self._failed(error)
             return
@@ -319,9 +319,9 @@ class Move:
             copy.truncate(max(end, copy.start_offset))
 
     def _found(self, found: Slice | KafkaError) -> None:
-        if isinstance(found, KafkaError):
+        if isinstance(found, KafkaError) and found.code != ErrorCode.OFFSET_OUT_OF_RANGE:
             self._failed(found)
-        elif not found.length:
+        elif isinstance(found, KafkaError) or not found.length:
             self._later(self._go_on, _LOOK)
         else:
             found.file.read(found.position, found.length, self._read)

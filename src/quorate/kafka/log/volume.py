@@ -167,10 +167,11 @@ class Run:
         self.over = False
 
     def stop(self) -> None:
-        """No further step is taken."""
+        """No further step is taken. The steps may call this themselves: they then end at their next ``yield``."""
         if not self.over:
             self.over = True
-            self._steps.close()
+            if not self._running:
+                self._steps.close()
 
     def go_on(self, result: Any) -> None:
         if self.over:
@@ -184,7 +185,11 @@ class Run:
             while self._ended:
                 result = self._ended.pop()
                 step = steps.throw(result) if isinstance(result, StorageError) else steps.send(result)
-                step(self.go_on)
+                if not self.over:
+                    step(self.go_on)
+                if self.over:
+                    steps.close()
+                    return
         except StopIteration:
             self.over = True
         except StorageError as error:

@@ -156,3 +156,21 @@ def test_what_cannot_move() -> None:
     _, client = ready()
     assert move(client, "three") == ErrorCode.LOG_DIR_NOT_FOUND
     assert move(client, "one", topic="nope") == ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+
+
+@pytest.mark.parametrize("steps", range(0, 60, 4))
+def test_a_move_continues_when_the_log_start_passes_the_copy(steps: int) -> None:
+    nodes, client = ready()
+    produce(client, "t", batch("first"))
+    target = other(client)
+    assert move(client, target) == ErrorCode.NONE
+    for _ in range(steps):
+        nodes.scheduler.step()
+    broker = nodes.nodes[1].broker
+    assert broker is not None
+    if (replica := broker.replicas.all.get(("t", 0))) is not None:
+        log = replica.log
+        log.high_watermark = log.append_as_leader(batch("deleted"), 0, nodes.nodes[1].env.wall_ms()).last_offset + 1
+        log.delete_before(log.high_watermark)
+    nodes.go(5)
+    assert set(places(client)[target]) == {0, 1}
