@@ -110,6 +110,7 @@ FIELDS = {
     "length": (11, 3),
     "length, high bit": (9, 4),
     "leader epoch": (15, 2),
+    "leader epoch, high bit": (13, 2),
     "magic": (16, 0),
     "CRC": (19, 0),
     "attributes": (22, 4),

@@ -11,6 +11,7 @@ from typing import Final
 from quorate.errors import StorageError
 from quorate.kafka.log import cutting
 from quorate.kafka.log.aborted import pack_aborted
+from quorate.kafka.log.damage import Damage
 from quorate.kafka.log.epochs import LeaderEpochs
 from quorate.kafka.log.files import LogFiles
 from quorate.kafka.log.names import folder_of
@@ -318,6 +319,20 @@ class PartitionLog(LogFiles):
         if self.volume.error is not None:
             raise self.volume.failure()
         cutting.repair(self)
+
+    def reject_epochs(self, current: int, *, replicated: bool) -> None:
+        """The log has leader epochs above the partition's ``current`` one.
+
+        Recovery has read one from a damaged batch, or the cluster runs on older metadata. No leader accepts a fetch
+        from such a log, so it needs a repair. Without other replicas, its old batches are served as they are.
+        """
+        epoch, offset = next(entry for entry in self.epochs.entries() if entry[0] > current)
+        if not replicated:
+            self.written_from, self.touched = self.end_offset, True
+        elif offset < self.end_offset:
+            path = self.segments[self.segment_of(offset)].path
+            reason = f"a batch has leader epoch {epoch}, expected at most {current}"
+            self.report(Damage(path, 0, offset, self.end_offset, reason))
 
     def discard_set_aside(self) -> None:
         """Delete the files that ``repair`` has set aside: the replica is in sync again."""
