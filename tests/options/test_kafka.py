@@ -12,7 +12,7 @@ import pytest
 import trustme
 from confluent_kafka import Producer
 from cryptography.hazmat.primitives.asymmetric import rsa
-from tests.options.kafka import TIMEOUT_S, Topic, ask, commit, configure, now_ms, when_loaded
+from tests.options.kafka import HOUR, TIMEOUT_S, Topic, ask, commit, configure, now_ms, when_loaded
 from tests.support.kafka import OURS, Cluster, Node
 from tests.support.kafkatokens import PACKAGE
 from tests.support.kafkawire import Fields, Wire
@@ -20,6 +20,7 @@ from tests.support.processes import free_ports, wait_until
 from tests.support.sockets import is_closed_by_peer, negotiated, tls_client
 from tests.support.stores import PASSWORD, Holder, encrypted_key, pkcs12_trust_store, replaced
 
+from quorate.kafka.controller.image import GROUP
 from quorate.kafka.protocol import Api, ErrorCode, decode_response, encode_request
 from quorate.kafka.protocol.batches import Record, build
 
@@ -410,15 +411,15 @@ class TestReplication:
     def test_a_stale_replica_leads_and_the_preferred_one_takes_over_again(self, cluster: Cluster) -> None:
         """The leader is paused, so only its session's timeout tells of its end."""
         first, second = cluster.node(2), cluster.node(3)
-        topic = Topic(first, "unclean").create(replicas=[2, 3])
+        topic = Topic(first, "unclean").create({"segment.ms": HOUR}, replicas=[2, 3])
 
         def state() -> tuple[int, list[int]]:
             [partition] = Topic(cluster.node(1), topic.name).partitions()
             return partition["leader_id"], sorted(partition["isr_nodes"])
 
-        assert topic.produce(b"kept") == 0
+        assert topic.produce(b"kept", age_ms=2 * HOUR) == 0
         assert second.stop() == 0
-        assert topic.produce(b"lost") == 0
+        assert [topic.produce(b"lost", age_ms=age) for age in (2 * HOUR, 0)] == [0, 0]  # in two segments
         first.pause()
         second.start()
         wait_until(lambda: state() == (3, [3]), TIMEOUT_S, "an unclean election")
@@ -430,6 +431,17 @@ class TestReplication:
     def test_a_follower_that_does_not_fetch_leaves_the_isr(self, cluster: Cluster) -> None:
         topic = Topic(cluster.node(1), "__consumer_offsets")
         wait_until(lambda: topic.partitions()[0]["isr_nodes"] == [1], 20, "the default lag is 30 s")
+
+
+def test_a_segment_of_the_metadata_log_may_be_larger(tmp_path: Path) -> None:
+    with Cluster(OURS, tmp_path, settings={"metadata.log.segment.bytes": str(16 << 20)}) as cluster:
+        [node] = cluster.nodes
+        for letter in "abcdefghijk":  # 1 MB of metadata each
+            configs = [{"name": "errors.deadletterqueue.topic.name", "value": letter * 32_000}]
+            groups = [{"resource_type": GROUP, "resource_name": f"g{n}", "configs": configs} for n in range(33)]
+            results = ask(node, "AlterConfigs", 1, resources=groups)["responses"]
+            assert {result["error_code"] for result in results} == {0}
+        assert max(path.stat().st_size for path in node.folder.glob("metadata/**/journal/*")) > 10 << 20
 
 
 def test_a_controller_joins_by_itself(tmp_path: Path) -> None:

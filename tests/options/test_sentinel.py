@@ -31,7 +31,7 @@ def running(sentinel: SentinelNode) -> Iterator[SentinelNode]:
 
 def test_the_port_and_its_users(tmp_path: Path) -> None:
     (tmp_path / "users.acl").write_text("user listener on >secret +@all\n")
-    (tmp_path / "included.conf").write_text("tcp-backlog 77\nmaxclients 4\ntimeout 1\n")
+    (tmp_path / "included.conf").write_text("tcp-backlog 77\nmaxclients 4\ntimeout 3\n")
     lines = [
         f"include {tmp_path / 'included.conf'}",
         f"aclfile {tmp_path / 'users.acl'}",
