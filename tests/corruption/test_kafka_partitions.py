@@ -340,12 +340,15 @@ class Matrix:
         )
 
     def wait_repaired(self) -> None:
-        def problems() -> list[str]:
-            return self.unlike(REPLICATED) + self.unlike(COMPACTED) if self.in_sync() else ["not in sync"]
+        problems: list[str] = []
+
+        def repaired() -> bool:
+            problems[:] = self.unlike(REPLICATED) + self.unlike(COMPACTED) if self.in_sync() else ["not in sync"]
+            return not problems
 
         with contextlib.suppress(TimedOut):
-            wait_until(lambda: not problems(), TIMEOUT, "all replicas are whole")
-        assert not problems()
+            wait_until(repaired, TIMEOUT, "all replicas are whole")
+        assert not problems
 
 
 def ask(node: Node, api: str, version: int, **fields: object) -> Fields:
