@@ -174,22 +174,25 @@ class Run:
                 self._steps.close()
 
     def go_on(self, result: Any) -> None:
-        if self.over:
-            return
-        self._ended.append(result)
-        if self._running:
-            return
+        if not self.over:
+            self._ended.append(result)
+            if not self._running:
+                self._take_steps()
+
+    def _is_live(self) -> bool:
+        return not self.over
+
+    def _take_steps(self) -> None:
         self._running = True
         steps = self._steps
         try:
-            while self._ended:
+            while self._ended and self._is_live():
                 result = self._ended.pop()
                 step = steps.throw(result) if isinstance(result, StorageError) else steps.send(result)
-                if not self.over:
+                if self._is_live():
                     step(self.go_on)
-                if self.over:
-                    steps.close()
-                    return
+            if self.over:
+                steps.close()
         except StopIteration:
             self.over = True
         except StorageError as error:
