@@ -159,3 +159,33 @@ def test_a_follower_truncates_across_transaction_markers(tmp_path: Path) -> None
         second.stop()
         wait_for(1, 1)
         wait_until(lambda: values() == [b"kept", b"new"], TIMEOUT, "the truncated replica has the new transaction")
+
+
+@pytest.mark.parametrize("fault", ["bit", "first bit", "tail"])
+def test_two_damaged_replicas_repair_each_other(tmp_path: Path, fault: str) -> None:
+    """The follower has one bad batch. The leader has another, or has lost the end of its log."""
+    with Cluster(OURS, tmp_path, 3, {**QUICK, "min.insync.replicas": "2"}) as cluster:
+        leader, follower, third = cluster.nodes
+        create(cluster, "orders", [1, 2], {})
+        pairs: list[Pair] = [(None, b"%0100d" % number) for number in range(100)]
+        write(cluster, "orders", pairs, batch=1)
+        for node in (follower, leader):
+            node.stop()
+        logs = [next((node.folder / "data" / "orders-0").glob("*.log")) for node in (leader, follower)]
+        size = logs[0].stat().st_size // 100
+        (follower.folder / "data" / ".kafka_cleanshutdown").unlink()  # it is not eligible
+        corruption.flip_bit(logs[1], 5 * size + 100)
+        if fault == "tail":
+            corruption.truncate(logs[0], 80 * size)
+        else:
+            corruption.flip_bit(logs[0], (59 * size if fault == "bit" else 0) + 100)
+        start(cluster, leader, follower)
+
+        def repaired() -> bool:
+            whole = all(log.exists() and log.stat().st_size == 100 * size for log in logs)
+            return (
+                whole and logs[0].read_bytes() == logs[1].read_bytes() and len(state(third, "orders")["isr_nodes"]) == 2
+            )
+
+        wait_until(repaired, TIMEOUT, "both replicas are whole and in sync")
+        assert read(cluster, "orders") == (pairs, KafkaError._PARTITION_EOF)

@@ -83,7 +83,7 @@ def test_a_follower_truncates_only_after_it_has_left_and_the_leader_has_responde
     position = partition.fetch_position()
     assert position is not None
     assert position.offset == 4
-    assert partition.answered(position, ErrorCode.CORRUPT_MESSAGE, 10, 0)[0] == Action.WAIT
+    assert partition.answered(position, ErrorCode.KAFKA_STORAGE_ERROR, 10, 0)[0] == Action.WAIT
     assert partition.answered(position, ErrorCode.NONE, 10, 0) == (Action.REPAIR, 4)
 
 
@@ -107,7 +107,9 @@ def recovering(incomplete: bool) -> Bench:
         (False, 1, 10, False),
         (False, 1, 8, False),
         (False, 3, 12, True),
-        (False, 2, 12, False),
+        (False, 2, 12, True),
+        (False, 2, 8, False),
+        (False, 3, 8, True),
         (True, 2, 12, True),
         (True, 1, 10, True),
         (True, 1, 8, False),
@@ -115,9 +117,9 @@ def recovering(incomplete: bool) -> Bench:
 )
 def test_the_most_complete_log_leads(incomplete: bool, epoch: int, end: int, hands_over: bool) -> None:
     bench = recovering(incomplete)
-    assert refused(bench.fetch, 2, end, epoch) == ErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert refused(bench.fetch, 2, end, epoch) == ErrorCode.LEADER_NOT_AVAILABLE
     if hands_over:
-        assert refused(bench.fetch, 3, 3, 1) == ErrorCode.NOT_LEADER_OR_FOLLOWER
+        assert refused(bench.fetch, 3, 3, 1) == ErrorCode.LEADER_NOT_AVAILABLE
         assert bench.proposal().isr == ((2, 20),)
     else:
         assert bench.fetch(3, 3, 1) is None

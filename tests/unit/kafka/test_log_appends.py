@@ -336,14 +336,18 @@ def test_a_directory_that_fails_while_it_is_closed() -> None:
         assert (answers[0] is None) == (not bench.failures)
 
 
-def test_a_read_that_fails_ends_the_directory() -> None:
+@pytest.mark.parametrize("folder_is_gone", [True, False])
+def test_a_read_that_fails_is_damage_or_ends_the_directory(folder_is_gone: bool) -> None:
     bench = LogBench(segment_bytes=200)
     log = bench.log()
     for _ in range(5):
         append(log, GOOD)
     bench.settle()
-    bench.files.reads_to_fail = 1
+    if folder_is_gone:
+        bench.files.discard(log.folder)
+    else:
+        bench.files.reads_to_fail = 1
     with pytest.raises(KafkaError) as refused:
         bench.fetch(log, 0)
-    assert refused.value.code == ErrorCode.KAFKA_STORAGE_ERROR
-    assert len(bench.failures) == 1
+    assert refused.value.code == (ErrorCode.KAFKA_STORAGE_ERROR if folder_is_gone else ErrorCode.CORRUPT_MESSAGE)
+    assert (len(bench.failures), log.damaged) == (folder_is_gone, not folder_is_gone)

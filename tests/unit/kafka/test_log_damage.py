@@ -158,22 +158,34 @@ def test_a_raised_start_offset_in_the_checkpoint_deletes_nothing() -> None:
     assert bench.log().start_offset == 0
 
 
-def test_a_repair_keeps_the_old_files_until_the_replica_is_in_sync() -> None:
+@pytest.mark.parametrize("refetched", [True, False])
+def test_a_repair_keeps_the_old_files_until_the_replica_has_their_records(refetched: bool) -> None:
     bench = filled(file_delete_delay_ms=10)
     log = bench.log()
     base = log.segments[1].base
+    healthy = b"".join(content(bench, segment.path) for segment in log.segments[1:])
     content(bench, log.segments[1].path)[500] ^= 1
     readable(bench)
     log.repair()
     bench.settle()
     assert (log.end_offset, log.damaged) == (base, False)
-    assert len([name for name in bench.files.list("t-0") if name.endswith(".damaged")]) == 3
+    log.append_as_follower(healthy if refetched else healthy[:-200], 9)
     log.discard_set_aside()
     bench.settle()
-    assert not [name for name in bench.files.list("t-0") if name.endswith(".damaged")]
+    assert len([name for name in bench.files.list("t-0") if name.endswith(".damaged")]) == (0 if refetched else 3)
     bench.crash()
     bench.start()
     assert not bench.log().damaged
+
+
+def test_a_segment_that_disappears_is_damage_and_no_failure_of_the_directory() -> None:
+    bench = filled()
+    gone = bench.log().segments[1]
+    bench.files.remove(gone.path)
+    bench.settle(30_000)
+    assert bench.log().damaged
+    assert set(range(2 * BATCHES)) - set(readable(bench)) == set(range(gone.base, gone.end))
+    assert not bench.failures
 
 
 def test_salvage_lets_readers_pass_the_damage() -> None:

@@ -253,7 +253,7 @@ class Fetcher:
                     hub.partition_bytes,
                     position.leader_epoch,
                     position.last_fetched_epoch,
-                    own.start_offset,
+                    -1 if position.repair else own.start_offset,
                 )
             )
         for key in asked:
@@ -393,6 +393,9 @@ def _act(replica: PartitionReplica, position: FetchPosition, row: Fetched) -> bo
         position, ErrorCode(row.error_code), row.high_watermark, row.log_start_offset, diverging
     )
     if action == Action.WAIT:
+        if row.error_code == ErrorCode.CORRUPT_MESSAGE and position.leader_epoch == replica.partition.leader_epoch:
+            own.refill(position.leader_epoch)
+        replica.drain()
         return False
     if action == Action.REPAIR:
         own.repair()

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from quorate.errors import StorageError
 from quorate.kafka.log.aborted import ENTRY_SIZE, count_before
-from quorate.kafka.log.damage import Damage, DamageError
+from quorate.kafka.log.damage import Damage, DamageError, SetAside
 from quorate.kafka.log.files import LogFiles
 from quorate.kafka.log.names import ABORTED, DELETED, INDEX, SNAPSHOT, TIME_INDEX, damaged_path, path_of
 from quorate.kafka.log.producers import ProducerStates
@@ -109,11 +109,15 @@ def _set_aside(log: LogFiles, number: int) -> list[Operation]:
     """Rename the files of the segment ``number`` and those behind it, and leave empty ones for ``_apply`` to remove."""
     operations: list[Operation] = []
     now = log.volume.env.wall_ms()
+    kept: list[Segment] = []
     for segment in reversed(log.segments[number:]):
         if segment.size and log.volume.disk.exists(segment.path):
-            log.set_aside.append(damaged_path(segment.path, now))
-            operations.append(Rename(segment.path, log.set_aside[-1]))
+            renamed = Segment(log.folder, segment.base, segment.interval)
+            renamed.path, renamed.size = damaged_path(segment.path, now), segment.size
+            kept.insert(0, renamed)
+            operations.append(Rename(segment.path, renamed.path))
         operations.append(Allocate(segment.path, 0))
+    log.set_aside.append(SetAside(kept, log.end_offset, log.epochs.epoch_of(log.end_offset - 1)))
     logger.warning(
         "%s: offsets from %d on are fetched from the leader again; the old segments are set aside as *%s",
         *(log.folder, log.segments[number].base, damaged_path("", now)),

@@ -2,6 +2,7 @@
 
 from typing import NamedTuple
 
+from quorate.kafka.log.segment import Segment
 from quorate.kafka.protocol import ErrorCode, KafkaError
 
 
@@ -19,6 +20,14 @@ class Damage(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.path} is damaged at byte {self.position}, offset {self.offset}: {self.reason}"
+
+
+class SetAside(NamedTuple):
+    """The segments that one repair has renamed. The log ended at the offset ``end``, with the leader epoch ``epoch``."""
+
+    segments: list[Segment]
+    end: int
+    epoch: int
 
 
 class DamageError(KafkaError):

@@ -14,7 +14,7 @@ from typing import Any
 
 from quorate.errors import StorageError
 from quorate.kafka.log.checkpoints import SmallFile, first, pack_epochs, replace
-from quorate.kafka.log.damage import Damage
+from quorate.kafka.log.damage import Damage, SetAside
 from quorate.kafka.log.epochs import LeaderEpochs
 from quorate.kafka.log.manifest import Manifest, pack_manifest, summarize
 from quorate.kafka.log.names import ABORTED, EPOCHS, MANIFEST, METADATA, SEGMENT_FILES, SNAPSHOT, path_of
@@ -138,10 +138,10 @@ class LogFiles:
         """The offsets whose transactions may have had their markers in a damaged range."""
         self.damage_found: Callable[[], None] = lambda: None
         """Set by the replica. Called, never from within a call to the log, when ``damage`` has changed."""
-        self.set_aside: list[str] = []
-        """The files that repairs have set aside since this process began."""
+        self.set_aside: list[SetAside] = []
+        """What repairs have set aside since this process began."""
         self.truncation: Run | None = None
-        """Set while a truncation reads the files. Nothing may be appended meanwhile."""
+        """Set while a truncation or a repair reads the files. Nothing else may append meanwhile."""
         self.manifest = SmallFile(volume, f"{folder}/{MANIFEST}", self.run)
         self._reported: set[tuple[str, int]] = set()
         self._aged_to = 0

@@ -17,11 +17,12 @@ from quorate.kafka.log.files import LogFiles
 from quorate.kafka.log.names import folder_of
 from quorate.kafka.log.producers import ProducerStates, read_marker
 from quorate.kafka.log.reading import NOTHING, Slice, find, missing
+from quorate.kafka.log.scanning import read_valid
 from quorate.kafka.log.searching import TimeOffset, first_since, highest, search
 from quorate.kafka.log.segment import MOST_OFFSETS, RECENT, Segment
 from quorate.kafka.log.settings import LogSettings
 from quorate.kafka.log.validation import ClientBatch
-from quorate.kafka.log.volume import Volume
+from quorate.kafka.log.volume import Steps, Volume
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import (
     HEADER,
@@ -31,6 +32,7 @@ from quorate.kafka.protocol.batches import (
     batches,
     check_crc,
     place,
+    read_batch,
 )
 from quorate.kafka.protocol.claims import check_offset
 from quorate.kafka.protocol.varints import Data
@@ -65,7 +67,7 @@ class PartitionLog(LogFiles):
     ``written_offset`` and ``durable_offset`` tell how far. ``settings`` may be replaced by others while running.
     """
 
-    __slots__ = ("partition", "topic", "topic_id", "uncleanable")
+    __slots__ = ("_refilled_at", "partition", "topic", "topic_id", "uncleanable")
 
     def __init__(
         self,
@@ -87,6 +89,7 @@ class PartitionLog(LogFiles):
         self.partition = partition
         self.topic_id = topic_id
         """16 bytes."""
+        self._refilled_at = -1
         self.uncleanable = False
         """Compaction has met a batch that it cannot open."""
         super().__init__(
@@ -334,11 +337,40 @@ class PartitionLog(LogFiles):
             reason = f"a batch has leader epoch {epoch}, expected at most {current}"
             self.report(Damage(path, 0, offset, self.end_offset, reason))
 
+    def refill(self, leader_epoch: int) -> None:
+        """The leader's copy of our next batch is damaged: take it from the files that ``repair`` has set aside.
+
+        ``truncating`` is true meanwhile. The next fetch shows by its epoch whether the leader has the same history.
+        """
+        if self.set_aside and self.truncation is None and self._refilled_at != self.end_offset:
+            self.truncation = self.run(self._refill(leader_epoch))
+
+    def _refill(self, leader_epoch: int) -> Steps:
+        yield self.volume.pause
+        offset, data = self.end_offset, b""
+        try:
+            for each in self.set_aside:
+                if not data and offset < each.end:
+                    data = yield from read_valid(self.volume, each.segments, offset)
+            if data and read_batch(data).leader_epoch >= self.epochs.latest and not self.damaged:
+                self.append_as_follower(data, leader_epoch)
+        except (KafkaError, StorageError) as error:
+            logger.warning("%s: offset %d cannot be taken from the files set aside: %s", self.folder, offset, error)
+        self.truncation, self._refilled_at = None, offset
+        self.changed()
+
     def discard_set_aside(self) -> None:
-        """Delete the files that ``repair`` has set aside: the replica is in sync again."""
-        paths, self.set_aside = self.set_aside, []
-        logger.info("%s is repaired and in sync; %d files that were set aside are deleted", self.folder, len(paths))
-        self.run(cutting.discard_later(self.volume, paths, self.settings.file_delete_delay_ms))
+        """The replica is in sync again: delete the files that ``repair`` has set aside, if it has their records."""
+        repairs, self.set_aside = self.set_aside, []
+        for each in repairs:
+            paths, last = [segment.path for segment in each.segments], each.end - 1
+            if last < self.start_offset or (last < self.end_offset and self.epochs.epoch_of(last) == each.epoch):
+                logger.info("%s is repaired; %d files that were set aside are deleted", self.folder, len(paths))
+                self.run(cutting.discard_later(self.volume, paths, self.settings.file_delete_delay_ms))
+            else:
+                logger.warning(
+                    "%s is repaired; %s may have records that the leader lacks", self.folder, ", ".join(paths)
+                )
 
     def accept_loss(self) -> None:
         """No replica has the records that this incomplete log lost: continue without them.

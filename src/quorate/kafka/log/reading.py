@@ -159,7 +159,10 @@ def seek(log: LogFiles, segment: Segment, offset: int, wanted: int = 0) -> Gener
         DamageError: the offset is in a damaged part. Damage before it is reported, and skipped.
     """
     cuts = log.cuts
-    offsets, positions = yield from _index(log, segment, offset - segment.base)
+    try:
+        offsets, positions = yield from _index(log, segment, offset - segment.base)
+    except StorageError:
+        offsets = positions = _EMPTY  # if the whole directory has failed, the scan finds that out
     scan = scan_of(log, segment)
     scan.chunk = min(scan.chunk + wanted, CHUNK)
     at = bisect_left(offsets, offset - segment.base)

@@ -6,6 +6,7 @@ from collections.abc import Generator, Iterable
 from logging import getLogger
 from typing import Any, Final
 
+from quorate.errors import StorageError
 from quorate.kafka.log.damage import Damage, DamageError
 from quorate.kafka.log.epochs import LeaderEpochs
 from quorate.kafka.log.names import INDEX, SNAPSHOT, TIME_INDEX, path_of
@@ -145,10 +146,22 @@ class Scan:
         self.position += at - self.at
         self.at, self.following = at, following
 
+    def _read(self, position: int, length: int) -> Generator[Step, Any, bytes]:
+        """While the log runs, a segment that cannot be read in a folder that still exists is damage."""
+        try:
+            data: bytes = yield self._volume.read(self.path, position, length)
+        except StorageError as error:
+            if self.epochs is None or not self._volume.disk.exists(self.path.rpartition("/")[0]):
+                raise
+            damage = Damage(self.path, self.position, self.following, self.limit, f"it cannot be read: {error}")
+            self.position, self.data, self.at = self.end, b"", 0
+            raise DamageError(damage) from None
+        return data
+
     def _fill(self, least: int) -> Steps:
         length = min(max(self.chunk, least), CHUNK, self.end - self.position)
         self.chunk = min(4 * self.chunk, CHUNK)
-        self.data = yield self._volume.read(self.path, self.position, length)
+        self.data = yield from self._read(self.position, length)
         self.at = 0
 
     def _header_problem(self, data: bytes, at: int, position: int) -> str:
@@ -175,7 +188,7 @@ class Scan:
     def _crc(self, position: int, stop: int, crc: int) -> Generator[Step, Any, int]:
         """Continue ``crc`` over a part of the file. Returns -1 if the file ends before ``stop``."""
         while position < stop:
-            data = yield self._volume.read(self.path, position, min(CHUNK, stop - position))
+            data = yield from self._read(position, min(CHUNK, stop - position))
             if not data:
                 return -1
             crc = crc32c(data, crc)
@@ -187,7 +200,7 @@ class Scan:
         after = self.at + batch.size
         header = self.data[after : after + HEADER_SIZE]
         if len(header) < HEADER_SIZE <= self.end - self.position - batch.size:
-            header = yield self._volume.read(self.path, self.position + batch.size, HEADER_SIZE)
+            header = yield from self._read(self.position + batch.size, HEADER_SIZE)
         if len(header) < HEADER_SIZE or header[MAGIC_AT] != 2:
             return False
         return self.following < _header(header, 0).base_offset < batch.next_offset
@@ -200,7 +213,7 @@ class Scan:
             found = position + size  # only the content is damaged, so nothing inside it is taken for a batch
         start = position + 1
         while found is None and start + HEADER_SIZE <= self.end:
-            data = yield self._volume.read(self.path, start, min(_SEARCH_CHUNK, self.end - start))
+            data = yield from self._read(start, min(_SEARCH_CHUNK, self.end - start))
             if len(data) < HEADER_SIZE:
                 break
             for match in _CANDIDATE.finditer(data, 0, len(data) - HEADER_SIZE + MAGIC_AT + 1):
@@ -221,7 +234,7 @@ class Scan:
         """The first offset of the valid batch that begins at ``position``; -1 if there is none."""
         if position + HEADER_SIZE > self.end:
             return -1
-        header = yield self._volume.read(self.path, position, HEADER_SIZE)
+        header = yield from self._read(position, HEADER_SIZE)
         if len(header) < HEADER_SIZE or self._header_problem(header, 0, position):
             return -1
         batch = _header(header, 0)
@@ -233,7 +246,7 @@ class Scan:
         if not 0 <= position <= self.end - HEADER_SIZE:
             return False
         length = min(self.chunk, self.end - position)
-        data = yield self._volume.read(self.path, position, length)
+        data = yield from self._read(position, length)
         if len(data) < HEADER_SIZE or self._header_problem(data, 0, position):
             return False
         batch = _header(data, 0)
@@ -261,6 +274,28 @@ def index_batch(segment: Segment, position: int, batch: Batch) -> None:
     segment.add(batch.last_offset, batch.size, batch.max_timestamp)
     if len(segment.lasts) > RECENT:
         segment.condense(RECENT // 2)
+
+
+def read_valid(volume: Volume, segments: list[Segment], offset: int) -> Generator[Step, Any, bytes]:
+    """Some valid batches from ``offset`` on, out of segments without indexes; empty if that offset is damaged."""
+    segment = next((segment for segment in reversed(segments) if segment.base <= offset), None)
+    if segment is None:
+        return b""
+    scan = Scan(volume, segment)
+    try:
+        yield from scan.next_from(offset)
+        while scan.batch is not None and scan.batch.last_offset < offset:
+            yield from scan.next_from(offset)
+    except DamageError:
+        return b""
+    start = scan.position
+    try:
+        yield from scan.advance(scan.limit, start + CHUNK)
+        stop = scan.position
+    except DamageError as error:
+        stop = error.damage.position
+    data: bytes = (yield volume.read(segment.path, start, stop - start)) if stop > start else b""
+    return data
 
 
 def read_snapshot(volume: Volume, folder: str, offset: int) -> Generator[Step, Any, ProducerStates | None]:

@@ -82,9 +82,11 @@ class Log(Protocol):
 class FetchPosition:
     """Where a follower asks its leader to go on, as Fetch carries it."""
 
-    __slots__ = ("last_fetched_epoch", "leader_epoch", "offset")
+    __slots__ = ("last_fetched_epoch", "leader_epoch", "offset", "repair")
 
-    def __init__(self, offset: int, last_fetched_epoch: int, leader_epoch: int) -> None:
+    def __init__(self, offset: int, last_fetched_epoch: int, leader_epoch: int, repair: bool = False) -> None:
+        self.repair = repair
+        """The follower's log goes on behind ``offset``, but is damaged. Fetch then carries a log start offset of -1."""
         self.offset = offset
         """The follower's log end."""
         self.last_fetched_epoch = last_fetched_epoch

@@ -36,6 +36,7 @@ from quorate.kafka.replication.state import PartitionState
 class Partition:
     __slots__ = (
         "_alive",
+        "_compared_in",
         "_counted",
         "_events",
         "_leadership",
@@ -64,6 +65,8 @@ class Partition:
         """The report of damage that the controller has not answered yet."""
         self._released: tuple[int, int] | None = None
         """From this leader epoch on, no leader counts on our records from this offset on."""
+        self._compared_in = -1
+        """In this leader epoch the leader compares logs, so a damaged follower fetches from its real end."""
         self._counted = False
         """Whether this process has led or fetched, so that a leader may count on its records."""
         self._promised = 0
@@ -114,6 +117,8 @@ class Partition:
             self._released = None
             if len(candidates) > 1:
                 self._report_damage(state, ())
+        elif self._compared_in == state.leader_epoch:
+            self._released = None
         elif not self._counted:
             self._released = (state.leader_epoch, log.repair_offset)
         elif state.leader >= 0 and (self._released is None or self._released[1] != log.repair_offset):
@@ -264,8 +269,11 @@ class Partition:
         replica as far as we know; NOT_LEADER_OR_FOLLOWER if that broker has started again since.
         """
         if self._recovery is not None and leader_epoch == self.leader_epoch:
-            self._recovery.fetched(follower, broker_epoch, fetch_offset, last_fetched_epoch)
-            self._heal(now)
+            if log_start >= 0:  # or it is a repair, which does not tell where the follower's log ends
+                self._recovery.fetched(follower, broker_epoch, fetch_offset, last_fetched_epoch)
+                self._heal(now)
+            if self._leadership is None:
+                raise KafkaError(ErrorCode.LEADER_NOT_AVAILABLE, "the leader compares logs with its followers")
         return self._lead(leader_epoch).fetched(
             now, follower, broker_epoch, fetch_offset, last_fetched_epoch, log_start
         )
@@ -326,12 +334,13 @@ class Partition:
         state, log = self.state, self._log
         if state is None or state.leader in (-1, self.broker) or log.durable_offset < log.end_offset:
             return None
-        if log.truncating or (log.damaged and not self._may_repair(log.repair_offset)):
+        repairs = log.damaged and self._compared_in != state.leader_epoch
+        if log.truncating or (repairs and not self._may_repair(log.repair_offset)):
             return None
         self._counted = True
-        if log.damaged:
+        if repairs:
             offset = log.repair_offset
-            return FetchPosition(offset, log.epochs.epoch_of(offset - 1), state.leader_epoch)
+            return FetchPosition(offset, log.epochs.epoch_of(offset - 1), state.leader_epoch, offset < log.end_offset)
         self._released = None
         return FetchPosition(log.end_offset, log.epochs.latest, state.leader_epoch)
 
@@ -349,16 +358,11 @@ class Partition:
     ) -> tuple[Action, int]:
         """The leader's answer to a fetch from ``position``: what our log has to do."""
         log = self._log
-        if (
-            self._leadership is not None
-            or position.leader_epoch != self.leader_epoch
-            or error not in (ErrorCode.NONE, ErrorCode.OFFSET_OUT_OF_RANGE)
-            or log.truncating
-        ):
+        if self._leadership is not None or position.leader_epoch != self.leader_epoch or log.truncating:
             return Action.WAIT, 0
-        if log.damaged and self._may_repair(position.offset) and position.offset == log.repair_offset:
-            return self._cut(Action.REPAIR, position.offset)
-        if log.damaged or position.offset != log.end_offset:
+        if log.damaged:
+            return self._answered_damaged(position, error)
+        if position.offset != log.end_offset or error not in (ErrorCode.NONE, ErrorCode.OFFSET_OUT_OF_RANGE):
             return Action.WAIT, 0
         if error == ErrorCode.OFFSET_OUT_OF_RANGE:
             return self._out_of_range(log_start, diverging)
@@ -367,6 +371,17 @@ class Partition:
         self._promised = high_watermark
         self._follow()
         return Action.APPEND, log_start
+
+    def _answered_damaged(self, position: FetchPosition, error: ErrorCode) -> tuple[Action, int]:
+        if error == ErrorCode.LEADER_NOT_AVAILABLE and position.repair:
+            self._compared_in = position.leader_epoch
+        elif error in (ErrorCode.NONE, ErrorCode.OFFSET_OUT_OF_RANGE, ErrorCode.CORRUPT_MESSAGE):
+            if self._may_repair(position.offset) and position.offset == self._log.repair_offset:
+                return self._cut(Action.REPAIR, position.offset)
+            # the leader serves, and counts on our whole log: the damage must be reported anew
+            self._compared_in = -1
+            self._events.append(Poll())
+        return Action.WAIT, 0
 
     def _common_end(self, diverging: Diverging) -> int:
         """Up to where our log may agree with the leader's (KIP-279). If we don't know its epoch, the end of our last one before that: the next fetch goes on searching."""

@@ -48,9 +48,9 @@ class Recovery:
         def is_better(end: tuple[int, int]) -> bool:
             if log.damaged and end == own:
                 return True
-            # A higher epoch alone proves nothing: we may have led after it, and have committed older records then.
-            # Two changes ago, by way of no leader at all, is the last epoch that had a leader.
-            extends = end[0] == own[0] or own[0] < 0 or end[0] >= state.leader_epoch - 2
+            # A shorter log of a higher epoch may be of a leader before us, whose successor committed our older records.
+            # That cannot be so for the last epoch that had a leader: two changes ago, by way of no leader at all.
+            extends = end[1] >= own[1] or end[0] >= state.leader_epoch - 2
             return end > own and (extends or log.incomplete)
 
         better = [replica for replica, end in ends.items() if is_better(end)]
