@@ -318,3 +318,15 @@ def test_members_that_are_all_incomplete_elect_the_longest_history_when_all_run(
     ensemble.start(1)
     ensemble.wait(5 * SECOND)
     assert ensemble.leader().sid == 1
+
+
+def test_incomplete_members_with_a_later_epoch_outrank_an_outdated_one() -> None:
+    ensemble = after_a_loss(3, 3, 3, damaged=1)
+    for sid in (1, 2):
+        store = ensemble.stores[sid]
+        store.log += entries(2, 1, 5)
+        store.accepted_epoch = store.current_epoch = 2
+        store.incomplete = True
+    ensemble.start(1, 2, 3)
+    ensemble.wait(5 * SECOND)
+    assert ensemble.members[3].applied[-1] == zxid(2, 5)

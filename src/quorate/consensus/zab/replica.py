@@ -8,7 +8,7 @@ from collections.abc import Hashable
 
 from quorate.consensus.contract import Outbox
 from quorate.consensus.zab.history import History
-from quorate.consensus.zab.messages import Message, Service, ZabEntry
+from quorate.consensus.zab.messages import Message, Service, ZabEntry, epoch_of
 
 
 class ZabSettings:
@@ -227,10 +227,11 @@ class ZabReplica:
     def mark_incomplete(self) -> None:
         """Record, before the first election, that the disk lost a part of the history.
 
-        The current epoch vouches for a history that is gone, so it becomes 0: every intact member outranks this one.
+        The current epoch may vouch for a history that is gone. It falls back to the epoch of the last transaction that
+        is left, which was this member's current epoch when it logged that transaction.
         """
         self.incomplete = True
-        self.current_epoch = 0
+        self.current_epoch = min(self.current_epoch, epoch_of(self.history.last))
 
     def accept_epoch(self, epoch: int) -> int:
         """Accept an epoch; the token of its write."""
@@ -246,7 +247,7 @@ class ZabReplica:
             "the history must be durable before the epoch that vouches for it"
         )
         assert epoch <= self.accepted_epoch
-        if epoch == self.current_epoch:
+        if epoch == self.current_epoch and not self.incomplete:
             return self.outbox.durable
         self.current_epoch = epoch
         self.incomplete = False
