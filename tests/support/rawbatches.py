@@ -36,6 +36,7 @@ MALFORMED = {
     "a negative number of headers": (record(0, headers=b"\1"), 1),
     "a missing header": (record(0, headers=b"\4\2a\2b"), 1),
     "a header without a name": (record(0, headers=b"\2\1\2b"), 1),
+    "a key length of more than 32 bits": (record(0, key=pack_varint(-(1 << 40))), 1),
     "an endless varint": (record(0, key=b"\xff" * 12), 1),
 }
 """The records of invalid batches, and the number of records that their headers claim."""

@@ -25,7 +25,7 @@ from quorate.kafka.protocol.batches import (
 )
 from quorate.kafka.protocol.checksum import crc32c
 from quorate.kafka.protocol.compression import ZSTD, decompress
-from quorate.kafka.protocol.varints import Data, pack_varint, read_varint
+from quorate.kafka.protocol.varints import Data, pack_varint, read_varint, read_varint32
 
 MOST_OPENED: Final = 64 << 20
 """Bytes that a compressed batch may have after decompression. Our codecs do not stream, unlike Kafka's."""
@@ -186,7 +186,7 @@ class ClientBatch:
                     size = low[byte] + high * 64
                     at += 2
                 else:
-                    size, at = read_varint(data, at)
+                    size, at = read_varint32(data, at)
                 if size > largest:
                     raise KafkaError(ErrorCode.INVALID_RECORD)
                 end = at + size
@@ -221,7 +221,7 @@ class ClientBatch:
                     delta = low[byte] + high * 64
                     at += 2
                 else:
-                    delta, at = read_varint(data, at)
+                    delta, at = read_varint32(data, at)
                 if delta != index:
                     misnumbered = True
                 # key
@@ -230,7 +230,7 @@ class ClientBatch:
                     size = low[byte]
                     at += 1
                 else:
-                    size, at = read_varint(data, at)
+                    size, at = read_varint32(data, at)
                 if size > 0:
                     at += size
                 if compact and size < 0:
@@ -250,14 +250,14 @@ class ClientBatch:
                     size = low[byte] + high * 64
                     at += 2
                 else:
-                    size, at = read_varint(data, at)
+                    size, at = read_varint32(data, at)
                 if size > 0:
                     at += size
                 # headers
                 if not data[at]:
                     at += 1
                 else:
-                    headers, at = read_varint(data, at)
+                    headers, at = read_varint32(data, at)
                     if not 0 <= headers <= end - at:
                         raise KafkaError(ErrorCode.INVALID_RECORD)
                     room -= headers
@@ -312,12 +312,12 @@ def _skip_headers(data: Data, at: int, count: int) -> int:
     """Returns the position after ``count`` headers. Raises KafkaError, IndexError or RemoteProtocolError."""
     for _ in range(count):
         byte = data[at]
-        size, at = (_LOW[byte], at + 1) if byte < 128 else read_varint(data, at)
+        size, at = (_LOW[byte], at + 1) if byte < 128 else read_varint32(data, at)
         if size < 0:
             raise KafkaError(ErrorCode.INVALID_RECORD)
         at += size
         byte = data[at]
-        size, at = (_LOW[byte], at + 1) if byte < 128 else read_varint(data, at)
+        size, at = (_LOW[byte], at + 1) if byte < 128 else read_varint32(data, at)
         if size > 0:
             at += size
     return at

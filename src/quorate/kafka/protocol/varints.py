@@ -34,6 +34,14 @@ def read_varint(data: Data, at: int) -> tuple[int, int]:
     return value >> 1 ^ -(value & 1), at
 
 
+def read_varint32(data: Data, at: int) -> tuple[int, int]:
+    """A signed 32-bit value, as Java's readVarint takes it, and where it ends. Raises RemoteProtocolError."""
+    value, at = read_uvarint(data, at)
+    if value >> 32:
+        raise RemoteProtocolError(f"variable-length integer that ends at byte {at} has more than 32 bits")
+    return value >> 1 ^ -(value & 1), at
+
+
 def _read_long(data: Data, at: int, longest: int) -> tuple[int, int]:
     try:
         value = data[at] & 127
