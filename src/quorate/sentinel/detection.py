@@ -29,7 +29,6 @@ from quorate.sentinel.instances import (
     SLAVE,
     Instance,
     Master,
-    RedisReplica,
 )
 from quorate.sentinel.links import Link
 
@@ -88,7 +87,7 @@ class Detection:
         limit = instance.down_after_ms * MILLISECOND
         reasons = [(instance.link.ping_since, limit)]
         if isinstance(instance, Master):
-            if instance.link.unresolved and not any(map(_lost_its_master, instance.replicas.values())):
+            if instance.link.unresolved and not _replicas_lost(instance):
                 return []
             if instance.role_reported == SLAVE:
                 patience = 2 * self._monitor.parameters.info_period * MILLISECOND
@@ -137,5 +136,9 @@ class Detection:
             self._monitor.events.about(WARNING, "-odown", master)
 
 
-def _lost_its_master(replica: RedisReplica) -> bool:
-    return replica.link.usable and replica.master_link_down_ms > 0
+def _replicas_lost(master: Master) -> bool:
+    """Whether a reachable replica has lost its link to the master, and none still has one."""
+    reachable = [replica for replica in master.replicas.values() if replica.link.usable]
+    return any(each.master_link_down_ms > 0 for each in reachable) and not any(
+        each.master_link_up for each in reachable
+    )
