@@ -1,6 +1,8 @@
 """``quorate backup`` of members that serve, and ``quorate restore`` to a new cluster."""
 
 import os
+import shutil
+import signal
 import subprocess
 import sys
 import threading
@@ -12,7 +14,7 @@ from pathlib import Path
 import pytest
 from kazoo.client import KazooClient
 from kazoo.exceptions import BadVersionError
-from tests.support.ensembles import Ensemble
+from tests.support.ensembles import OURS, Ensemble
 from tests.support.kvcluster import KvCluster
 from tests.support.processes import free_ports, wait_until
 
@@ -260,3 +262,35 @@ def test_a_restored_folder_belongs_to_the_members_user(tmp_path: Path) -> None:
     # in a process of its own: it gives root's rights up
     subprocess.run([sys.executable, "-m", "quorate", "restore", "zookeeper", new, backup], check=True)
     assert {path.stat().st_uid for path in (folder / "version-2", *(folder / "version-2").iterdir())} == {54321}
+
+
+def test_a_copy_with_a_shortened_log_is_refused(tmp_path: Path) -> None:
+    for name in ("kv", "zookeeper"):
+        (tmp_path / name).mkdir()
+    with KvCluster(tmp_path / "kv", 1) as cluster:
+        with cluster.client() as store:
+            store.put("before", b"1")
+            log = next((tmp_path / "kv/kv/1/data/journal").iterdir())
+            old = log.read_bytes()
+            store.put("after", b"2")
+        cluster.kill(1, signal.SIGTERM)
+    log.write_bytes(old)
+    copy = (tmp_path / "kv/kv/1/data").rename(tmp_path / "copy")
+    assert "its watermark shows" in quorate("restore", "kv", tmp_path / "kv/1.toml", copy, status=1)
+    (copy / "quorate.watermark").unlink()
+    assert ": 1 keys; " in quorate("restore", "kv", tmp_path / "kv/1.toml", copy)
+
+    with Ensemble([OURS], tmp_path / "zookeeper", {"preAllocSize": "64"}) as ensemble:
+        (member,) = ensemble.members
+        with connected(ensemble) as client:
+            client.create("/before")
+            log = next((member.folder / "version-2").glob("log.*"))
+            old = log.read_bytes()
+            client.create("/after")
+        member.stop()
+        log.write_bytes(old)
+        shutil.copytree(member.folder, tmp_path / "znodes")
+        member.wipe()
+        assert "shows that it was durable" in quorate(
+            "restore", "zookeeper", member.config, tmp_path / "znodes", status=1
+        )

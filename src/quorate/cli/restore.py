@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from quorate.cli.backup import opened, sync, write
+from quorate.consensus import watermark
 from quorate.consensus.paxos import journal, snapshots, stopped
 from quorate.consensus.paxos.members import PEER
 from quorate.errors import StorageError, UsageError
@@ -110,6 +111,7 @@ def _zookeeper(file: str, backup: str, times: int) -> str:
         files = Files(disk, disk, f"{backup}/", f"{backup}/")
         if files.empty:
             raise UsageError(f"{backup}/{FOLDER} has no whole snapshot, expected one")
+        files.check_complete()
         tree = files.tree()
     assert tree is not None
     for _ in range(times):
@@ -135,7 +137,9 @@ def _kv(file: str, backup: str, times: int) -> str:
                 f"{backup}/groups has {', '.join(there) or 'nothing'}, expected a backup with a folder for each of kv.shards in {file}: {', '.join(groups)}"
             )
         # a copy of a member's folder has what came after the snapshot in its journal
-        logs = journal.Journal(disk, folder=f"{backup}/").recover()[0] if disk.list(journal.FOLDER) else {}
+        durable = watermark.read(disk, 0, f"{backup}/")
+        has_journal = durable or disk.list(journal.FOLDER)
+        logs = journal.Journal(disk, folder=f"{backup}/").recover(durable)[0] if has_journal else {}
         for number in range(1, len(config.shards) + 1):
             restorer = Restorer()
             index, _, commands = stopped.read(

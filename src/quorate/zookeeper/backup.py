@@ -4,11 +4,13 @@ Snapshots are fuzzy: they have some of the writes that came while they were writ
 written as a snapshot that needs no log. Apache's servers and tools read it.
 """
 
+from quorate.consensus import watermark
 from quorate.storage.disk import Disk
 from quorate.zookeeper.recovery import Recovery
 from quorate.zookeeper.tree import DataTree
 from quorate.zookeeper.txnlog import read_tail
 from quorate.zookeeper.txns import unpack_txn
+from quorate.zookeeper.watermark import check_copy
 
 
 class Files:
@@ -22,6 +24,10 @@ class Files:
         self._log_folder = log_folder
         self._found = Recovery(log_disk, data_disk, log_folder, data_folder, False)
         self.empty = self._found.empty
+
+    def check_complete(self) -> None:
+        """For a copy of a stopped member's folder. Raises CorruptionError if its watermark shows that a part is missing."""
+        check_copy(watermark.read(self._log_disk, 0, self._log_folder), self._found, self._log_folder)
 
     def tree(self, zxid: int = 0) -> DataTree | None:
         """The tree with everything that is logged by now, None if that does not reach to ``zxid`` yet. To be taken once.

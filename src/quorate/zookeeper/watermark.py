@@ -14,7 +14,7 @@ from collections.abc import Iterable, Sequence
 from struct import Struct
 from typing import Final
 
-from quorate.consensus.watermark import Watermark
+from quorate.consensus.watermark import FILE, Watermark
 from quorate.consensus.zab.messages import LAST_COUNTER, ZabEntry, epoch_of
 from quorate.errors import CorruptionError
 from quorate.storage.disk import Done
@@ -27,6 +27,21 @@ _HEADER: Final = Struct(">QQ?Q")
 _ZXID: Final = Struct(">Q")
 _EPOCHS: Final = 56
 """How many epochs' last zxids fit in the file."""
+
+
+def check_copy(body: bytes, found: Recovery, folder: str) -> None:
+    """Raises CorruptionError if the copy of a member's folder lacks a transaction that its watermark ``body`` names."""
+    if not body or found.current_epoch > _HEADER.unpack_from(body)[1]:
+        return
+    claimed = {_HEADER.unpack_from(body)[3], *(zxid for (zxid,) in _ZXID.iter_unpack(body[_HEADER.size :]))}
+    missing = {zxid for zxid in claimed if zxid > max(found.snapshot_zxid, 0)} - {entry.zxid for entry in found.tail}
+    if missing:
+        raise CorruptionError(
+            folder + FOLDER,
+            0,
+            f"transaction {min(missing):#x} is in no log and no snapshot, but {folder}{FILE} shows that it was durable;"
+            " remove that file to restore what is left",
+        )
 
 
 class HistoryWatermark:
