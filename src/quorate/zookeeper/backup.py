@@ -26,7 +26,7 @@ class Files:
         self.empty = self._found.empty
 
     def check_complete(self) -> None:
-        """For a copy of a stopped member's folder. Raises CorruptionError if its watermark shows that a part is missing."""
+        """Raises CorruptionError if the watermark in the copy of a member's folder shows that a part is missing."""
         check_copy(watermark.read(self._log_disk, 0, self._log_folder), self._found, self._log_folder)
 
     def tree(self, zxid: int = 0) -> DataTree | None:

@@ -67,9 +67,10 @@ class Copy:
         yield self._partition.volume.submit(*[Remove(path + CLEANED) for path in self._paths])
 
     def replace(self, group: list[Segment], *, set_aside: bool = False) -> Generator[Step, Any, int]:
-        """Take the place of the segments that were copied. A crash leaves the ones or the other (``loading``). Returns the log's new count of cuts.
+        """Replace the segments that were copied, and return the log's new count of cuts.
 
-        ``set_aside``: the first segment's file is kept under another name.
+        After a crash, ``loading`` finds either the old segments or the copy.
+        With ``set_aside``, the first segment's file is kept under another name.
         """
         partition, segment, paths = self._partition, self._segment, self._paths
         operations: list[Operation] = [Rename(path + CLEANED, path + SWAP) for path in paths]

@@ -23,7 +23,7 @@ class Damage(NamedTuple):
 
 
 class SetAside(NamedTuple):
-    """The segments that one repair has renamed. The log ended at the offset ``end``, with the leader epoch ``epoch``."""
+    """The segments that one repair has renamed. The log ended at offset ``end``, in leader epoch ``epoch``."""
 
     segments: list[Segment]
     end: int

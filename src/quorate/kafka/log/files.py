@@ -139,7 +139,7 @@ class LogFiles:
         self.damage_found: Callable[[], None] = lambda: None
         """Set by the replica. Called, never from within a call to the log, when ``damage`` has changed."""
         self.set_aside: list[SetAside] = []
-        """What repairs have set aside since this process began."""
+        """The segments that repairs have set aside since this process began."""
         self.truncation: Run | None = None
         """Set while a truncation or a repair reads the files. Nothing else may append meanwhile."""
         self.manifest = SmallFile(volume, f"{folder}/{MANIFEST}", self.run)

@@ -56,7 +56,7 @@ _NOWHERE: Final = 1 << 63
 
 
 class Known(NamedTuple):
-    """What the directory's checkpoints say of a log. They have no checksums, so the log's manifest takes precedence."""
+    """A log's entries in the directory's checkpoints. These have no checksums, so the manifest takes precedence."""
 
     clean: bool
     """The log was closed cleanly in this directory."""

@@ -15,7 +15,7 @@ _VERSION: Final = 0
 
 
 class Summary(NamedTuple):
-    """One segment. ``size`` is in bytes, ``end`` is the offset after its last batch, ``max_time`` is in milliseconds."""
+    """One segment. ``size`` is in bytes, ``end`` is the offset after its last batch, ``max_time`` is in ms."""
 
     base: int
     size: int

@@ -3,8 +3,9 @@
 Of the records with one key the newest stays. A tombstone, a record without a value, stays until its batch's *delete horizon* has passed, so that consumers can see it: that is set
 when a pass first meets it. Records of aborted transactions go. The marker that ends a transaction goes, by way of a horizon too, once no batch of that transaction is left.
 
-A batch keeps its range of offsets and sequence numbers when it loses records. It stays without any if it has the last sequence number of a producer, or the last offset of the pass or of a segment:
-a gap between two segments always means lost records.
+A batch keeps its range of offsets and sequence numbers when it loses records. It stays without any if it has the last
+sequence number of a producer, or the last offset of the pass or of a segment. So a gap between two segments always
+means lost records.
 """
 
 from collections.abc import Iterable, Mapping

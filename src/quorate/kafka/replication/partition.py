@@ -327,7 +327,7 @@ class Partition:
     # follower
 
     def fetch_position(self) -> FetchPosition | None:
-        """None if there is nothing to ask: we lead, there is no leader, a part of our log is not stored yet, or it is being truncated.
+        """None if we lead, there is no leader, a part of our log is not stored yet, or it is being truncated.
 
         A damaged log asks from where it is still valid, and only when no leader counts on the rest any more.
         """
