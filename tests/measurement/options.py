@@ -32,7 +32,7 @@ def documented() -> dict[str, set[str]]:
             *security.SASL,
             "super.users",
             "allow.everyone.if.no.acl.found",
-            serverfile.METRICS,
+            *serverfile._OWN,
         },
         "topic": {name for name, each in definitions.topic().items() if SERVED.intersection(dict(each.synonyms))},
         "sentinel.conf": {

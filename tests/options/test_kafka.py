@@ -3,6 +3,7 @@
 import json
 import socket
 import struct
+import urllib.request
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
@@ -431,6 +432,23 @@ class TestReplication:
     def test_a_follower_that_does_not_fetch_leaves_the_isr(self, cluster: Cluster) -> None:
         topic = Topic(cluster.node(1), "__consumer_offsets")
         wait_until(lambda: topic.partitions()[0]["isr_nodes"] == [1], 20, "the default lag is 30 s")
+
+
+def test_the_scrubber_reads_the_logs_again_and_again(tmp_path: Path) -> None:
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    settings = {
+        "log.initial.task.delay.ms": "0",
+        "quorate.log.scrub.interval.ms": "50",
+        "quorate.metrics.address": address,
+    }
+
+    def passes() -> float:
+        with urllib.request.urlopen(f"http://{address}/metrics", timeout=TIMEOUT_S) as response:
+            lines = response.read().decode().splitlines()
+        return sum(float(line.split()[-1]) for line in lines if line.startswith("quorate_kafka_scrubber_passes_total"))
+
+    with Cluster(OURS, tmp_path, settings=settings):
+        wait_until(lambda: passes() >= 3, TIMEOUT_S, "a third pass")
 
 
 def test_a_segment_of_the_metadata_log_may_be_larger(tmp_path: Path) -> None:
