@@ -110,6 +110,7 @@ def recovering(incomplete: bool) -> Bench:
         (False, 2, 12, True),
         (False, 2, 8, False),
         (False, 3, 8, True),
+        (False, 256, 12, False),
         (True, 2, 12, True),
         (True, 1, 10, True),
         (True, 1, 8, False),
@@ -125,6 +126,13 @@ def test_the_most_complete_log_leads(incomplete: bool, epoch: int, end: int, han
         assert bench.fetch(3, 3, 1) is None
         assert not bench.log.incomplete
     assert bench.partition.leading != hands_over
+
+
+def test_a_follower_without_the_committed_records_never_takes_over() -> None:
+    bench = recovering(False)
+    bench.log.high_watermark = 10
+    refused(bench.fetch, 2, 4, 3)
+    assert bench.fetch(3, 10, 1) is None
 
 
 @pytest.mark.parametrize("incomplete", [False, True])

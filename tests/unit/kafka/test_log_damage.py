@@ -354,3 +354,61 @@ def test_damage_before_the_start_offset_does_not_stop_the_cleaner() -> None:
     bench.settle(30_000)
     assert log.cleaned_offset == log.segment.base
     assert readable(bench) == [*range(6, 2 * BATCHES)]
+
+
+# ---- damaged markers
+
+
+def transactions(*aborts: bool) -> LogBench:
+    """One record and one marker for each, in a closed segment. The first marker has a flipped bit."""
+    bench = LogBench(cleanup_policy="compact,delete", min_cleanable_dirty_ratio=0.01)
+    log = bench.log()
+    producer: dict[str, Any] = {"producer_id": 7, "producer_epoch": 0}
+    for number, abort in enumerate(aborts):
+        data = batch(keys=[b"%d" % (2 * number)], attributes=TRANSACTIONAL, base_sequence=number, **producer)
+        log.append_as_leader(data, 0, START_MS)
+        marker = Record(bytes((0, 0, 0, not abort)), bytes(6), START_MS)
+        log.append_as_leader(build([marker], attributes=TRANSACTIONAL | CONTROL, **producer), 0, START_MS, client=False)
+    log.high_watermark = log.end_offset
+    bench.settle(6000)
+    data = bytes(content(bench, log.segment.path))
+    content(bench, log.segment.path)[[at for at, _ in batches(data)][1] + HEADER_SIZE + 3] ^= 1
+    return bench
+
+
+@pytest.mark.parametrize("remedy", ["salvage", "delete"])
+def test_a_lost_abort_marker_does_not_cost_later_transactions(remedy: str) -> None:
+    bench = transactions(True, False, False)
+    log = bench.log()
+    log.roll(log.end_offset)
+    if remedy == "salvage":
+        run(bench, salvage(log))
+        assert [each.control for each in bench.all_batches(log)] == [False, True] * 3
+    else:
+        log.delete_before(2)
+    bench.settle(30_000)
+    assert log.cleaned_offset == 6
+    assert [each.base_offset for each in bench.all_batches(log) if each.count and not each.control] == [2, 4]
+
+
+def test_a_transaction_whose_marker_is_lost_ends_with_its_records() -> None:
+    bench = transactions(False)
+    bench.log().append_as_leader(batch(keys=[b"2"]), 0, START_MS)
+    bench.settle()
+    for _ in range(2):
+        bench.crash()
+        bench.start()
+        log = bench.log()
+        log.high_watermark = 3
+        log.delete_before(2)
+        bench.settle()
+        assert (log.last_stable_offset, log.damaged) == (3, False)
+
+
+def test_retention_passes_a_segment_that_has_disappeared() -> None:
+    bench = filled()
+    log = bench.log()
+    bench.files.remove(log.segments[0].path)
+    log.delete_before(log.segments[1].base)
+    bench.settle(100_000)
+    assert (len(log.segments), bench.failures) == (3, [])

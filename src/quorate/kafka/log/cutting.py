@@ -177,7 +177,10 @@ def remove(log: LogFiles, segments: Iterable[Segment]) -> list[Operation]:
     operations: list[Operation] = []
     gone: list[str] = []
     for segment in segments:
-        operations.append(Rename(segment.path, segment.path + DELETED))
+        if log.volume.disk.exists(segment.path):
+            operations.append(Rename(segment.path, segment.path + DELETED))
+        else:
+            operations.append(Remove(segment.path))  # it is lost, or its creation is still queued
         operations += [Remove(path_of(log.folder, segment.base, suffix)) for suffix in (INDEX, TIME_INDEX, ABORTED)]
         gone.append(segment.path + DELETED)
         if segment.base in log.snapshots:

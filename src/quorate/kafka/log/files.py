@@ -207,8 +207,7 @@ class LogFiles:
             self.epochs.cut_start(offset)
             if self.damage is not None and self.damage.end <= offset:
                 self.damage = None
-            if self.unresolved is not None and self.unresolved.end <= offset:
-                self.unresolved = None
+            self._drop_unresolved()
             self.volume.started()
             self.save_manifest()
 
@@ -259,6 +258,12 @@ class LogFiles:
         path = path_of(self.folder, self.segments[self.segment_of(first)].base, ABORTED)
         self.unresolved = Damage(path, 0, first, end, reason)
         self.report(self.unresolved)
+        self._drop_unresolved()
+
+    def _drop_unresolved(self) -> None:
+        if self.unresolved is not None and self.unresolved.end <= self.start_offset:
+            self.producers.close_before(self.unresolved.end)
+            self.unresolved, self.touched = None, True
 
     def report_incomplete(self, reason: str, expected_end: int = 0) -> None:
         """Record that the log is shorter than it was. The caller saves the manifest."""

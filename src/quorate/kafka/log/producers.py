@@ -236,6 +236,14 @@ class ProducerStates:
 
     # ---- the log was cut, or time has passed
 
+    def close_before(self, offset: int) -> None:
+        """Forget the open transactions whose batches are all before ``offset``: their markers will never come."""
+        for first, producer_id in [*self._open.items()]:
+            state = self.states[producer_id]
+            if first < offset and not (state.batches and state.batches[-1][3] >= offset):
+                del self._open[first]
+                state.transaction = -1
+
     def restored(self, offset: int) -> None:
         """These states are those of the snapshot at ``offset``, which does not say where the markers are."""
         if any(state.coordinator_epoch >= 0 or not state.batches for state in self.states.values()):

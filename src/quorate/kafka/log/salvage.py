@@ -4,6 +4,7 @@ An empty batch, as compaction leaves them, takes the place of each damaged or mi
 then pass over these offsets. The damaged segments are set aside.
 """
 
+from collections.abc import Iterator
 from functools import partial
 from logging import getLogger
 
@@ -15,7 +16,7 @@ from quorate.kafka.log.producers import Aborted
 from quorate.kafka.log.reading import check_end, read_aborted, scan_of
 from quorate.kafka.log.segment import Segment
 from quorate.kafka.log.volume import Steps
-from quorate.kafka.protocol.batches import build
+from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
 
 logger = getLogger(__name__)
 
@@ -36,6 +37,9 @@ def salvage(log: PartitionLog) -> Steps:
 
 def _rewrite(log: PartitionLog, segment: Segment) -> Steps:
     copy, scan = Copy(log, segment), scan_of(log, segment)
+    aborted: list[Aborted] = []
+    yield from read_aborted(log, segment, lambda entries: aborted.extend(unpack_aborted(entries)))
+    epochs = {producer: state.epoch for producer, state in log.producers.states.items()}
     damaged = False
     while True:
         try:
@@ -43,6 +47,7 @@ def _rewrite(log: PartitionLog, segment: Segment) -> Steps:
             if scan.batch is None:
                 check_end(log, segment, scan)
                 break
+            epochs[scan.batch.producer_id] = scan.batch.producer_epoch
             yield from copy.add((yield log.volume.read(segment.path, scan.position, scan.batch.size)))
         except DamageError as error:
             damaged = True
@@ -50,13 +55,39 @@ def _rewrite(log: PartitionLog, segment: Segment) -> Steps:
             if scan.position >= scan.end:
                 end = scan.following = scan.limit
             if first < end:
-                epoch = log.epochs.epoch_of(max(first, log.start_offset))
-                yield from copy.add(build([], base_offset=first, last_offset=end - 1, leader_epoch=epoch))
                 logger.warning("%s: the records at offsets %d to %d are given up", log.folder, first, end - 1)
-    if not damaged:
+            for batch in _replacement(log, first, end, aborted, epochs):
+                yield from copy.add(batch)
+    if damaged:
+        yield from copy.end(aborted)
+        yield from copy.replace([segment], set_aside=True)
+    else:
         yield from copy.give_up()
-        return
-    aborted: list[Aborted] = []
-    yield from read_aborted(log, segment, lambda entries: aborted.extend(unpack_aborted(entries)))
-    yield from copy.end(aborted)
-    yield from copy.replace([segment], set_aside=True)
+
+
+def _replacement(
+    log: PartitionLog, first: int, end: int, aborted: list[Aborted], producer_epochs: dict[int, int]
+) -> Iterator[bytes]:
+    """Batches for the offsets from ``first`` up to ``end``: empty ones, and the abort markers that the index names.
+
+    Without its marker, a consumer would take all later transactions of that producer for aborted.
+    """
+    now = log.volume.env.wall_ms()
+    for entry in [*(entry for entry in aborted if first <= entry.last_offset < end), None]:
+        stop = end if entry is None else entry.last_offset
+        if first < stop:
+            yield build([], base_offset=first, last_offset=stop - 1, leader_epoch=_epoch(log, first))
+        if entry is not None:
+            yield build(
+                [Record(bytes(4), bytes(6), now)],  # version 0, abort; version 0, coordinator epoch 0
+                base_offset=stop,
+                leader_epoch=_epoch(log, stop),
+                attributes=TRANSACTIONAL | CONTROL,
+                producer_id=entry.producer_id,
+                producer_epoch=producer_epochs.get(entry.producer_id, 0),
+            )
+        first = stop + 1
+
+
+def _epoch(log: PartitionLog, offset: int) -> int:
+    return log.epochs.epoch_of(max(offset, log.start_offset))

@@ -43,7 +43,9 @@ class Transactions:
     def _begin(self, offset: int) -> None:
         while self._next and self._next[0][0] <= offset:
             _, entry = heappop(self._next)
-            self._aborted.setdefault(entry.producer_id, (entry, False))
+            known = self._aborted.get(entry.producer_id)
+            if known is None or known[0].last_offset < offset:
+                self._aborted[entry.producer_id] = (entry, False)
 
     def is_aborted(self, batch: Batch) -> bool:
         """Whether a batch of data is of an aborted transaction."""
@@ -51,7 +53,8 @@ class Transactions:
         if not batch.transactional:
             return False
         known = self._aborted.get(batch.producer_id)
-        if known is None:
+        # the entry ends at its marker's offset, also if that marker was damaged
+        if known is None or known[0].last_offset < batch.base_offset:
             self._committed.add(batch.producer_id)
             return False
         self._aborted[batch.producer_id] = (known[0], True)
