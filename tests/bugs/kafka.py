@@ -15,7 +15,7 @@ from quorate.kafka.log import partition
 from quorate.kafka.log.files import LogFiles
 from quorate.kafka.log.producers import ProducerStates
 from quorate.kafka.log.scanning import Scan
-from quorate.kafka.log.settings import LogSettings
+from quorate.kafka.log.settings import FOREVER, LogSettings
 from quorate.kafka.log.volume import Step
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import Batch
@@ -23,6 +23,7 @@ from quorate.kafka.replication.contract import Alive, Diverging, HighWatermark
 from quorate.kafka.replication.leader import Leadership
 from quorate.kafka.replication.partition import Partition
 from quorate.kafka.replication.progress import Progress
+from quorate.kafka.replication.recovery import Recovery
 from quorate.kafka.replication.state import PartitionState
 from quorate.kafka.transactions.producerids import ProducerIds
 from quorate.runtime.environment import MILLISECOND
@@ -77,6 +78,11 @@ def _ahead(self: Partition) -> int:
 def _never_synced(self: LogFiles, settings: LogSettings) -> None:
     _configure(self, settings)
     self.synced = False
+    self._next_flush = FOREVER
+
+
+def _itself(self: Recovery, now: int, state: PartitionState, *arguments: Any) -> int:
+    return state.leader
 
 
 def _always(*arguments: Any) -> bool:
@@ -142,12 +148,13 @@ BUGS: Final = Catalogue(
     _bug("writes-outlive-leaders", "a write that waits is answered by what another leader committed at its offset", Patch(Partition, "state_changed", _writes_outlive_leaders), Patch(Partition, "outcome", _by_high_watermark), faults=_LEADERS, options=_SOON),
     _bug("read-ahead", "consumers get what is not committed", Patch(Partition, "high_watermark", property(_ahead)), faults=_LEADERS, options={**_SOON, "consumers": 2}),
     _bug("never-synced", "flush.messages is ignored", Patch(LogFiles, "configure", _never_synced), faults=("blackout", "power"), options=_SYNCED),
-    _bug("unclean-elections", "any replica may lead", Patch(Draft, "unclean", _always), faults=_LEADERS, options=_SOON),
+    _bug("unclean-elections", "any replica may lead", Patch(Draft, "unclean", _always), Patch(Recovery, "choose", _itself), faults=_LEADERS, options=_SOON),
     _bug("reassigned-too-early", "a reassignment ends before the new replicas have the records", Patch(changes._Target, "complete_reassignment", _without_the_new), faults=("reassign", "crash"), options={**_SOON, "nodes": 4}),
     _bug("duplicates-pass", "a batch that is sent again is written again", Patch(ProducerStates, "check", _nothing), faults=_LEADERS, options=_SOON),
     _bug("old-batch-out-of-order", "a log that knows a producer's last batch only calls the ones before out of order", Patch(ProducerStates, "check", _only_what_is_known), issue="as Kafka 4.4", faults=_LEADERS, options=_SOON),
     _bug("disk-not-told", "the controllers are not told of a replaced disk", Patch(Directories, "placed", _nothing), faults=("wipe",), options=_SOON),
     _bug("torn-batches-stay", "recovery does not check what the disk has of the last batches", Patch(Scan, "_is_whole", _any_batch), faults=("power", "crash_at_disk"), options=_KILLED),
+    _bug("damage-ignored", "a replica whose files are damaged stays as it is", Patch(LogFiles, "report", _nothing), faults=("bit_rot",), options=_KILLED),
     _bug("followers-forget-producers", "only the leader knows the producers' last batches", Patch(ProducerStates, "add_batch", _nothing), faults=_LEADERS, options=_SOON),
     _bug("commits-alone", "an offset counts as committed when the coordinator has it", Patch(PartitionReplica, "append", _own_records_alone), faults=_LEADERS, options={**_SOON, "consumers": 2}),
     _bug("ids-twice", "two producers get one id", Patch(ProducerIds, "take", _the_same_ids), options=_SOON),

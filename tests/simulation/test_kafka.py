@@ -15,6 +15,7 @@ PROBES = (
     "a consumer goes on from its committed offsets",
     "a node stops cleanly",
     "a producer gives up",
+    "fault: bit_rot",
     "fault: blackout",
     "fault: liar",
     "fault: power",
