@@ -412,3 +412,20 @@ def test_retention_passes_a_segment_that_has_disappeared() -> None:
     log.delete_before(log.segments[1].base)
     bench.settle(100_000)
     assert (len(log.segments), bench.failures) == (3, [])
+
+
+@pytest.mark.parametrize("policy", ["delete", "compact"])
+@pytest.mark.parametrize("byte", [7, 15])
+def test_only_certain_records_are_taken_from_the_files_set_aside(policy: str, byte: int) -> None:
+    bench = filled(cleanup_policy=policy)
+    log = bench.log()
+    first = log.segments[0]
+    at, last = list(batches(bytes(content(bench, first.path))))[-1]
+    content(bench, first.path)[at + byte] ^= 16
+    readable(bench)
+    log.repair()
+    bench.settle()
+    for _ in range(2):
+        log.refill(99)
+        bench.settle()
+        assert log.end_offset == (last.base_offset if policy == "delete" else 0)

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from quorate.errors import StorageError
 from quorate.kafka.log.aborted import ENTRY_SIZE, count_before
 from quorate.kafka.log.damage import Damage, DamageError, SetAside
+from quorate.kafka.log.epochs import LeaderEpochs
 from quorate.kafka.log.files import LogFiles
 from quorate.kafka.log.names import ABORTED, DELETED, INDEX, SNAPSHOT, TIME_INDEX, damaged_path, path_of
 from quorate.kafka.log.producers import ProducerStates
@@ -117,7 +118,8 @@ def _set_aside(log: LogFiles, number: int) -> list[Operation]:
             kept.insert(0, renamed)
             operations.append(Rename(segment.path, renamed.path))
         operations.append(Allocate(segment.path, 0))
-    log.set_aside.append(SetAside(kept, log.end_offset, log.epochs.epoch_of(log.end_offset - 1)))
+    compacted = log.settings.compact or log.cleaned_offset >= 0
+    log.set_aside.append(SetAside(kept, log.end_offset, LeaderEpochs(log.epochs.entries()), compacted))
     logger.warning(
         "%s: offsets from %d on are fetched from the leader again; the old segments are set aside as *%s",
         *(log.folder, log.segments[number].base, damaged_path("", now)),

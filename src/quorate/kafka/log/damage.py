@@ -2,6 +2,7 @@
 
 from typing import NamedTuple
 
+from quorate.kafka.log.epochs import LeaderEpochs
 from quorate.kafka.log.segment import Segment
 from quorate.kafka.protocol import ErrorCode, KafkaError
 
@@ -23,11 +24,12 @@ class Damage(NamedTuple):
 
 
 class SetAside(NamedTuple):
-    """The segments that one repair has renamed. The log ended at offset ``end``, in leader epoch ``epoch``."""
+    """The segments that one repair has renamed, with the end offset and the leader epochs that the log had then."""
 
     segments: list[Segment]
     end: int
-    epoch: int
+    epochs: LeaderEpochs
+    compacted: bool
 
 
 class DamageError(KafkaError):

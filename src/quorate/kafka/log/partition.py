@@ -17,7 +17,7 @@ from quorate.kafka.log.files import LogFiles
 from quorate.kafka.log.names import folder_of
 from quorate.kafka.log.producers import ProducerStates, read_marker
 from quorate.kafka.log.reading import NOTHING, Slice, find, missing
-from quorate.kafka.log.scanning import read_valid
+from quorate.kafka.log.scanning import read_set_aside
 from quorate.kafka.log.searching import TimeOffset, first_since, highest, search
 from quorate.kafka.log.segment import MOST_OFFSETS, RECENT, Segment
 from quorate.kafka.log.settings import LogSettings
@@ -350,8 +350,7 @@ class PartitionLog(LogFiles):
         offset, data = self.end_offset, b""
         try:
             for each in self.set_aside:
-                if not data and offset < each.end:
-                    data = yield from read_valid(self.volume, each.segments, offset)
+                data = data or (yield from read_set_aside(self.volume, each, offset))
             if data and read_batch(data).leader_epoch >= self.epochs.latest and not self.damaged:
                 self.append_as_follower(data, leader_epoch)
         except (KafkaError, StorageError) as error:
@@ -364,7 +363,8 @@ class PartitionLog(LogFiles):
         repairs, self.set_aside = self.set_aside, []
         for each in repairs:
             paths, last = [segment.path for segment in each.segments], each.end - 1
-            if last < self.start_offset or (last < self.end_offset and self.epochs.epoch_of(last) == each.epoch):
+            epoch = each.epochs.epoch_of(last)
+            if last < self.start_offset or (last < self.end_offset and self.epochs.epoch_of(last) == epoch):
                 logger.info("%s is repaired; %d files that were set aside are deleted", self.folder, len(paths))
                 self.run(cutting.discard_later(self.volume, paths, self.settings.file_delete_delay_ms))
             else:

@@ -3,11 +3,12 @@
 import re
 from bisect import bisect_left
 from collections.abc import Generator, Iterable
+from contextlib import suppress
 from logging import getLogger
 from typing import Any, Final
 
 from quorate.errors import StorageError
-from quorate.kafka.log.damage import Damage, DamageError
+from quorate.kafka.log.damage import Damage, DamageError, SetAside
 from quorate.kafka.log.epochs import LeaderEpochs
 from quorate.kafka.log.names import INDEX, SNAPSHOT, TIME_INDEX, path_of
 from quorate.kafka.log.producers import ProducerStates, unpack_producers
@@ -276,25 +277,25 @@ def index_batch(segment: Segment, position: int, batch: Batch) -> None:
         segment.condense(RECENT // 2)
 
 
-def read_valid(volume: Volume, segments: list[Segment], offset: int) -> Generator[Step, Any, bytes]:
-    """Some valid batches from ``offset`` on, out of segments without indexes; empty if that offset is damaged."""
-    segment = next((segment for segment in reversed(segments) if segment.base <= offset), None)
-    if segment is None:
+def read_set_aside(volume: Volume, old: SetAside, offset: int) -> Generator[Step, Any, bytes]:
+    """Some valid batches that begin exactly at ``offset`` and have no gap; empty if there are none.
+
+    Nothing is taken from a compacted log: it may have records whose tombstones or markers the leader has dropped.
+    """
+    segment = next((segment for segment in reversed(old.segments) if segment.base <= offset), None)
+    if segment is None or old.compacted or offset >= old.end:
         return b""
-    scan = Scan(volume, segment)
-    try:
+    scan = Scan(volume, segment, limit=old.end)
+    scan.epochs = old.epochs
+    start = stop = 0
+    with suppress(DamageError):
         yield from scan.next_from(offset)
-        while scan.batch is not None and scan.batch.last_offset < offset:
+        while (batch := scan.batch) is not None and batch.base_offset <= offset and stop - start < CHUNK:
+            if batch.base_offset == offset and stop in (0, scan.position):
+                start = start if stop else scan.position
+                offset, stop = batch.next_offset, scan.position + batch.size
             yield from scan.next_from(offset)
-    except DamageError:
-        return b""
-    start = scan.position
-    try:
-        yield from scan.advance(scan.limit, start + CHUNK)
-        stop = scan.position
-    except DamageError as error:
-        stop = error.damage.position
-    data: bytes = (yield volume.read(segment.path, start, stop - start)) if stop > start else b""
+    data: bytes = (yield volume.read(segment.path, start, stop - start)) if stop else b""
     return data
 
 
