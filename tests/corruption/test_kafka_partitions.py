@@ -109,7 +109,7 @@ FIELDS = {
     "base offset, high bit": (4, 2),
     "length": (11, 3),
     "length, high bit": (9, 4),
-    "leader epoch": (15, 2),
+    "leader epoch": (15, 0),
     "leader epoch, high bit": (13, 2),
     "magic": (16, 0),
     "CRC": (19, 0),
@@ -154,6 +154,7 @@ def _cells() -> dict[str, tuple[Target, Damage]]:
         (names.EPOCHS, named(names.EPOCHS), (4, -2)),
         (names.METADATA, named(names.METADATA), (0, -5)),
         (names.MANIFEST, named(names.MANIFEST), (0, 40)),
+        (names.WRITTEN_EPOCH, named(names.WRITTEN_EPOCH), (0, 3)),
     ):
         for offset in offsets:
             cells[f"{file}: byte {offset}"] = target, flip(offset)

@@ -58,6 +58,10 @@ class Log:
         self.damaged = self.incomplete = self.truncating = False
         self.repair_offset = 0
 
+    @property
+    def last_epoch(self) -> int:
+        return self.epochs.latest
+
     def accept_loss(self) -> None:
         self.damaged = self.incomplete = False
 

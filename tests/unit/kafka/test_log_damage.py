@@ -429,3 +429,24 @@ def test_only_certain_records_are_taken_from_the_files_set_aside(policy: str, by
         log.refill(99)
         bench.settle()
         assert log.end_offset == (last.base_offset if policy == "delete" else 0)
+
+
+@pytest.mark.parametrize("flipped", [True, False])
+def test_an_epoch_that_was_never_written_is_damage(flipped: bool) -> None:
+    bench = filled()
+    path = bench.log().segment.path
+    bench.crash()
+    content(bench, path)[list(batches(bytes(content(bench, path))))[-1][0] + 15] ^= flipped
+    bench.start()
+    bench.log().check_epochs(9, replicated=True)
+    assert (bench.log().damaged, bench.log().last_epoch) == (flipped, 4)
+
+
+@pytest.mark.parametrize("end", ["stopped", "killed"])
+def test_a_last_batch_with_a_raised_offset_does_not_lengthen_the_log(end: str) -> None:
+    bench = filled()
+    path = bench.log().segment.path
+    END[end](bench)
+    content(bench, path)[list(batches(bytes(content(bench, path))))[-1][0] + 6] ^= 1
+    bench.start()
+    assert (bench.log().end_offset, bench.log().incomplete) == (2 * BATCHES - 2, True)

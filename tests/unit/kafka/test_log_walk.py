@@ -1,5 +1,6 @@
 """A log lives through random appends, cuts, stops and crashes, and always holds what it should."""
 
+from collections.abc import Iterable
 from random import Random
 from typing import Any
 
@@ -208,12 +209,16 @@ class Walk:
         assert len({start for _, start in entries}) == len(entries)
 
 
-@pytest.mark.parametrize("part", range(8))
-def test_walks(part: int, monkeypatch: pytest.MonkeyPatch) -> None:
+FOUND = (1128, 1725, 3862)
+"""Seeds that once found a bug."""
+
+
+@pytest.mark.parametrize("seeds", [*(range(part * 40, part * 40 + 40) for part in range(8)), FOUND], ids=str)
+def test_walks(seeds: Iterable[int], monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("partition", "scanning"):
         monkeypatch.setattr(f"quorate.kafka.log.{module}.RECENT", 6)
     monkeypatch.setattr("quorate.kafka.log.files.UNSAVED", 3)
-    for seed in range(part * 40, part * 40 + 40):
+    for seed in seeds:
         walk = Walk(seed)
         try:
             walk.steps(60)

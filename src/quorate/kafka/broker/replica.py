@@ -243,8 +243,8 @@ class PartitionReplica:
         partition, own = self.partition, self.log
         if state.leader_epoch > partition.leader_epoch:
             own.cancel_truncation()  # the leader that asked for it is gone
-        if partition.state is None and own.epochs.latest > state.leader_epoch:
-            own.reject_epochs(state.leader_epoch, replicated=len(state.replicas) > 1)
+        if partition.state is None:
+            own.check_epochs(state.leader_epoch, replicated=len(state.replicas) > 1)
         if partition.state_changed(self._hub.env.now(), state, self._hub.image.broker_epoch):
             self.abandon(KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))
             if partition.recovering:

@@ -178,6 +178,8 @@ def remove(log: LogFiles, segments: Iterable[Segment]) -> list[Operation]:
     """Take segments out of the log, and their files away in this order. Who reads such a file may go on for ``file.delete.delay.ms``."""
     operations: list[Operation] = []
     gone: list[str] = []
+    removed: set[Segment] = set()
+    snapshots = set(log.snapshots)
     for segment in segments:
         if log.volume.disk.exists(segment.path):
             operations.append(Rename(segment.path, segment.path + DELETED))
@@ -185,12 +187,14 @@ def remove(log: LogFiles, segments: Iterable[Segment]) -> list[Operation]:
             operations.append(Remove(segment.path))  # it is lost, or its creation is still queued
         operations += [Remove(path_of(log.folder, segment.base, suffix)) for suffix in (INDEX, TIME_INDEX, ABORTED)]
         gone.append(segment.path + DELETED)
-        if segment.base in log.snapshots:
-            log.snapshots.remove(segment.base)
+        if segment.base in snapshots:
+            snapshots.remove(segment.base)
             operations.append(Remove(path_of(log.folder, segment.base, SNAPSHOT)))
-        log.segments.remove(segment)
+        removed.add(segment)
         log.volume.forget(segment)
     if gone:
+        log.segments[:] = [segment for segment in log.segments if segment not in removed]
+        log.snapshots[:] = sorted(snapshots)
         log.cuts += 1
         log.run(_discard_segments(log, gone))
     return operations

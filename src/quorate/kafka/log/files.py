@@ -10,14 +10,15 @@ from collections import deque
 from collections.abc import Callable, Generator
 from functools import partial
 from logging import getLogger
-from typing import Any
+from struct import Struct
+from typing import Any, Final
 
 from quorate.errors import StorageError
 from quorate.kafka.log.checkpoints import SmallFile, first, pack_epochs, replace
 from quorate.kafka.log.damage import Damage, SetAside
 from quorate.kafka.log.epochs import LeaderEpochs
 from quorate.kafka.log.manifest import Manifest, pack_manifest, summarize
-from quorate.kafka.log.names import ABORTED, EPOCHS, MANIFEST, METADATA, SEGMENT_FILES, SNAPSHOT, path_of
+from quorate.kafka.log.names import ABORTED, EPOCHS, MANIFEST, METADATA, SEGMENT_FILES, SNAPSHOT, WRITTEN_EPOCH, path_of
 from quorate.kafka.log.producers import ProducerStates
 from quorate.kafka.log.segment import FULL, INDEX_ENTRY, MOST_OFFSETS, UNKNOWN, UNSAVED, Segment
 from quorate.kafka.log.settings import FOREVER, LogSettings
@@ -26,12 +27,16 @@ from quorate.storage.disk import Allocate, MakeFolder, Operation, Piece, Remove,
 
 logger = getLogger(__name__)
 
+EVIDENCE: Final = Struct(">i?")
+"""The content of the file ``WRITTEN_EPOCH``."""
+
 
 class LogFiles:
     """``folder``: of the partition. ``segments``: at least one; the last one is appended to."""
 
     __slots__ = (
         "_aged_to",
+        "_credible_epoch",
         "_ends",
         "_flush_to",
         "_flushing",
@@ -58,6 +63,7 @@ class LogFiles:
         "flushed_at",
         "folder",
         "gone",
+        "has_gaps",
         "high_watermark",
         "manifest",
         "producers",
@@ -73,6 +79,7 @@ class LogFiles:
         "truncation",
         "unresolved",
         "volume",
+        "written_epoch",
         "written_from",
         "written_offset",
     )
@@ -130,6 +137,12 @@ class LogFiles:
         """The log is compacted up to this offset; -1 if it never was."""
         self.written_from = 0
         """Quorate wrote the log from this offset on. Before it, Kafka's cleaner may have left gaps between segments."""
+        self.written_epoch = -1
+        """The highest leader epoch of any batch that was written; -1 if that is not known."""
+        self.has_gaps = False
+        """Whether a batch was appended behind a gap, which the leader's cleaner had left."""
+        self._credible_epoch: int | None = None
+        """Set if the newest leader epochs are damage: the last one before them."""
         self.damage: Damage | None = None
         """The known damage with the lowest offset."""
         self.expected_end = -1
@@ -224,6 +237,11 @@ class LogFiles:
         return self.damage is not None or self.expected_end >= 0
 
     @property
+    def last_epoch(self) -> int:
+        """The newest leader epoch that is not damage; -1 if there is none."""
+        return self.epochs.latest if self._credible_epoch is None or self.damage is None else self._credible_epoch
+
+    @property
     def truncating(self) -> bool:
         return self.truncation is not None
 
@@ -274,6 +292,7 @@ class LogFiles:
     def repaired(self) -> None:
         """The log is a valid prefix of what it had, and this replica no longer counts as in sync."""
         self.damage, self.unresolved, self.expected_end = None, None, -1
+        self._credible_epoch = None
         self._reported.clear()
         self.save_manifest()
 
@@ -348,6 +367,8 @@ class LogFiles:
         """Write batches up to the present ``end_offset``."""
         self.touched = True
         self._ends.append(self.end_offset)
+        if self.epochs.latest > self.written_epoch:
+            self.record_evidence()
         self.volume.disk.submit([Write(path, position, content)], self._written)
         if self._unused:
             self._unused = False
@@ -355,9 +376,17 @@ class LogFiles:
             self.volume.disk.submit([Allocate(f"{self.folder}/{MANIFEST}", 0)], self.volume.check)
             self.run(self._settle())
 
+    def record_evidence(self) -> None:
+        """Write a new epoch or the first gap ahead of its batch, so that recovery can tell it from a flipped bit."""
+        self.written_epoch = max(self.written_epoch, self.epochs.latest)
+        path = f"{self.folder}/{WRITTEN_EPOCH}"
+        self.volume.disk.submit([Write(path, 0, [EVIDENCE.pack(self.written_epoch, self.has_gaps)])], self.volume.check)
+        self._loose.append((self.written_offset, path))
+        if not (self.synced or self._unused):
+            self.run(self._settle())
+
     def _settle(self) -> Steps:
         # without its topic's id a log is removed, with all that it has got since
-        yield self.volume.submit()
         yield from self._tighten(self.end_offset + 1)
 
     def _written(self, error: StorageError | None) -> None:
@@ -397,11 +426,14 @@ class LogFiles:
 
     def _names(self, offset: int) -> list[tuple[int, str]]:
         """All that the log needs beside its segments."""
-        return [(offset, path) for path in (f"{self.folder}/{METADATA}", self.folder, "")]
+        paths = (f"{self.folder}/{METADATA}", f"{self.folder}/{WRITTEN_EPOCH}", self.folder, "")
+        return [(offset, path) for path in paths]
 
     def _tighten(self, end: int) -> Steps:
         """Make the names durable that the log needs before ``end``."""
         loose = [name for name in self._loose if name[0] < end]
+        if loose:
+            yield self.volume.submit()  # a flush does not wait for the queue, where these names may still be
         for _, path in loose:
             yield self.volume.flush(path)
         # the same name may have come again, for what was made meanwhile
@@ -477,6 +509,7 @@ class LogFiles:
 
     def age(self) -> None:
         """Called every few seconds. Batches from before the last call are no longer recent, so reads verify them."""
+        self.producers.last_stable_offset(self.high_watermark)  # a follower forgets its finished transactions here
         segment = self.segment
         if segment.lasts:
             segment.condense(bisect_left(segment.lasts, min(self._aged_to, self.written_offset)))
@@ -495,6 +528,9 @@ class LogFiles:
         self.durable_offset = min(self.durable_offset, end)
         self._ends = deque([min(each, end) for each in self._ends])
         self.high_watermark = min(self.high_watermark, end)
+        # if the cut were lost with the power, a later segment would not continue the log
+        self._loose = [(min(offset, end), path) for offset, path in self._loose if path != self.segment.path]
+        self._loose.append((end, self.segment.path))
         self.cuts += 1
         base = self.segment.base
         lowered = base < max(self.recovery_point, self.cleaned_offset) or end < max(

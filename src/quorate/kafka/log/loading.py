@@ -20,6 +20,7 @@ from quorate.kafka.log.aborted import ENTRY_SIZE as ABORTED_ENTRY_SIZE
 from quorate.kafka.log.checkpoints import unpack_epochs
 from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.epochs import LeaderEpochs
+from quorate.kafka.log.files import EVIDENCE
 from quorate.kafka.log.identity import id_from, id_text
 from quorate.kafka.log.manifest import Manifest, Summary, unpack_manifest
 from quorate.kafka.log.names import (
@@ -36,6 +37,7 @@ from quorate.kafka.log.names import (
     SWAP,
     TEMPORARY,
     TIME_INDEX,
+    WRITTEN_EPOCH,
     base_of,
     folder_of,
     path_of,
@@ -89,7 +91,10 @@ def load(
     trusted = 0
     if stored is not None or file_epochs is not None:
         trusted = yield from _open_synced(volume, segments, stored, synced)
-    recovery = Recovery(volume, segments, snapshots, epochs, synced, manifest.written_from)
+    evidence = volume.disk.read(f"{folder}/{WRITTEN_EPOCH}") if WRITTEN_EPOCH in names else b""
+    written_epoch, has_gaps = EVIDENCE.unpack(evidence) if len(evidence) == EVIDENCE.size else (-1, False)
+    dense = written_epoch >= 0 and not has_gaps and manifest.cleaned_offset < 0
+    recovery = Recovery(volume, segments, snapshots, epochs, synced, manifest.written_from, dense)
     if trusted < len(segments):
         yield from recovery.run(trusted)
     elif segments and (snapshots or stored):  # Kafka writes no snapshot for a log without producers
@@ -110,7 +115,8 @@ def load(
         yield volume.submit(*operations)
     if settings.flush_messages == 1:
         # a process that was killed leaves what it wrote, but maybe not synced
-        for path in (*(segment.path for segment in segments[trusted:]), f"{folder}/{METADATA}", folder, ""):
+        small = (f"{folder}/{METADATA}", f"{folder}/{WRITTEN_EPOCH}")
+        for path in (*(segment.path for segment in segments[trusted:]), *small, folder, ""):
             yield volume.flush(path)
     if 0 <= (yield from first_time(volume, segments[0])) < volume.env.wall_ms() - volume.producer_expiration_ms:
         recovery.producers.forgotten = True  # one that was silent since then would be in no snapshot
@@ -133,6 +139,7 @@ def load(
         recovery.producers,
         snapshots,
     )
+    loaded.written_epoch, loaded.has_gaps = written_epoch, has_gaps or (written_epoch < 0 and end > 0)
     loaded.written_from = min(manifest.written_from, end)
     loaded.cleaned_offset = min(manifest.cleaned_offset, segments[-1].base)
     loaded.touched = trusted < len(segments) or bool(operations) or stored is None or not epochs.saved
@@ -282,7 +289,7 @@ def _settle(loaded: PartitionLog, manifest: Manifest, adopted: bool, names: list
     ):
         loaded.save_manifest()
         yield loaded.manifest.saved
-    if deleted := [name for name in names if name.endswith(DELETED) and name != MANIFEST]:
+    if deleted := [name for name in names if name.endswith(DELETED) and name not in (MANIFEST, WRITTEN_EPOCH)]:
         yield volume.submit(*[Remove(f"{loaded.folder}/{name}") for name in deleted])
 
 

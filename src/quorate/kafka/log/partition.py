@@ -226,6 +226,9 @@ class PartitionLog(LogFiles):
                     self.write(writing.path, position, view[begin:end])
                     writing = None
                 segment = self.room_for(batch.base_offset, last, size, time)
+            if batch.base_offset > self.end_offset and not self.has_gaps:
+                self.has_gaps = True
+                self.record_evidence()
             if writing is None:
                 writing, begin, position = segment, at, segment.size
             if batch.leader_epoch != self.epochs.latest and batch.leader_epoch >= 0:
@@ -323,19 +326,22 @@ class PartitionLog(LogFiles):
             raise self.volume.failure()
         cutting.repair(self)
 
-    def reject_epochs(self, current: int, *, replicated: bool) -> None:
-        """The log has leader epochs above the partition's ``current`` one.
+    def check_epochs(self, current: int, *, replicated: bool) -> None:
+        """After a start: report batches whose leader epoch is above the ``current`` one, or was never written here.
 
-        Recovery has read one from a damaged batch, or the cluster runs on older metadata. No leader accepts a fetch
-        from such a log, so it needs a repair. Without other replicas, its old batches are served as they are.
+        Recovery takes epochs from the batches, where a flipped bit can make a log look newer than it is. A log without
+        other replicas is served as it is: the cluster may run on older metadata.
         """
-        epoch, offset = next(entry for entry in self.epochs.entries() if entry[0] > current)
-        if not replicated:
+        highest = current if self.written_epoch < 0 else min(current, self.written_epoch)
+        epoch, offset = next((entry for entry in self.epochs.entries() if entry[0] > highest), (-1, self.end_offset))
+        if offset >= self.end_offset:
+            return
+        if replicated:
+            self._credible_epoch = self.epochs.epoch_of(offset - 1)
+            reason = f"a batch has leader epoch {epoch}, expected at most {highest}"
+            self.report(Damage(self.segments[self.segment_of(offset)].path, 0, offset, self.end_offset, reason))
+        else:
             self.written_from, self.touched = self.end_offset, True
-        elif offset < self.end_offset:
-            path = self.segments[self.segment_of(offset)].path
-            reason = f"a batch has leader epoch {epoch}, expected at most {current}"
-            self.report(Damage(path, 0, offset, self.end_offset, reason))
 
     def refill(self, leader_epoch: int) -> None:
         """The leader's copy of our next batch is damaged: take it from the files that ``repair`` has set aside.

@@ -29,7 +29,8 @@ class Recovery:
     """The recovery of one log. It changes ``segments``, ``snapshots`` and ``epochs`` in place.
 
     ``synced``: the data before this offset were durable, so no crash explains a fault in them. ``written_from``: from
-    this offset on, a gap between two segments means lost records.
+    this offset on, a gap between two segments means lost records. ``dense``: no batch was appended behind a gap, and
+    none was compacted.
     """
 
     def __init__(
@@ -40,6 +41,7 @@ class Recovery:
         epochs: LeaderEpochs,
         synced: int,
         written_from: int,
+        dense: bool,
     ) -> None:
         self._volume = volume
         self._segments = segments
@@ -47,8 +49,7 @@ class Recovery:
         self._epochs = epochs
         self._synced = synced
         self._written_from = written_from
-        self._gaps: list[Damage] = []
-        """The first two gaps between batches."""
+        self._dense = dense
         self.producers = ProducerStates()
         self.operations: list[Operation] = []
         """The changes to the files, for the caller to submit."""
@@ -85,9 +86,6 @@ class Recovery:
                 break
         for segment in segments[first:-1]:
             self.operations += segment.finish()
-        if len(self._gaps) == 1 and self._gaps[0].end == segments[-1].end:
-            # no later batch confirms the offset of the last one, and nothing else looks compacted
-            self.damages += self._gaps
 
     def _begin(self, segment: Segment) -> Steps:
         """Continue with the segment's snapshot if that was synced: compaction or damage may have removed batches."""
@@ -127,9 +125,15 @@ class Recovery:
                 if not whole:
                     size = error.damage.position
             if (batch := scan.batch) is not None:
-                if batch.base_offset > scan.following and len(self._gaps) < 2 and scan.position == segment.size:
-                    reason = f"the last batch claims offset {batch.base_offset}"
-                    self._gaps.append(Damage(segment.path, scan.position, scan.following, batch.next_offset, reason))
+                skips = scan.position == segment.size and batch.base_offset > scan.following >= self._written_from
+                if skips and self._dense and not bounded:
+                    # no later batch contradicts this offset, so the scan could not tell that it is wrong
+                    reason = f"the batch claims offset {batch.base_offset}"
+                    log.error("%s", Damage(segment.path, scan.position, scan.following, batch.next_offset, reason))
+                    self.tail_damaged = True
+                    yield from self._cut(segment.path, scan.position, size, keep=True)
+                    whole, size = False, scan.position
+                    break
                 index_batch(segment, scan.position, batch)
                 self._note_epoch(scan, batch)
                 if (ended := self.producers.add_batch(scan.data, scan.at, batch)) is not None:
@@ -179,13 +183,15 @@ class Recovery:
         else:
             log.error("%s", damage)
             self.tail_damaged = True
-        if not (torn and final):
-            self.lost = True
-            yield from self._copy_aside(damage.path, start, scan.end)
-        self.operations.append(Truncate(damage.path, start))
+        yield from self._cut(damage.path, start, scan.end, keep=not (torn and final))
         return False
 
-    def _copy_aside(self, path: str, start: int, end: int) -> Steps:
+    def _cut(self, path: str, start: int, end: int, *, keep: bool) -> Steps:
+        """End the file at the byte ``start``. With ``keep``, the bytes up to ``end`` are set aside."""
+        self.operations.append(Truncate(path, start))
+        if not keep:
+            return
+        self.lost = True
         volume = self._volume
         target = damaged_path(path, volume.env.wall_ms())
         log.warning("%s: the bytes from %d on are set aside as %s", path, start, target)

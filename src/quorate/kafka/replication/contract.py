@@ -60,6 +60,10 @@ class Log(Protocol):
         """What counts as stored: written, and synced where the topic asks for that."""
 
     @property
+    def last_epoch(self) -> int:
+        """The newest leader epoch that is not damage; -1 if there is none."""
+
+    @property
     def damaged(self) -> bool:
         """Whether it lacks records that it had, anywhere."""
 

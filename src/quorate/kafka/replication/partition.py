@@ -29,7 +29,7 @@ from quorate.kafka.replication.contract import (
     ReplicationSettings,
 )
 from quorate.kafka.replication.leader import Leadership, parted
-from quorate.kafka.replication.recovery import Recovery, last_epoch
+from quorate.kafka.replication.recovery import Recovery
 from quorate.kafka.replication.state import PartitionState
 
 
@@ -342,7 +342,7 @@ class Partition:
             offset = log.repair_offset
             return FetchPosition(offset, log.epochs.epoch_of(offset - 1), state.leader_epoch, offset < log.end_offset)
         self._released = None
-        return FetchPosition(log.end_offset, last_epoch(log, state), state.leader_epoch)
+        return FetchPosition(log.end_offset, log.last_epoch, state.leader_epoch)
 
     def _may_repair(self, offset: int) -> bool:
         released = self._released

@@ -16,15 +16,6 @@ TIMEOUT: Final = 5_000_000_000
 """Nanoseconds that a leader waits for absent replicas, unless it knows that it has lost records."""
 
 
-def last_epoch(log: Log, state: PartitionState) -> int:
-    """The log's newest leader epoch, without those that the partition has not reached: they are damage."""
-    latest = log.epochs.latest
-    if latest <= state.leader_epoch:
-        return latest
-    _, end = log.epochs.end_of(state.leader_epoch, log.end_offset)
-    return log.epochs.epoch_of(end - 1)
-
-
 class Recovery:
     """One leader epoch in which this broker leads, but does not serve yet."""
 
@@ -52,7 +43,7 @@ class Recovery:
         }
         if len(ends) < len(others) and (now < self._deadline or (log.incomplete and not unclean)):
             return None
-        own = (last_epoch(log, state), log.end_offset)
+        own = (log.last_epoch, log.end_offset)
 
         def is_better(end: tuple[int, int]) -> bool:
             if end[0] >= state.leader_epoch or end[1] < log.high_watermark:
