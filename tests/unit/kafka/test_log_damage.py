@@ -431,6 +431,15 @@ def test_only_certain_records_are_taken_from_the_files_set_aside(policy: str, by
         assert log.end_offset == (last.base_offset if policy == "delete" else 0)
 
 
+def test_a_flipped_bit_in_the_evidence_condemns_no_batch() -> None:
+    bench = filled()
+    bench.crash()
+    content(bench, f"t-0/{names.WRITTEN_EPOCH}")[3] ^= 4
+    bench.start()
+    bench.log().check_epochs(9, replicated=True)
+    assert not bench.log().damaged
+
+
 @pytest.mark.parametrize("flipped", [True, False])
 def test_an_epoch_that_was_never_written_is_damage(flipped: bool) -> None:
     bench = filled()
@@ -443,8 +452,10 @@ def test_an_epoch_that_was_never_written_is_damage(flipped: bool) -> None:
 
 
 @pytest.mark.parametrize("end", ["stopped", "killed"])
-def test_a_last_batch_with_a_raised_offset_does_not_lengthen_the_log(end: str) -> None:
-    bench = filled()
+@pytest.mark.parametrize("policy", ["delete", "compact"])
+def test_a_last_batch_with_a_raised_offset_does_not_lengthen_the_log(end: str, policy: str) -> None:
+    bench = filled(cleanup_policy=policy)
+    bench.settle(30_000)
     path = bench.log().segment.path
     END[end](bench)
     content(bench, path)[list(batches(bytes(content(bench, path))))[-1][0] + 6] ^= 1

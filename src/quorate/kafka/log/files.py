@@ -10,25 +10,21 @@ from collections import deque
 from collections.abc import Callable, Generator
 from functools import partial
 from logging import getLogger
-from struct import Struct
-from typing import Any, Final
+from typing import Any
 
 from quorate.errors import StorageError
 from quorate.kafka.log.checkpoints import SmallFile, first, pack_epochs, replace
 from quorate.kafka.log.damage import Damage, SetAside
 from quorate.kafka.log.epochs import LeaderEpochs
-from quorate.kafka.log.manifest import Manifest, pack_manifest, summarize
+from quorate.kafka.log.manifest import Manifest, pack_evidence, pack_manifest, summarize
 from quorate.kafka.log.names import ABORTED, EPOCHS, MANIFEST, METADATA, SEGMENT_FILES, SNAPSHOT, WRITTEN_EPOCH, path_of
 from quorate.kafka.log.producers import ProducerStates
 from quorate.kafka.log.segment import FULL, INDEX_ENTRY, MOST_OFFSETS, UNKNOWN, UNSAVED, Segment
 from quorate.kafka.log.settings import FOREVER, LogSettings
 from quorate.kafka.log.volume import Result, Run, Step, Steps, Volume
-from quorate.storage.disk import Allocate, MakeFolder, Operation, Piece, Remove, Write
+from quorate.storage.disk import Allocate, MakeFolder, Operation, Piece, Remove, Sync, Write
 
 logger = getLogger(__name__)
-
-EVIDENCE: Final = Struct(">i?")
-"""The content of the file ``WRITTEN_EPOCH``."""
 
 
 class LogFiles:
@@ -62,8 +58,8 @@ class LogFiles:
         "expected_end",
         "flushed_at",
         "folder",
+        "gaps_end",
         "gone",
-        "has_gaps",
         "high_watermark",
         "manifest",
         "producers",
@@ -139,8 +135,8 @@ class LogFiles:
         """Quorate wrote the log from this offset on. Before it, Kafka's cleaner may have left gaps between segments."""
         self.written_epoch = -1
         """The highest leader epoch of any batch that was written; -1 if that is not known."""
-        self.has_gaps = False
-        """Whether a batch was appended behind a gap, which the leader's cleaner had left."""
+        self.gaps_end = 0
+        """From this offset on, appends have left no gap. Followers copy the gaps that the leader's cleaner has left."""
         self._credible_epoch: int | None = None
         """Set if the newest leader epochs are damage: the last one before them."""
         self.damage: Damage | None = None
@@ -377,10 +373,10 @@ class LogFiles:
             self.run(self._settle())
 
     def record_evidence(self) -> None:
-        """Write a new epoch or the first gap ahead of its batch, so that recovery can tell it from a flipped bit."""
+        """Write a new epoch or gap ahead of its batch, so that recovery can tell it from a flipped bit."""
         self.written_epoch = max(self.written_epoch, self.epochs.latest)
         path = f"{self.folder}/{WRITTEN_EPOCH}"
-        self.volume.disk.submit([Write(path, 0, [EVIDENCE.pack(self.written_epoch, self.has_gaps)])], self.volume.check)
+        self.volume.disk.submit([Write(path, 0, [pack_evidence(self.written_epoch, self.gaps_end)])], self.volume.check)
         self._loose.append((self.written_offset, path))
         if not (self.synced or self._unused):
             self.run(self._settle())
@@ -539,7 +535,15 @@ class LogFiles:
         self.recovery_point = self._flush_to = min(self.recovery_point, base)
         self.cleaned_offset = min(self.cleaned_offset, base)
         self.start_offset, self.written_from = min(self.start_offset, end), min(self.written_from, end)
-        return self._checkpoint_first() if lowered else []
+        if not lowered:
+            return []
+        self.gaps_end = max(self.gaps_end, end)  # the last segment may be a compacted one now
+        path = f"{self.folder}/{WRITTEN_EPOCH}"
+        return [
+            Write(path, 0, [pack_evidence(self.written_epoch, self.gaps_end)]),
+            Sync(path),
+            *self._checkpoint_first(),
+        ]
 
     def restarted(self, start: int) -> list[Operation]:
         """There is one empty segment. Operations that must come before that."""

@@ -20,9 +20,8 @@ from quorate.kafka.log.aborted import ENTRY_SIZE as ABORTED_ENTRY_SIZE
 from quorate.kafka.log.checkpoints import unpack_epochs
 from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.epochs import LeaderEpochs
-from quorate.kafka.log.files import EVIDENCE
 from quorate.kafka.log.identity import id_from, id_text
-from quorate.kafka.log.manifest import Manifest, Summary, unpack_manifest
+from quorate.kafka.log.manifest import Manifest, Summary, unpack_evidence, unpack_manifest
 from quorate.kafka.log.names import (
     ABORTED,
     CLEANED,
@@ -92,9 +91,9 @@ def load(
     if stored is not None or file_epochs is not None:
         trusted = yield from _open_synced(volume, segments, stored, synced)
     evidence = volume.disk.read(f"{folder}/{WRITTEN_EPOCH}") if WRITTEN_EPOCH in names else b""
-    written_epoch, has_gaps = EVIDENCE.unpack(evidence) if len(evidence) == EVIDENCE.size else (-1, False)
-    dense = written_epoch >= 0 and not has_gaps and manifest.cleaned_offset < 0
-    recovery = Recovery(volume, segments, snapshots, epochs, synced, manifest.written_from, dense)
+    written_epoch, gaps_end = unpack_evidence(evidence) or (-1, _NOWHERE)
+    dense_from = max(gaps_end, manifest.written_from, manifest.cleaned_offset, known.cleaned, known.recovery_point)
+    recovery = Recovery(volume, segments, snapshots, epochs, synced, manifest.written_from, dense_from)
     if trusted < len(segments):
         yield from recovery.run(trusted)
     elif segments and (snapshots or stored):  # Kafka writes no snapshot for a log without producers
@@ -139,7 +138,7 @@ def load(
         recovery.producers,
         snapshots,
     )
-    loaded.written_epoch, loaded.has_gaps = written_epoch, has_gaps or (written_epoch < 0 and end > 0)
+    loaded.written_epoch, loaded.gaps_end = written_epoch, end if gaps_end == _NOWHERE else gaps_end
     loaded.written_from = min(manifest.written_from, end)
     loaded.cleaned_offset = min(manifest.cleaned_offset, segments[-1].base)
     loaded.touched = trusted < len(segments) or bool(operations) or stored is None or not epochs.saved

@@ -6,12 +6,14 @@ the file.
 """
 
 import json
+from struct import Struct
 from typing import Final, NamedTuple
 
 from quorate.kafka.log.segment import Segment
 from quorate.kafka.protocol.checksum import crc32c
 
 _VERSION: Final = 0
+_EVIDENCE: Final = Struct(">iq")
 
 
 class Summary(NamedTuple):
@@ -61,6 +63,18 @@ def summarize(segment: Segment) -> Summary:
 def pack_manifest(manifest: Manifest) -> bytes:
     body = json.dumps({"version": _VERSION, **manifest._asdict()}, separators=(",", ":")).encode() + b"\n"
     return b"%08x\n%s" % (crc32c(body), body)
+
+
+def pack_evidence(written_epoch: int, gaps_end: int) -> bytes:
+    """The content of the file ``WRITTEN_EPOCH``."""
+    body = _EVIDENCE.pack(written_epoch, gaps_end)
+    return body + crc32c(body).to_bytes(4)
+
+
+def unpack_evidence(content: bytes) -> tuple[int, int] | None:
+    """Returns None if the file is damaged."""
+    body, crc = content[:-4], content[-4:]
+    return _EVIDENCE.unpack(body) if len(body) == _EVIDENCE.size and crc == crc32c(body).to_bytes(4) else None
 
 
 def unpack_manifest(content: bytes) -> Manifest | None:

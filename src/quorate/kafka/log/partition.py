@@ -226,8 +226,8 @@ class PartitionLog(LogFiles):
                     self.write(writing.path, position, view[begin:end])
                     writing = None
                 segment = self.room_for(batch.base_offset, last, size, time)
-            if batch.base_offset > self.end_offset and not self.has_gaps:
-                self.has_gaps = True
+            if batch.base_offset > max(self.end_offset, self.gaps_end):
+                self.gaps_end = found[-1][1].base_offset  # once for all of these batches
                 self.record_evidence()
             if writing is None:
                 writing, begin, position = segment, at, segment.size

@@ -29,8 +29,8 @@ class Recovery:
     """The recovery of one log. It changes ``segments``, ``snapshots`` and ``epochs`` in place.
 
     ``synced``: the data before this offset were durable, so no crash explains a fault in them. ``written_from``: from
-    this offset on, a gap between two segments means lost records. ``dense``: no batch was appended behind a gap, and
-    none was compacted.
+    this offset on, a gap between two segments means lost records. ``dense_from``: from this offset on, each batch
+    must begin where the one before it ends.
     """
 
     def __init__(
@@ -41,7 +41,7 @@ class Recovery:
         epochs: LeaderEpochs,
         synced: int,
         written_from: int,
-        dense: bool,
+        dense_from: int,
     ) -> None:
         self._volume = volume
         self._segments = segments
@@ -49,7 +49,7 @@ class Recovery:
         self._epochs = epochs
         self._synced = synced
         self._written_from = written_from
-        self._dense = dense
+        self._dense_from = dense_from
         self.producers = ProducerStates()
         self.operations: list[Operation] = []
         """The changes to the files, for the caller to submit."""
@@ -125,8 +125,8 @@ class Recovery:
                 if not whole:
                     size = error.damage.position
             if (batch := scan.batch) is not None:
-                skips = scan.position == segment.size and batch.base_offset > scan.following >= self._written_from
-                if skips and self._dense and not bounded:
+                skips = scan.position == segment.size and batch.base_offset > scan.following >= self._dense_from
+                if skips and not bounded:
                     # no later batch contradicts this offset, so the scan could not tell that it is wrong
                     reason = f"the batch claims offset {batch.base_offset}"
                     log.error("%s", Damage(segment.path, scan.position, scan.following, batch.next_offset, reason))
