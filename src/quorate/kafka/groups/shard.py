@@ -392,12 +392,8 @@ class Shard:
                 # A commit was on its way before the group was closed.
                 self.group(name)
 
-        def ended(code: ErrorCode) -> None:
-            if code:
-                group.reopen()
-            answered(code)
-
-        self.writer.write(_tombstones(group), committed, ended)
+        # after a timeout the deletion may still commit, so the group stays closed
+        self.writer.write(_tombstones(group), committed, answered, group.reopen)
 
     # ---- expiry
 

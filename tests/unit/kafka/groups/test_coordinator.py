@@ -301,3 +301,21 @@ def test_an_offset_may_be_kept_for_longer_than_time_lasts() -> None:
     )
     assert answer["topics"][0]["partitions"][0]["error_code"] == 0
     assert committed(client, "g") == {0: 7}
+
+
+def test_a_group_whose_deletion_commits_late_is_deleted_once() -> None:
+    nodes = Nodes(offsets_retention_minutes=1, offsets_retention_check_interval_ms=1_000, offsets_commit_timeout_ms=100)
+    nodes.serve()
+    client = coordinator(nodes, "g")
+    create(client, "t")
+    commit(client, "g", {0: 1})
+    nodes.go(58)
+    broker = nodes.nodes[1].broker
+    assert broker is not None
+    (directory,) = broker.directories
+    disk: Any = directory._volume.disk
+    disk.slowdown = 20_000
+    nodes.go(10)
+    disk.hurry()
+    nodes.go(5)
+    assert client.ask(Api.LIST_GROUPS, 5)["groups"] == []
