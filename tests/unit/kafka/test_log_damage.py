@@ -431,6 +431,18 @@ def test_only_certain_records_are_taken_from_the_files_set_aside(policy: str, by
         assert log.end_offset == (last.base_offset if policy == "delete" else 0)
 
 
+def test_a_last_batch_with_a_lowered_epoch_is_damage() -> None:
+    bench = filled()
+    bench.log().append_as_leader(batch(), 5, START_MS)
+    bench.settle()
+    path = bench.log().segment.path
+    bench.crash()
+    content(bench, path)[list(batches(bytes(content(bench, path))))[-1][0] + 15] ^= 1
+    bench.start()
+    bench.log().check_epochs(9, replicated=True)
+    assert (bench.log().damaged, bench.log().last_epoch) == (True, 5)
+
+
 def test_a_flipped_bit_in_the_evidence_condemns_no_batch() -> None:
     bench = filled()
     bench.crash()

@@ -18,6 +18,11 @@ class LeaderEpochs:
         """The newest epoch, -1 if there is none."""
         self.saved = True
 
+    @property
+    def latest_start(self) -> int:
+        """The first offset of the newest epoch; 0 if there is none."""
+        return self._starts[-1] if self._starts else 0
+
     def entries(self) -> list[tuple[int, int]]:
         """Pairs of epoch and first offset."""
         return list(zip(self._epochs, self._starts, strict=True))

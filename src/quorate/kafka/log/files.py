@@ -76,6 +76,7 @@ class LogFiles:
         "unresolved",
         "volume",
         "written_epoch",
+        "written_epoch_start",
         "written_from",
         "written_offset",
     )
@@ -134,7 +135,9 @@ class LogFiles:
         self.written_from = 0
         """Quorate wrote the log from this offset on. Before it, Kafka's cleaner may have left gaps between segments."""
         self.written_epoch = -1
-        """The highest leader epoch of any batch that was written; -1 if that is not known."""
+        """The leader epoch of the last batch that was written; -1 if that is not known."""
+        self.written_epoch_start = 0
+        """The first offset of that epoch."""
         self.gaps_end = 0
         """From this offset on, appends have left no gap. Followers copy the gaps that the leader's cleaner has left."""
         self._credible_epoch: int | None = None
@@ -363,7 +366,7 @@ class LogFiles:
         """Write batches up to the present ``end_offset``."""
         self.touched = True
         self._ends.append(self.end_offset)
-        if self.epochs.latest > self.written_epoch:
+        if self.epochs.latest != self.written_epoch:
             self.record_evidence()
         self.volume.disk.submit([Write(path, position, content)], self._written)
         if self._unused:
@@ -374,12 +377,15 @@ class LogFiles:
 
     def record_evidence(self) -> None:
         """Write a new epoch or gap ahead of its batch, so that recovery can tell it from a flipped bit."""
-        self.written_epoch = max(self.written_epoch, self.epochs.latest)
+        self.written_epoch, self.written_epoch_start = self.epochs.latest, self.epochs.latest_start
         path = f"{self.folder}/{WRITTEN_EPOCH}"
-        self.volume.disk.submit([Write(path, 0, [pack_evidence(self.written_epoch, self.gaps_end)])], self.volume.check)
+        self.volume.disk.submit([Write(path, 0, [self._pack_evidence()])], self.volume.check)
         self._loose.append((self.written_offset, path))
         if not (self.synced or self._unused):
             self.run(self._settle())
+
+    def _pack_evidence(self) -> bytes:
+        return pack_evidence(self.written_epoch, self.written_epoch_start, self.gaps_end)
 
     def _settle(self) -> Steps:
         # without its topic's id a log is removed, with all that it has got since
@@ -524,6 +530,8 @@ class LogFiles:
         self.durable_offset = min(self.durable_offset, end)
         self._ends = deque([min(each, end) for each in self._ends])
         self.high_watermark = min(self.high_watermark, end)
+        if self.written_epoch_start >= end:
+            self.written_epoch = -1  # the next write records where its epoch begins now
         # if the cut were lost with the power, a later segment would not continue the log
         self._loose = [(min(offset, end), path) for offset, path in self._loose if path != self.segment.path]
         self._loose.append((end, self.segment.path))
@@ -540,7 +548,7 @@ class LogFiles:
         self.gaps_end = max(self.gaps_end, end)  # the last segment may be a compacted one now
         path = f"{self.folder}/{WRITTEN_EPOCH}"
         return [
-            Write(path, 0, [pack_evidence(self.written_epoch, self.gaps_end)]),
+            Write(path, 0, [self._pack_evidence()]),
             Sync(path),
             *self._checkpoint_first(),
         ]
@@ -554,7 +562,7 @@ class LogFiles:
         self.high_watermark = start
         self._loose.append((start, self.folder))
         self.cuts += 1
-        self.start_offset = start
+        self.start_offset, self.written_epoch = start, -1
         self.recovery_point = self._flush_to = self.written_from = 0
         self.cleaned_offset, self.damage, self.unresolved = -1, None, None
         return self._checkpoint_first()

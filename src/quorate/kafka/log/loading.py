@@ -91,7 +91,7 @@ def load(
     if stored is not None or file_epochs is not None:
         trusted = yield from _open_synced(volume, segments, stored, synced)
     evidence = volume.disk.read(f"{folder}/{WRITTEN_EPOCH}") if WRITTEN_EPOCH in names else b""
-    written_epoch, gaps_end = unpack_evidence(evidence) or (-1, _NOWHERE)
+    written_epoch, epoch_start, gaps_end = unpack_evidence(evidence) or (-1, 0, _NOWHERE)
     dense_from = max(gaps_end, manifest.written_from, manifest.cleaned_offset, known.cleaned, known.recovery_point)
     recovery = Recovery(volume, segments, snapshots, epochs, synced, manifest.written_from, dense_from)
     if trusted < len(segments):
@@ -138,7 +138,8 @@ def load(
         recovery.producers,
         snapshots,
     )
-    loaded.written_epoch, loaded.gaps_end = written_epoch, end if gaps_end == _NOWHERE else gaps_end
+    loaded.written_epoch, loaded.written_epoch_start = written_epoch, epoch_start
+    loaded.gaps_end = end if gaps_end == _NOWHERE else gaps_end
     loaded.written_from = min(manifest.written_from, end)
     loaded.cleaned_offset = min(manifest.cleaned_offset, segments[-1].base)
     loaded.touched = trusted < len(segments) or bool(operations) or stored is None or not epochs.saved

@@ -13,7 +13,7 @@ from quorate.kafka.log.segment import Segment
 from quorate.kafka.protocol.checksum import crc32c
 
 _VERSION: Final = 0
-_EVIDENCE: Final = Struct(">iq")
+_EVIDENCE: Final = Struct(">iqq")
 
 
 class Summary(NamedTuple):
@@ -65,13 +65,13 @@ def pack_manifest(manifest: Manifest) -> bytes:
     return b"%08x\n%s" % (crc32c(body), body)
 
 
-def pack_evidence(written_epoch: int, gaps_end: int) -> bytes:
+def pack_evidence(written_epoch: int, epoch_start: int, gaps_end: int) -> bytes:
     """The content of the file ``WRITTEN_EPOCH``."""
-    body = _EVIDENCE.pack(written_epoch, gaps_end)
+    body = _EVIDENCE.pack(written_epoch, epoch_start, gaps_end)
     return body + crc32c(body).to_bytes(4)
 
 
-def unpack_evidence(content: bytes) -> tuple[int, int] | None:
+def unpack_evidence(content: bytes) -> tuple[int, int, int] | None:
     """Returns None if the file is damaged."""
     body, crc = content[:-4], content[-4:]
     return _EVIDENCE.unpack(body) if len(body) == _EVIDENCE.size and crc == crc32c(body).to_bytes(4) else None

@@ -23,7 +23,7 @@ METADATA: Final = "partition.metadata"
 MANIFEST: Final = "quorate-manifest" + DELETED
 """Apache Kafka removes files with this suffix when it opens a log. So a manifest never outlives Kafka's changes."""
 WRITTEN_EPOCH: Final = "quorate-epoch" + DELETED
-"""Evidence for the fields of a batch that no CRC covers: the highest leader epoch, and the end of the last gap."""
+"""Evidence for the fields of a batch that no CRC covers: the last leader epoch, and the end of the last gap."""
 
 CLEAN_SHUTDOWN: Final = ".kafka_cleanshutdown"
 HIGH_WATERMARKS: Final = "replication-offset-checkpoint"

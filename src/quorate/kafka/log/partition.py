@@ -327,18 +327,22 @@ class PartitionLog(LogFiles):
         cutting.repair(self)
 
     def check_epochs(self, current: int, *, replicated: bool) -> None:
-        """After a start: report batches whose leader epoch is above the ``current`` one, or was never written here.
+        """After a start: report batches whose leader epoch is above the ``current`` one, or not the one written.
 
-        Recovery takes epochs from the batches, where a flipped bit can make a log look newer than it is. A log without
+        Recovery takes epochs from the batches, where a flipped bit can hide that a log has diverged. A log without
         other replicas is served as it is: the cluster may run on older metadata.
         """
         highest = current if self.written_epoch < 0 else min(current, self.written_epoch)
+        first = max(self.written_epoch_start, self.start_offset)
         epoch, offset = next((entry for entry in self.epochs.entries() if entry[0] > highest), (-1, self.end_offset))
+        credible = self.epochs.epoch_of(offset - 1)
+        if first < offset and self.epochs.epoch_of(first) < self.written_epoch <= current:
+            epoch, offset, credible = self.epochs.epoch_of(first), first, self.written_epoch
         if offset >= self.end_offset:
             return
         if replicated:
-            self._credible_epoch = self.epochs.epoch_of(offset - 1)
-            reason = f"a batch has leader epoch {epoch}, expected at most {highest}"
+            self._credible_epoch = credible
+            reason = f"a batch has leader epoch {epoch}, which contradicts the last epoch written, {highest}"
             self.report(Damage(self.segments[self.segment_of(offset)].path, 0, offset, self.end_offset, reason))
         else:
             self.written_from, self.touched = self.end_offset, True

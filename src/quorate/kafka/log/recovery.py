@@ -157,7 +157,7 @@ class Recovery:
             epochs.assign(epoch, batch.base_offset)
         elif epoch not in (epochs.latest, -1):
             # the CRC does not cover the epoch: either this batch has a wrong one, or the batch that began the latest
-            start = epochs.entries()[-1][1] if epochs.latest >= 0 else batch.base_offset
+            start = epochs.latest_start if epochs.latest >= 0 else batch.base_offset
             earlier = epoch >= max(epochs.epoch_of(start - 1), 0)
             reason = f"leader epoch {epoch} follows epoch {epochs.latest}"
             offset = start if earlier else batch.base_offset
