@@ -473,3 +473,37 @@ def test_a_last_batch_with_a_raised_offset_does_not_lengthen_the_log(end: str, p
     content(bench, path)[list(batches(bytes(content(bench, path))))[-1][0] + 6] ^= 1
     bench.start()
     assert (bench.log().end_offset, bench.log().incomplete) == (2 * BATCHES - 2, True)
+
+
+def overwritten() -> LogBench:
+    """One key, written in the epochs 0, 1 and 2, and compacted."""
+    bench = LogBench(segment_bytes=1000, cleanup_policy="compact", min_cleanable_dirty_ratio=0.01)
+    log = bench.log()
+    for number in range(40):
+        log.append_as_leader(batch(size=40, keys=[b"k"]), min(number // 3, 2), START_MS)
+    log.high_watermark = log.end_offset
+    bench.settle(40_000)
+    return bench
+
+
+def test_a_copy_of_a_compacted_log_knows_where_each_epoch_begins() -> None:
+    """Otherwise it would not tell a deposed leader to truncate its uncommitted records."""
+    bench = overwritten()
+    log, copy = bench.log(), bench.log("copy")
+    while data := bench.fetch(log, copy.end_offset):
+        copy.append_as_follower(data, 2)
+    assert copy.epochs.entries() == [(1, 3), (2, 6)]
+
+
+def test_rebuilt_indexes_of_a_compacted_log_raise_no_alarm() -> None:
+    bench = filled(cleanup_policy="compact", min_cleanable_dirty_ratio=0.01)
+    log = bench.log("u")
+    for _ in range(40):
+        log.append_as_leader(batch(size=40, keys=[b"k"]), 0, START_MS)
+    log.high_watermark = log.end_offset
+    bench.settle(40_000)
+    bench.stop()
+    bench.files.remove(names.path_of("u-0", 0, names.INDEX))
+    bench.start()
+    bench.log("u").check_epochs(9, replicated=True)
+    assert not bench.log("u").damaged

@@ -85,13 +85,19 @@ class Directories:
         if self.is_offline(state) or not self.online() or (failed is not None and not found):
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "its log directory has failed")
         found.sort(key=lambda each: each.logs[key].end_offset)
+        expected = [each.logs[key].expected_end for each in found[:-1] if each.logs[key].incomplete]
         for shorter in found[:-1]:
             reason = "another log directory has a copy that is at least as long, as after an interrupted move"
             shorter.set_aside(shorter.logs[key], reason)
         reached = max(each.missing.get(key, 0) for each in self.all)
         self._forget_loss(key)
         if found:
-            return found[-1].logs[key]
+            longest = found[-1].logs[key]
+            if expected or longest.end_offset < reached:
+                # it may be the unfinished copy of a move whose source is lost
+                longest.report_incomplete("its copy in another log directory had more", max([reached, *expected]))
+                longest.save_manifest()
+            return longest
         directory = self.wanted.pop(key, None)
         if directory is None or directory.offline:
             directory = min(self.online(), key=lambda each: len(each.logs))

@@ -336,7 +336,8 @@ class PartitionLog(LogFiles):
         first = max(self.written_epoch_start, self.start_offset)
         epoch, offset = next((entry for entry in self.epochs.entries() if entry[0] > highest), (-1, self.end_offset))
         credible = self.epochs.epoch_of(offset - 1)
-        if first < offset and self.epochs.epoch_of(first) < self.written_epoch <= current:
+        # in earlier segments, compaction may have removed the batch that began the epoch
+        if self.segment.base <= first < offset and self.epochs.epoch_of(first) < self.written_epoch <= current:
             epoch, offset, credible = self.epochs.epoch_of(first), first, self.written_epoch
         if offset >= self.end_offset:
             return

@@ -5,10 +5,11 @@ when a pass first meets it. Records of aborted transactions go. The marker that 
 
 A batch keeps its range of offsets and sequence numbers when it loses records. It stays without any if it has the last
 sequence number of a producer, or the last offset of the pass or of a segment. So a gap between two segments always
-means lost records.
+means lost records. The first batch of a leader epoch stays too, unlike in Kafka: a replica that copies the log learns
+from it where the epoch begins, and must tell a deposed leader to truncate there.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from hashlib import blake2b
 from heapq import heappop, heappush
 from typing import Final
@@ -106,6 +107,7 @@ class Sieve:
     """``aborted``: transactions that consumers must still be told of, since the last time that somebody took them."""
 
     __slots__ = (
+        "_epoch_starts",
         "_horizon_ms",
         "_keys",
         "_last_markers",
@@ -123,7 +125,9 @@ class Sieve:
         producers: Mapping[int, Producer],
         now_ms: int,
         delete_retention_ms: int,
+        epoch_starts: Collection[int],
     ) -> None:
+        self._epoch_starts = epoch_starts
         self._keys = keys
         self._transactions = transactions
         self._now_ms = now_ms
@@ -157,11 +161,12 @@ class Sieve:
         new_horizon = self._horizon_ms if going and kept and horizon is None else None
         if len(kept) == batch.count and kept and new_horizon is None:
             return data[at : at + batch.size]
-        return _rebuilt(batch, kept, new_horizon) if kept or self._is_last(batch) else b""
+        return _rebuilt(batch, kept, new_horizon) if kept or self._must_stay(batch) else b""
 
-    def _is_last(self, batch: Batch) -> bool:
+    def _must_stay(self, batch: Batch) -> bool:
         return (
             batch.next_offset in (self._keys.end, self.segment_end)
+            or batch.base_offset in self._epoch_starts
             or batch.last_offset in self._last_offsets
             or (batch.control and (batch.producer_id, batch.producer_epoch) in self._last_markers)
         )

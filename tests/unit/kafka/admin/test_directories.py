@@ -174,3 +174,21 @@ def test_a_move_continues_when_the_log_start_passes_the_copy(steps: int) -> None
         log.delete_before(log.high_watermark)
     nodes.go(5)
     assert set(places(client)[target]) == {0, 1}
+
+
+def test_the_unfinished_copy_of_a_lost_log_is_incomplete(caplog: pytest.LogCaptureFixture) -> None:
+    nodes, client = ready(synced=True)
+    produce(client, "t", batch("first"))
+    nodes.go(6)
+    broker = nodes.nodes[1].broker
+    assert broker is not None
+    source = broker.replicas.all["t", 0].log
+    (target,) = [each for each in broker.directories if ("t", 0) not in each.logs]
+    nodes.machines[1].enter(nodes.nodes[1].env, target.create, "t", 0, source.topic_id)  # type: ignore[arg-type]
+    nodes.go(1)
+    files = source.volume.disk.files  # type: ignore[attr-defined]
+    nodes.kill(1)
+    files.remove("t-0/partition.metadata")
+    nodes.start(1)
+    nodes.serve()
+    assert "its copy in another log directory had more" in caplog.text
