@@ -492,7 +492,29 @@ def test_a_copy_of_a_compacted_log_knows_where_each_epoch_begins() -> None:
     log, copy = bench.log(), bench.log("copy")
     while data := bench.fetch(log, copy.end_offset):
         copy.append_as_follower(data, 2)
-    assert copy.epochs.entries() == [(1, 3), (2, 6)]
+    assert copy.epochs.entries() == [(0, 0), (1, 3), (2, 6)]
+    log.delete_before(7)
+    copy.truncate_fully(7)
+    copy.append_as_follower(bench.fetch(log, 7), 2)
+    assert copy.epochs.entries() == [(2, 7)], "the log starts in a gap"
+
+
+def test_compaction_leaves_no_empty_marker_at_the_start_of_an_epoch() -> None:
+    bench = LogBench(
+        segment_bytes=1000, cleanup_policy="compact", min_cleanable_dirty_ratio=0.01, delete_retention_ms=0
+    )
+    log = bench.log()
+    producer: dict[str, Any] = {"producer_id": 7, "producer_epoch": 0}
+    log.append_as_leader(batch(keys=[b"k"]), 0, START_MS)
+    log.append_as_leader(batch(keys=[b"k"], attributes=TRANSACTIONAL, base_sequence=0, **producer), 0, START_MS)
+    commit = build([Record(bytes((0, 0, 0, 1)), bytes(6), START_MS)], attributes=TRANSACTIONAL | CONTROL, **producer)
+    log.append_as_leader(commit, 1, START_MS, client=False)
+    log.append_as_leader(batch(keys=[b"k"], base_sequence=1, **producer), 1, START_MS)
+    for _ in range(6):
+        log.append_as_leader(batch(size=500, keys=[b"k"]), 1, START_MS)
+        log.high_watermark = log.end_offset
+        bench.settle(31_000)
+    assert [each.count for each in bench.all_batches(log) if each.control] == [1]
 
 
 def test_rebuilt_indexes_of_a_compacted_log_raise_no_alarm() -> None:

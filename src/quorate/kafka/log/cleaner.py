@@ -165,7 +165,7 @@ class _Cleaning:
             yield from read_aborted(partition, segment, take)
         self._check()
         keys = yield from _note_keys(partition, dirty, end, dirty_transactions, self._turns)
-        starts = {start for _, start in partition.epochs.entries() if start > partition.start_offset}
+        starts = {start for _, start in partition.epochs.entries()}
         retention_ms = partition.settings.delete_retention_ms
         sieve = Sieve(keys, transactions, partition.producers.states, now_ms, retention_ms, starts)
         before = partition.size

@@ -232,7 +232,9 @@ class PartitionLog(LogFiles):
             if writing is None:
                 writing, begin, position = segment, at, segment.size
             if batch.leader_epoch != self.epochs.latest and batch.leader_epoch >= 0:
-                self.epochs.assign(batch.leader_epoch, batch.base_offset)
+                # the leader's log may start in a gap, and its first epoch with it
+                start = batch.base_offset if self.epochs.latest >= 0 else self.end_offset
+                self.epochs.assign(batch.leader_epoch, start)
             aborted = self.producers.add_batch(data, at, batch)
             segment.add(last, size, time)
             self.end_offset = last + 1

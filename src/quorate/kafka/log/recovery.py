@@ -154,7 +154,7 @@ class Recovery:
     def _note_epoch(self, scan: Scan, batch: Batch) -> None:
         epochs, epoch = self._epochs, batch.leader_epoch
         if epoch > epochs.latest:
-            epochs.assign(epoch, batch.base_offset)
+            epochs.assign(epoch, batch.base_offset if epochs.latest >= 0 else scan.following)
         elif epoch not in (epochs.latest, -1):
             # the CRC does not cover the epoch: either this batch has a wrong one, or the batch that began the latest
             start = epochs.latest_start if epochs.latest >= 0 else batch.base_offset

@@ -149,7 +149,8 @@ class Sieve:
             going, aborted = self._transactions.end(data, at, batch)
             if aborted is not None:
                 self.aborted.append(aborted)
-            if not (going and over):
+            # a marker stays whole at a boundary, because some clients cannot read an empty control batch
+            if not (going and over) or self._is_boundary(batch):
                 kept = [*records(data, at, batch, MOST_OPENED)]
         elif not self._transactions.is_aborted(batch):
             if batch.base_offset >= self._keys.end:
@@ -163,10 +164,13 @@ class Sieve:
             return data[at : at + batch.size]
         return _rebuilt(batch, kept, new_horizon) if kept or self._must_stay(batch) else b""
 
+    def _is_boundary(self, batch: Batch) -> bool:
+        return batch.next_offset == self.segment_end or batch.base_offset in self._epoch_starts
+
     def _must_stay(self, batch: Batch) -> bool:
         return (
-            batch.next_offset in (self._keys.end, self.segment_end)
-            or batch.base_offset in self._epoch_starts
+            batch.next_offset == self._keys.end
+            or self._is_boundary(batch)
             or batch.last_offset in self._last_offsets
             or (batch.control and (batch.producer_id, batch.producer_epoch) in self._last_markers)
         )
