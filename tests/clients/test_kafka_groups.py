@@ -26,7 +26,8 @@ from tests.clients.kafkamembers import (
     place_of,
 )
 from tests.clients.test_consul import built
-from tests.support.kafka import LIBRARY, OURS, TOOL_JAVA, Cluster, why_no_apache
+from tests.support.kafka import LIBRARY, OURS, TOOL_JAVA, Cluster, Node, why_no_apache
+from tests.support.kafkawire import Wire
 from tests.support.processes import wait_until
 
 PATIENCE = 60.0
@@ -53,8 +54,16 @@ def whole(cluster: Cluster) -> None:
     cluster.serving()
 
 
-def make(admin: AdminClient, name: str, partitions: int) -> str:
+def make(cluster: Cluster, admin: AdminClient, name: str, partitions: int) -> str:
+    """Create a topic, and wait until every broker knows it: a group leader that misses it assigns no partitions."""
     admin.create_topics([NewTopic(name, partitions, 3)], operation_timeout=PATIENCE)[name].result(PATIENCE)
+
+    def known(node: Node) -> bool:
+        with Wire(node.host, node.port, PATIENCE) as wire:
+            answer = wire.ask("Metadata", 9, topics=[{"name": name}], allow_auto_topic_creation=False)
+        return len(answer["topics"][0]["partitions"]) == partitions
+
+    wait_until(lambda: all(map(known, cluster.nodes)), PATIENCE, f"every broker knows {name}")
     return name
 
 
@@ -105,7 +114,7 @@ def test_libraries_side_by_side_in_one_group(
 ) -> None:
     if why_no_apache():
         pytest.skip(why_no_apache())
-    topic = make(admin, f"side-by-side-{protocol}", 8)
+    topic = make(cluster, admin, f"side-by-side-{protocol}", 8)
     writer = Writer(cluster, topic, 8)
     members: list[Member] = []
     try:
@@ -126,7 +135,7 @@ def test_libraries_side_by_side_in_one_group(
 
 def test_the_protocol_changes_while_the_group_works(cluster: Cluster, admin: AdminClient) -> None:
     """Consumers are replaced one by one, to the newer protocol and back."""
-    topic = make(admin, "changing", 6)
+    topic = make(cluster, admin, "changing", 6)
     writer = Writer(cluster, topic, 6)
     members: list[Member] = [kind(cluster.bootstrap, topic, topic) for kind in (Confluent, KafkaPython, Aiokafka)]
     gone: list[Member] = []
@@ -166,7 +175,7 @@ def test_the_protocol_changes_while_the_group_works(cluster: Cluster, admin: Adm
 def test_a_group_works_on_while_every_broker_restarts(
     cluster: Cluster, admin: AdminClient, protocol: str, kinds: tuple[Callable[[str, str, str], Member], ...]
 ) -> None:
-    topic = make(admin, f"rolling-{protocol}", 6)
+    topic = make(cluster, admin, f"rolling-{protocol}", 6)
     writer = Writer(cluster, topic, 6)
     able = [kind for kind in kinds if not why_no_apache() or kind not in (Java, AssignedJava)]
     members = [kind(cluster.bootstrap, topic, topic) for kind in able]
@@ -192,7 +201,7 @@ def consumer(cluster: Cluster, group: str, **settings: object) -> confluent_kafk
 
 
 def test_offsets_survive_the_death_of_their_coordinator(cluster: Cluster, admin: AdminClient) -> None:
-    topic = make(admin, "survives", 1)
+    topic = make(cluster, admin, "survives", 1)
     places = [confluent_kafka.TopicPartition(topic, 0, 42)]
     one = consumer(cluster, "survivor")
     try:
@@ -219,7 +228,7 @@ def test_offsets_survive_the_death_of_their_coordinator(cluster: Cluster, admin:
 
 
 def test_a_static_member_that_restarts_disturbs_nobody(cluster: Cluster, admin: AdminClient) -> None:
-    topic = make(admin, "static", 4)
+    topic = make(cluster, admin, "static", 4)
     changes: list[str] = []
 
     def join(name: str) -> confluent_kafka.Consumer:
@@ -253,7 +262,7 @@ def test_a_static_member_that_restarts_disturbs_nobody(cluster: Cluster, admin: 
 
 
 def test_a_transaction_moves_offsets_and_records_together(cluster: Cluster, admin: AdminClient) -> None:
-    source, target = make(admin, "source", 2), make(admin, "target", 2)
+    source, target = make(cluster, admin, "source", 2), make(cluster, admin, "target", 2)
     Writer(cluster, source, 2).write(20)
     settings = {"bootstrap.servers": cluster.bootstrap, "transactional.id": "mover"}
     producer = confluent_kafka.Producer(settings)
@@ -351,7 +360,7 @@ def by_java(bootstrap: str, topic: str) -> None:
 
 @pytest.mark.parametrize("write", [by_confluent, by_kafka_python, by_aiokafka, by_java])
 def test_transactions_of_every_library(cluster: Cluster, admin: AdminClient, write: Callable[[str, str], None]) -> None:
-    topic = make(admin, f"transactions-{write.__name__}", 2)
+    topic = make(cluster, admin, f"transactions-{write.__name__}", 2)
     write(cluster.bootstrap, topic)
     reader = consumer(cluster, topic, isolation_level="read_committed", enable_partition_eof=True)
     reader.subscribe([topic])
@@ -378,7 +387,7 @@ def test_transactions_of_every_library(cluster: Cluster, admin: AdminClient, wri
 def test_what_exporters_of_lag_ask(cluster: Cluster, admin: AdminClient) -> None:
     """With Sarama, the library of kafka_exporter and of Burrow, and their requests."""
     program = built("kafkalag", ["go", "install", "."], Path(__file__).with_name("kafkalag"))
-    topic = make(admin, "behind", 1)
+    topic = make(cluster, admin, "behind", 1)
     producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap})
     for number in range(10):
         producer.produce(topic, str(number))
@@ -399,7 +408,7 @@ def test_what_exporters_of_lag_ask(cluster: Cluster, admin: AdminClient) -> None
 
 def test_confluent_alone(cluster: Cluster, admin: AdminClient) -> None:
     """What ``kafka-consumer-groups`` and its like do with a group."""
-    topic = make(admin, "administered", 2)
+    topic = make(cluster, admin, "administered", 2)
     Writer(cluster, topic, 2).write(10)
     member = Confluent(cluster.bootstrap, "administered", topic)
     try:
