@@ -86,7 +86,7 @@ class StoreSettings:
 
 
 class Recovered:
-    """What was on disk. ``tail`` are the logged transactions after ``snapshot_zxid``: not applied, maybe not committed.
+    """The stored state. ``tail`` are the logged transactions after ``snapshot_zxid``: not applied, maybe not committed.
 
     ``incomplete``: the disk has lost a part of the history, or of the epochs, that was durable (see ``watermark``).
     """

@@ -1,4 +1,4 @@
-"""What a member's history must hold at its next start; the body of ``consensus.watermark`` for ZooKeeper.
+"""The history that a member must have at its next start; the body of ``consensus.watermark`` for ZooKeeper.
 
 Apache's formats cannot show three kinds of loss: the end of the log, the end of an epoch in the middle of the log
 (the next file goes on with the first zxid of a later epoch), and a changed epoch file, which has no checksum.

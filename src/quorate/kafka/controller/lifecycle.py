@@ -27,7 +27,7 @@ _FOR_GOOD = frozenset(
 
 
 class Registration:
-    """What a broker tells of itself. ``previous_epoch``: of a clean shutdown, -1 after a crash. ``directories``: ids (16 bytes) of its log directories.
+    """A broker's registration data. ``previous_epoch``: of a clean shutdown, -1 after a crash. ``directories``: ids (16 bytes) of its log directories.
 
     ``metadata_offset``: the highest offset of the metadata that was applied to these directories, -1 if unknown.
     """

@@ -100,7 +100,7 @@ class Service(NamedTuple):
     """From the answers to ``questions``: the member's ``runtime.internalerrors.repeated()``."""
 
     def failing(self, answers: Sequence[bytes]) -> str:
-        """What to show after the role of a member that has repeated internal errors; "" if it has none."""
+        """The suffix for the role of a member that has repeated internal errors; "" if it has none."""
         errors = self.internal_errors(answers)
         return f"failing: {errors} recent internal errors" if errors else ""
 

@@ -1,4 +1,4 @@
-"""What brokers ask the controller.
+"""Requests from brokers to the controller.
 
 Fields with the tag 100 are Quorate's own (``controller.lifecycle``). Apache Kafka skips tags that it does not know.
 """
