@@ -10,8 +10,9 @@ import enum
 import re
 import signal
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from pathlib import Path
+from typing import Self
 
 import pytest
 from tests.support import corruption
@@ -84,6 +85,19 @@ class Service(ABC):
     @abstractmethod
     def records(self, log: Path) -> list[int]:
         """Return the offsets of a log file's records, and the offset behind the last one."""
+
+    @abstractmethod
+    def prepare(self) -> None:
+        """Write the replicas' histories, and end with :meth:`save`."""
+
+    @contextlib.contextmanager
+    def prepared(self) -> Iterator[Self]:
+        """Prepare the folders. Kill the replicas at the end, also if the preparation fails."""
+        try:
+            self.prepare()
+            yield self
+        finally:
+            self.kill_all()
 
     # ---- steps
 

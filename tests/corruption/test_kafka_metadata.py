@@ -77,12 +77,8 @@ class Controllers(PaxosService):
 
 @pytest.fixture(scope="module")
 def controllers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Controllers]:
-    service = Controllers(tmp_path_factory.mktemp("kafka"))
-    try:
-        service.prepare()
+    with Controllers(tmp_path_factory.mktemp("kafka")).prepared() as service:
         yield service
-    finally:
-        service.kill_all()
 
 
 @pytest.mark.parametrize(("file", "damage"), parameters(MATRIX, IN_MAKE_TEST))

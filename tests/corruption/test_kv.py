@@ -73,12 +73,8 @@ class Store(PaxosService):
 
 @pytest.fixture(scope="module")
 def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Store]:
-    service = Store(tmp_path_factory.mktemp("kv"))
-    try:
-        service.prepare()
+    with Store(tmp_path_factory.mktemp("kv")).prepared() as service:
         yield service
-    finally:
-        service.kill_all()
 
 
 @pytest.mark.parametrize(("file", "damage"), parameters(MATRIX, IN_MAKE_TEST))

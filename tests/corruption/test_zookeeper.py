@@ -231,12 +231,8 @@ IN_MAKE_TEST = (
 
 @pytest.fixture(scope="module")
 def zookeeper(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ZooKeeper]:
-    service = ZooKeeper(tmp_path_factory.mktemp("zookeeper"))
-    try:
-        service.prepare()
+    with ZooKeeper(tmp_path_factory.mktemp("zookeeper")).prepared() as service:
         yield service
-    finally:
-        service.kill_all()
 
 
 @pytest.mark.parametrize(("file", "damage"), parameters(MATRIX, IN_MAKE_TEST))
