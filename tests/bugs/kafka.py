@@ -152,7 +152,7 @@ BUGS: Final = Catalogue(
     _bug("reassigned-too-early", "a reassignment ends before the new replicas have the records", Patch(changes._Target, "complete_reassignment", _without_the_new), faults=("reassign", "crash"), options={**_SOON, "nodes": 4}),
     _bug("duplicates-pass", "a batch that is sent again is written again", Patch(ProducerStates, "check", _nothing), faults=_LEADERS, options=_SOON),
     _bug("old-batch-out-of-order", "a log that knows a producer's last batch only calls the ones before out of order", Patch(ProducerStates, "check", _only_what_is_known), issue="as Kafka 4.4", faults=_LEADERS, options=_SOON),
-    _bug("disk-not-told", "the controllers are not told of a replaced disk", Patch(Directories, "placed", _nothing), faults=("wipe",), options=_SOON),
+    _bug("disk-not-reported", "a broker does not report a replaced disk", Patch(Directories, "placed", _nothing), faults=("wipe",), options=_SOON),
     _bug("torn-batches-stay", "recovery does not check what the disk has of the last batches", Patch(Scan, "_is_whole", _any_batch), faults=("power", "crash_at_disk"), options=_KILLED),
     _bug("damage-ignored", "a replica whose files are damaged stays as it is", Patch(LogFiles, "report", _nothing), faults=("bit_rot",), options=_KILLED),
     _bug("followers-forget-producers", "only the leader knows the producers' last batches", Patch(ProducerStates, "add_batch", _nothing), faults=_LEADERS, options=_SOON),

@@ -330,7 +330,7 @@ class LogFiles:
     def work(self, steps: Generator[Step, Any, Result]) -> Step:
         """A step: as ``run``, with the result of the steps; None if the log was deleted."""
 
-        def told(go_on: Callable[[Any], None]) -> Steps:
+        def report_result(go_on: Callable[[Any], None]) -> Steps:
             result: Result | None = None
             try:
                 result = yield from steps
@@ -338,7 +338,7 @@ class LogFiles:
                 go_on(result)
 
         def begin(go_on: Callable[[Any], None]) -> None:
-            self.run(told(go_on))
+            self.run(report_result(go_on))
 
         return begin
 
