@@ -11,7 +11,7 @@ from tests.corruption.damage import cut, cut_in, flip, flip_in, old_copy, remove
 from tests.corruption.matrix import ABSENT, DAMAGED, LAGGING, REPLICAS, TIMEOUT, Matrix, Outcome, Service, parameters
 from tests.support.corruption import delete, flip_bit, swap_in
 from tests.support.ensembles import OURS, THEIRS, Ensemble
-from tests.support.processes import ServerProcess, four_letter_word
+from tests.support.processes import ServerProcess, four_letter_word, wait_until
 
 REFUSES, ABSTAINS, SERVES, UNDETECTED = Outcome
 SETTINGS = {"preAllocSize": "64"}
@@ -267,6 +267,20 @@ def test_an_ensemble_starts_after_version_2_was_removed_on_all_members(zookeeper
         zookeeper.check(*REPLICAS)
     finally:
         zookeeper.kill_all()
+
+
+def test_an_emptied_observer_follows_a_leader_of_an_earlier_epoch(tmp_path: Path) -> None:
+    """A leader begins a new epoch for a voter that has accepted a later one, but not for an observer."""
+    with Ensemble([OURS] * 3, tmp_path, SETTINGS, observers=(3,)) as ensemble:
+        observer = ensemble.member(3)
+        observer.stop()
+        (observer.folder / ACCEPTED).write_text("99")
+        observer.start()
+        wait_until(lambda: "than the accepted epoch 99" in observer.process.output(), TIMEOUT, "it refuses the leader")
+        observer.stop()
+        observer.wipe()
+        observer.start()
+        observer.wait_serving()
 
 
 @pytest.mark.soak

@@ -73,7 +73,7 @@ class MemberProcess:
             data_folder=config.data_dir,
         )
         file = Watermark(env, data_disk, 0 if config.standalone else config.my_id, settings.data_folder)
-        store = Store(log_disk, data_disk, env, settings, HistoryWatermark(file, config.standalone))
+        store = Store(log_disk, data_disk, env, settings, HistoryWatermark(file, config.voter))
         initial = _initial(config.file)
         report = MemberReport(config, initial, _properties(initial, config.file))
         self.member = ZooKeeperMember(

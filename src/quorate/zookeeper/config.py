@@ -171,6 +171,11 @@ class MemberConfig:
         return count == 0 or (count == 1 and self.standalone_enabled)
 
     @property
+    def voter(self) -> bool:
+        """Whether the member votes in elections: it is neither standalone nor an observer."""
+        return not self.standalone and self.myself in self.participants
+
+    @property
     def myself(self) -> ServerSpec | None:
         """This member's line; None for a standalone member without one."""
         for server in self.servers:

@@ -47,15 +47,16 @@ def check_copy(body: bytes, found: Recovery, folder: str) -> None:
 class HistoryWatermark:
     """Follows what the store has made durable, and checks a recovered history against it.
 
-    ``incomplete`` is true from a start that found a loss until the member has taken a leader's history. A
-    ``standalone`` server has no leader to repair it: it reports the loss and goes on, as after a restored backup.
+    ``incomplete`` is true from a start that found a loss until the member has taken a leader's history. A server
+    that is no ``voter`` reports the loss and goes on with the epochs in its files: a standalone server has no leader to
+    repair it, and no quorum relies on an observer.
     """
 
-    def __init__(self, file: Watermark, standalone: bool) -> None:
+    def __init__(self, file: Watermark, voter: bool) -> None:
         self.accepted_epoch = 0
         self.incomplete = False
         self._file = file
-        self._standalone = standalone
+        self._voter = voter
         self._current_epoch = 0
         self._installed = 0
         self._ends: list[int] = []
@@ -71,7 +72,7 @@ class HistoryWatermark:
             self.incomplete, self._installed, self._ends = False, 0, []
         self._check_gaps(found, log_folder)
         self._check_end(found, log_folder)
-        if self._standalone:
+        if not self._voter:
             self.incomplete, self.accepted_epoch, self._current_epoch = False, 0, 0
         self.accepted_epoch = max(self.accepted_epoch, found.accepted_epoch)
         self._current_epoch = max(self._current_epoch, found.current_epoch)
@@ -88,7 +89,8 @@ class HistoryWatermark:
                 log_folder + FOLDER,
                 0,
                 f"transaction {min(missing):#x} is in no log and no snapshot, but {self._file.shown} shows that it was"
-                " durable: a file was deleted, truncated or replaced",
+                f" durable: a file was deleted, truncated or replaced. If {FOLDER} is a healthy member's copy,"
+                f" remove {self._file.shown}",
             )
 
     def _check_end(self, found: Recovery, log_folder: str) -> None:
@@ -106,7 +108,7 @@ class HistoryWatermark:
                 last,
                 self._current_epoch,
             )
-        if self.incomplete and not self._standalone:
+        if self.incomplete and self._voter:
             log.warning(
                 "this member's history is incomplete: it does not vote until the other members have elected a leader,"
                 " or all of them run. To accept the loss instead, stop the member and remove %s",

@@ -103,7 +103,7 @@ class Life:
             preallocate=config.preallocate, snap_count=config.snap_count, snapshot_turn=world.options["snapshot_turn"]
         )
         file = Watermark(env, world.disks[self.sid].watermark, self.sid, "")
-        store = Store(log_disk, data_disk, env, settings, HistoryWatermark(file, config.standalone))
+        store = Store(log_disk, data_disk, env, settings, HistoryWatermark(file, config.voter))
         report = MemberReport(config, "", {})
         member = ZooKeeperMember(
             env,
