@@ -116,3 +116,30 @@ def test_many_partitions_are_made_a_few_at_a_time_and_serve_at_once(monkeypatch:
     assert broker is not None
     assert len(broker.replicas.all) == 2
     assert values(fetch(client, "t", 0)["records"]) == ["b"]
+
+
+def test_a_deposed_leader_rejoins_when_the_log_starts_inside_a_batch() -> None:
+    nodes = Nodes(3)
+    nodes.serve()
+    create(Client(nodes, 1), "t", num_partitions=-1, assignments=[{"partition_index": 0, "broker_ids": [1, 2]}])
+    nodes.go(1)
+    client = Client(nodes, 1)
+    assert produce(client, "t", batch("committed"))["error_code"] == 0
+    nodes.network.block(nodes.machines[2], nodes.machines[1])
+    nodes.go(1)
+    for value in "abc":
+        assert produce(client, "t", batch(value), acks=1)["error_code"] == 0
+    nodes.kill(1)
+    nodes.network.heal()
+    nodes.until(lambda: leader_of(nodes, "t") == 2)
+    nodes.go(1)
+    client = Client(nodes, 2)
+    assert produce(client, "t", batch("x", "y", "z"))["base_offset"] == 1
+    asked = [{"name": "t", "partitions": [{"partition_index": 0, "offset": 2}]}]
+    (topic,) = client.ask(Api.DELETE_RECORDS, 2, topics=asked, timeout_ms=10_000)["topics"]
+    assert topic["partitions"][0]["low_watermark"] == 2
+    nodes.start(1)
+    nodes.until(lambda: 1 in nodes.nodes[2].metadata.image.topics["t"].partitions[0].isr)
+    nodes.stop(2)
+    nodes.go(1)
+    assert values(fetch(Client(nodes, 1), "t", 2)["records"]) == ["x", "y", "z"]

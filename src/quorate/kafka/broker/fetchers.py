@@ -402,14 +402,14 @@ def _act(replica: PartitionReplica, position: FetchPosition, row: Fetched) -> bo
         return False
     if action == Action.APPEND:
         assert not isinstance(row.records, int)
+        # first, because the leader's first batch may begin before its log start, where we have diverged records
+        own.delete_before(min(offset, own.high_watermark))
         if row.records:
             end = own.end_offset
             own.append_as_follower(row.records, position.leader_epoch)
             replica.traffic.replicated_in += len(row.records)
             if own.end_offset == end:
                 return False  # they are of a leader that was deposed, or too new: the metadata will tell
-        if offset > own.start_offset:
-            own.delete_before(offset)
     elif action == Action.TRUNCATE:
         own.truncate(offset)
     else:
