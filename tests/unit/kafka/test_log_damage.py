@@ -529,3 +529,45 @@ def test_rebuilt_indexes_of_a_compacted_log_raise_no_alarm() -> None:
     bench.start()
     bench.log("u").check_epochs(9, replicated=True)
     assert not bench.log("u").damaged
+
+
+@pytest.mark.parametrize("wrong", [1, 2, 1 << 20])
+def test_a_wrong_epoch_in_the_last_segment_costs_no_other_batch(wrong: int) -> None:
+    bench = LogBench(segment_bytes=1000)
+    log = bench.log()
+    for number in range(BATCHES):
+        log.append_as_leader(batch(size=100, keys=[b"%d" % number]), min(1 + number // 5, 3), START_MS)
+    bench.settle()
+    bench.crash()
+    at, damaged = list(batches(bytes(content(bench, log.segment.path))))[1]
+    content(bench, log.segment.path)[at + 12 : at + 16] = wrong.to_bytes(4)
+    bench.start()
+    assert set(range(BATCHES)) - set(readable(bench)) == {damaged.base_offset}
+    assert bench.log().epochs.entries() == log.epochs.entries()
+
+
+@pytest.mark.parametrize("end", ["stopped", "killed"])
+def test_an_only_replica_with_contradicting_epochs_is_served_and_still_detects_gaps(end: str) -> None:
+    bench = filled()
+    bench.log().check_epochs(1, replicated=False)
+    bench.log().append_as_leader(batch(keys=[b"%d" % (2 * BATCHES)]), 1, START_MS)
+    bench.settle()
+    END[end](bench)
+    bench.start()
+    assert (len(readable(bench)), bench.log().damaged) == (2 * BATCHES + 1, False)
+    lost = bench.log().segments[1]
+    END[end](bench)
+    bench.files.remove(lost.path)
+    bench.start()
+    assert set(range(2 * BATCHES)) - set(readable(bench)) == set(range(lost.base, lost.end))
+
+
+def test_a_log_that_was_truncated_to_nothing_is_complete_after_a_clean_stop() -> None:
+    bench = LogBench()
+    bench.log().append_as_leader(batch(), 0, START_MS)
+    bench.stop()
+    bench.start()
+    bench.truncate(bench.log(), 0)
+    bench.stop()
+    bench.start()
+    assert not bench.log().damaged

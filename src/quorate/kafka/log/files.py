@@ -55,6 +55,7 @@ class LogFiles:
         "durable_offset",
         "end_offset",
         "epochs",
+        "epochs_from",
         "expected_end",
         "flushed_at",
         "folder",
@@ -134,6 +135,8 @@ class LogFiles:
         """The log is compacted up to this offset; -1 if it never was."""
         self.written_from = 0
         """Quorate wrote the log from this offset on. Before it, Kafka's cleaner may have left gaps between segments."""
+        self.epochs_from = 0
+        """The leader epochs of batches before this offset are not verified, and later ones may be lower."""
         self.written_epoch = -1
         """The leader epoch of the last batch that was written; -1 if that is not known."""
         self.written_epoch_start = 0
@@ -316,6 +319,7 @@ class LogFiles:
                 (0, 0) if self.unresolved is None else (self.unresolved.offset, self.unresolved.end),
                 tuple(self.epochs.entries()),
                 tuple(map(summarize, self.segments)),
+                self.epochs_from,
             )
         )
 
@@ -538,11 +542,12 @@ class LogFiles:
         self.cuts += 1
         base = self.segment.base
         lowered = base < max(self.recovery_point, self.cleaned_offset) or end < max(
-            self.start_offset, self.written_from
+            self.start_offset, self.written_from, self.epochs_from
         )
         self.recovery_point = self._flush_to = min(self.recovery_point, base)
         self.cleaned_offset = min(self.cleaned_offset, base)
         self.start_offset, self.written_from = min(self.start_offset, end), min(self.written_from, end)
+        self.epochs_from = min(self.epochs_from, end)
         if not lowered:
             return []
         self.gaps_end = max(self.gaps_end, end)  # the last segment may be a compacted one now
@@ -563,7 +568,7 @@ class LogFiles:
         self._loose.append((start, self.folder))
         self.cuts += 1
         self.start_offset, self.written_epoch = start, -1
-        self.recovery_point = self._flush_to = self.written_from = 0
+        self.recovery_point = self._flush_to = self.written_from = self.epochs_from = 0
         self.cleaned_offset, self.damage, self.unresolved = -1, None, None
         return self._checkpoint_first()
 
@@ -634,7 +639,7 @@ class LogFiles:
         """Make everything durable, and the indexes whole, so that the next start has nothing to recover."""
         self.closing = True
         self.cancel_truncation()
-        if not self.touched or not self.end_offset:
+        if not self.touched or not (self.end_offset or self.cuts):
             yield self.manifest.saved
             return  # a log that never had a record has nothing to lose
         yield self.volume.submit(*self.segment.finish(), *self.snapshot(self.end_offset))

@@ -93,7 +93,9 @@ def load(
     evidence = volume.disk.read(f"{folder}/{WRITTEN_EPOCH}") if WRITTEN_EPOCH in names else b""
     written_epoch, epoch_start, gaps_end = unpack_evidence(evidence) or (-1, 0, _NOWHERE)
     dense_from = max(gaps_end, manifest.written_from, manifest.cleaned_offset, known.cleaned, known.recovery_point)
-    recovery = Recovery(volume, segments, snapshots, epochs, synced, manifest.written_from, dense_from)
+    recovery = Recovery(
+        volume, segments, snapshots, epochs, synced, manifest.written_from, dense_from, manifest.epochs_from
+    )
     if trusted < len(segments):
         yield from recovery.run(trusted)
     elif segments and (snapshots or stored):  # Kafka writes no snapshot for a log without producers
@@ -141,6 +143,7 @@ def load(
     loaded.written_epoch, loaded.written_epoch_start = written_epoch, epoch_start
     loaded.gaps_end = end if gaps_end == _NOWHERE else gaps_end
     loaded.written_from = min(manifest.written_from, end)
+    loaded.epochs_from = min(manifest.epochs_from, end)
     loaded.cleaned_offset = min(manifest.cleaned_offset, segments[-1].base)
     loaded.touched = trusted < len(segments) or bool(operations) or stored is None or not epochs.saved
     _report(loaded, manifest, known, recovery)

@@ -46,6 +46,8 @@ class Manifest(NamedTuple):
     epochs: tuple[tuple[int, int], ...] = ()
     """Leader epochs, each with its first offset."""
     segments: tuple[Summary, ...] = ()
+    epochs_from: int = 0
+    """The leader epochs of batches before this offset are not verified, and later ones may be lower."""
 
 
 def summarize(segment: Segment) -> Summary:

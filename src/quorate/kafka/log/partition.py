@@ -348,7 +348,8 @@ class PartitionLog(LogFiles):
             reason = f"a batch has leader epoch {epoch}, which contradicts the last epoch written, {highest}"
             self.report(Damage(self.segments[self.segment_of(offset)].path, 0, offset, self.end_offset, reason))
         else:
-            self.written_from, self.touched = self.end_offset, True
+            self.epochs_from = self.end_offset
+            self.save_manifest()
 
     def refill(self, leader_epoch: int) -> None:
         """The leader's copy of our next batch is damaged: take it from the files that ``repair`` has set aside.

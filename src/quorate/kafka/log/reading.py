@@ -136,7 +136,7 @@ def verified(log: LogFiles, offset: int, max_bytes: int, below: int, at_least_on
 def scan_of(log: LogFiles, segment: Segment) -> Scan:
     """A scan from the beginning of one of the log's segments, which checks batches against all that the log knows."""
     scan = Scan(log.volume, segment, limit=log.following(segment))
-    scan.epochs, scan.written_from = log.epochs, log.written_from
+    scan.epochs, scan.written_from = log.epochs, max(log.written_from, log.epochs_from)
     return scan
 
 

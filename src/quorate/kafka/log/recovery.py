@@ -30,7 +30,7 @@ class Recovery:
 
     ``synced``: the data before this offset were durable, so no crash explains a fault in them. ``written_from``: from
     this offset on, a gap between two segments means lost records. ``dense_from``: from this offset on, each batch
-    must begin where the one before it ends.
+    must begin where the one before it ends. ``epochs_from``: up to this offset, leader epochs may decrease.
     """
 
     def __init__(
@@ -42,6 +42,7 @@ class Recovery:
         synced: int,
         written_from: int,
         dense_from: int,
+        epochs_from: int,
     ) -> None:
         self._volume = volume
         self._segments = segments
@@ -50,6 +51,9 @@ class Recovery:
         self._synced = synced
         self._written_from = written_from
         self._dense_from = dense_from
+        self._epochs_from = epochs_from
+        self._epoch_is_new = False
+        """Whether only the batch that was read last has the latest epoch."""
         self.producers = ProducerStates()
         self.operations: list[Operation] = []
         """The changes to the files, for the caller to submit."""
@@ -153,17 +157,19 @@ class Recovery:
 
     def _note_epoch(self, scan: Scan, batch: Batch) -> None:
         epochs, epoch = self._epochs, batch.leader_epoch
-        if epoch > epochs.latest:
+        was_new, self._epoch_is_new = self._epoch_is_new, epoch > epochs.latest
+        if epoch in (epochs.latest, -1):
+            return
+        if epoch > epochs.latest or (epoch >= 0 and batch.base_offset <= self._epochs_from):
             epochs.assign(epoch, batch.base_offset if epochs.latest >= 0 else scan.following)
-        elif epoch not in (epochs.latest, -1):
-            # the CRC does not cover the epoch: either this batch has a wrong one, or the batch that began the latest
-            start = epochs.latest_start if epochs.latest >= 0 else batch.base_offset
-            earlier = epoch >= max(epochs.epoch_of(start - 1), 0)
-            reason = f"leader epoch {epoch} follows epoch {epochs.latest}"
-            offset = start if earlier else batch.base_offset
-            self.damages.append(Damage(scan.path, scan.position, offset, batch.next_offset, reason))
-            if earlier:
-                epochs.assign(epoch, batch.base_offset)
+            return
+        # the CRC does not cover the epoch: either this batch has a wrong one, or the only batch of the latest
+        offset, reason = batch.base_offset, f"leader epoch {epoch} follows epoch {epochs.latest}"
+        if was_new and epoch >= max(epochs.epoch_of(epochs.latest_start - 1), 0):
+            offset = epochs.latest_start
+            epochs.cut_end(offset)
+            epochs.assign(epoch, offset)
+        self.damages.append(Damage(scan.path, scan.position, offset, batch.next_offset, reason))
 
     def _invalid(self, damage: Damage, scan: Scan, last: bool) -> Generator[Step, Any, bool]:
         """Handle an invalid batch; ``scan`` is at the next valid one. Returns whether recovery continues."""
