@@ -571,3 +571,18 @@ def test_a_log_that_was_truncated_to_nothing_is_complete_after_a_clean_stop() ->
     bench.stop()
     bench.start()
     assert not bench.log().damaged
+
+
+@pytest.mark.parametrize("policy", ["delete", "compact"])
+def test_files_that_await_deletion_do_not_excuse_a_missing_first_segment(policy: str) -> None:
+    """As a higher start offset, the loss would spread to the healthy replicas."""
+    bench = filled(cleanup_policy=policy)
+    log = bench.log()
+    if policy == "delete":
+        log.delete_before(log.segments[1].base)
+    bench.settle(30_000)
+    assert [name for name in bench.files.list("t-0") if names.base_of(name) == 0 and name.endswith(names.DELETED)]
+    bench.stop() if policy == "compact" else bench.crash()
+    bench.files.remove(log.segments[0].path)
+    bench.start()
+    assert (bench.log().start_offset, bench.log().damaged) == (log.start_offset, True)

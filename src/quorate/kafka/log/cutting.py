@@ -10,7 +10,7 @@ from quorate.kafka.log.aborted import ENTRY_SIZE, count_before
 from quorate.kafka.log.damage import Damage, DamageError, SetAside
 from quorate.kafka.log.epochs import LeaderEpochs
 from quorate.kafka.log.files import LogFiles
-from quorate.kafka.log.names import ABORTED, DELETED, INDEX, SNAPSHOT, TIME_INDEX, damaged_path, path_of
+from quorate.kafka.log.names import ABORTED, INDEX, REPLACED, SNAPSHOT, TIME_INDEX, damaged_path, path_of
 from quorate.kafka.log.producers import ProducerStates
 from quorate.kafka.log.reading import read_aborted, seek, steady
 from quorate.kafka.log.scanning import reopen, restore_producers
@@ -174,7 +174,7 @@ def truncate_fully(log: LogFiles, start: int) -> None:
     _submit(log, before + operations)
 
 
-def remove(log: LogFiles, segments: Iterable[Segment]) -> list[Operation]:
+def remove(log: LogFiles, segments: Iterable[Segment], ending: str = REPLACED) -> list[Operation]:
     """Take segments out of the log, and their files away in this order. Who reads such a file may go on for ``file.delete.delay.ms``."""
     operations: list[Operation] = []
     gone: list[str] = []
@@ -182,11 +182,11 @@ def remove(log: LogFiles, segments: Iterable[Segment]) -> list[Operation]:
     snapshots = set(log.snapshots)
     for segment in segments:
         if log.volume.disk.exists(segment.path):
-            operations.append(Rename(segment.path, segment.path + DELETED))
+            operations.append(Rename(segment.path, segment.path + ending))
         else:
             operations.append(Remove(segment.path))  # it is lost, or its creation is still queued
         operations += [Remove(path_of(log.folder, segment.base, suffix)) for suffix in (INDEX, TIME_INDEX, ABORTED)]
-        gone.append(segment.path + DELETED)
+        gone.append(segment.path + ending)
         if segment.base in snapshots:
             snapshots.remove(segment.base)
             operations.append(Remove(path_of(log.folder, segment.base, SNAPSHOT)))

@@ -165,7 +165,9 @@ def _start_offset(
     if not bases:
         return manifest.start_offset
     start = max(manifest.start_offset, known.start_offset if known.start_offset <= bases[0] else 0)
-    first = manifest.segments[0].base if manifest.segments else _NOWHERE
+    listed = [summary.base for summary in manifest.segments]
+    first = max([base for base in listed if base <= start], default=min(listed, default=_NOWHERE))
+    # retention had passed the start offset, and the crash came before the manifest was saved
     deleted = any(first <= base < bases[0] for base in _bases(names, LOG + DELETED))
     if max(start, first) < bases[0] and not deleted:
         bases.insert(0, max(start, first))

@@ -12,6 +12,8 @@ SEGMENT_FILES: Final = (LOG, INDEX, TIME_INDEX, ABORTED)
 
 DELETED: Final = ".deleted"
 """To be removed: nothing needs the file any more, but for who reads it just now."""
+REPLACED: Final = ".old" + DELETED
+"""As ``DELETED``, for a segment that was compacted or truncated. Only retention leaves ``.log.deleted``."""
 CLEANED: Final = ".cleaned"
 """Written by a compaction that has not ended."""
 SWAP: Final = ".swap"

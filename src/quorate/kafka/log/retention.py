@@ -4,6 +4,7 @@ from collections.abc import Callable
 from logging import getLogger
 
 from quorate.kafka.log.cutting import remove
+from quorate.kafka.log.names import DELETED
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.segment import Segment
 
@@ -49,5 +50,5 @@ def _delete(partition: PartitionLog, wanted: Callable[[Segment, int], bool]) -> 
         partition.roll(partition.end_offset)
     log.info("%s: %d segments are deleted, from offset %d on", partition.folder, len(gone), gone[0].base)
     start = partition.segments[len(gone)].base
-    partition.volume.disk.submit(remove(partition, gone), partition.volume.check)
+    partition.volume.disk.submit(remove(partition, gone, DELETED), partition.volume.check)
     partition.raise_start(start)
