@@ -15,7 +15,9 @@ from hypothesis import HealthCheck, settings
 from tests.support.soaking import BUDGET
 
 # how long an example takes says more of the machine than of the code
-settings.register_profile("quorate", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile(
+    "quorate", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=BUDGET is None
+)
 settings.load_profile("quorate")
 
 

@@ -46,7 +46,7 @@ ROUND_SECONDS = 5.0
 """About as long as a failure takes."""
 KIND = os.environ.get("QUORATE_TEST_KIND", OURS)
 KINDS = (KIND.split(",") * 3)[:3]
-SEED = int(os.environ.get("QUORATE_CHAOS_SEED") or random.randrange(1 << 32))
+SEED = soaking.seed("QUORATE_CHAOS_SEED")
 SETTINGS = {"tickTime": "200", "initLimit": "50", "syncLimit": "5"}
 PATIENCE = 60.0
 NEVER_LOGGED = ("Traceback (most recent call last)", "a bug of ours", "Digests are not matching")

@@ -179,7 +179,7 @@ def move(scene: Scene, folder: Path) -> None:
 @pytest.mark.chaos
 @pytest.mark.timeout(3600)
 def test_faults_in_any_order(scene: Scene, report: list[str]) -> None:
-    seed = random.randrange(1 << 32)
+    seed = soaking.seed("QUORATE_CHAOS_SEED")
     stream = random.Random(seed)
     deadline = time.monotonic() + soaking.seconds(SECONDS)
     done = []

@@ -38,7 +38,7 @@ from quorate.verification import checkers
 ROUNDS = int(os.environ.get("QUORATE_CHAOS_ROUNDS", "10"))
 ROUND_SECONDS = 5.0
 """About as long as a failure takes."""
-SEED = int(os.environ.get("QUORATE_CHAOS_SEED") or random.randrange(1 << 32))
+SEED = soaking.seed("QUORATE_CHAOS_SEED")
 PATIENCE = 60.0
 CALM = 200
 """Writes to be acknowledged between one failure and the next, and while one lasts."""

@@ -18,7 +18,7 @@ from tests.support.namespaces import network_or_skip
 from tests.support.redis import MASTER_NAME, OURS, REDIS, Fleet, Node, why_no
 
 SECONDS = float(os.environ.get("QUORATE_CHAOS_SECONDS", "25"))
-SEED = int(os.environ.get("QUORATE_CHAOS_SEED", "0")) or random.randrange(1, 1 << 32)
+SEED = soaking.seed("QUORATE_CHAOS_SEED")
 KIND = os.environ.get("QUORATE_TEST_SENTINEL", STRICT)
 DURABLE = {"appendonly": "yes", "appendfsync": "no"}
 

@@ -30,7 +30,7 @@ from quorate.verification import list_append
 from quorate.verification.history import History, Operation
 
 SECONDS = float(os.environ.get("QUORATE_CHAOS_SECONDS", "15"))
-SEED = int(os.environ.get("QUORATE_CHAOS_SEED") or random.randrange(1 << 32))
+SEED = soaking.seed("QUORATE_CHAOS_SEED")
 PROCESSES = 3
 TASKS = 3
 PATIENCE = 240.0

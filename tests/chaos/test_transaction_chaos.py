@@ -29,7 +29,7 @@ from quorate.transactions.recovery import SweepReport
 
 ROOT = Path(__file__).parents[2]
 SECONDS = float(os.environ.get("QUORATE_CHAOS_SECONDS", "12"))
-SEED = int(os.environ.get("QUORATE_CHAOS_SEED") or random.randrange(1 << 32))
+SEED = soaking.seed("QUORATE_CHAOS_SEED")
 PROCESSES = 4
 THREADS = 4
 PATIENCE = 240.0

@@ -5,7 +5,6 @@ The leader gives up when it has not reached the store for its TTL. It asks for s
 
 import json
 import random
-import secrets
 import sys
 import time
 import urllib.request
@@ -83,7 +82,7 @@ def test_a_leader_that_is_cut_off_stops_before_another_one_begins(tmp_path: Path
 @pytest.mark.parametrize("kind", ["ours", "beside", "consul"])
 def test_leaders_are_cut_off_again_and_again(kind: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """``beside``: each PostgreSQL has a member of the store on its own machine and uses that one, which is cut off with it, leader or not."""
-    seed = secrets.randbelow(1 << 32)
+    seed = soaking.seed("QUORATE_CHAOS_SEED")
     stream = random.Random(seed)
 
     def tell(text: str) -> None:

@@ -16,7 +16,6 @@ def check(machine: Callable[[], RuleBasedStateMachine], examples: int, shrink: b
     chosen = settings(
         max_examples=examples,
         stateful_step_count=25,
-        derandomize=soaking.BUDGET is None,
         database=None,
         phases=[Phase.generate, Phase.shrink] if shrink else [Phase.generate],
         report_multiple_bugs=False,

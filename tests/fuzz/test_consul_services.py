@@ -2,21 +2,20 @@
 
 import http.client
 import json
-import os
 import random
-import secrets
 from collections.abc import Iterator
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 import dns.message
 import pytest
+from tests.support import soaking
 from tests.support.registrynodes import RegistryNodes
 
 from quorate.registry.consul.nameserver import NameServer
 from quorate.registry.consul.questions import question
 
-SEED = int(os.environ.get("QUORATE_FUZZ_SEED") or secrets.randbits(32))
+SEED = soaking.seed("QUORATE_FUZZ_SEED")
 ODD: list[Any] = [None, True, 0, -1, 1 << 70, 1.5, "", "x", "10s", "\x00\ud800é", "a/b c", [], ["x"], [None], {}, {"a": "b"}, {"a": {}}, [{}], "127.0.0.1", "::1", "passing"]  # fmt: skip
 CHECK = {"CheckID": "c", "Name": "n", "Status": "passing", "TTL": "900s", "Notes": "", "HTTP": "", "Header": {}, "Interval": "", "DeregisterCriticalServiceAfter": "90m"}  # fmt: skip
 SERVICE = {"ID": "s", "Name": "fuzz", "Tags": ["a"], "Port": 1, "Address": "", "Meta": {}, "Weights": {"Passing": 1, "Warning": 1}, "TaggedAddresses": {"lan": {"Address": "a", "Port": 1}}, "Proxy": {}, "Connect": {}, "Kind": "", "Ports": [], "Locality": {}, "AI": {}, "EnableTagOverride": False, "Check": CHECK, "Checks": [CHECK]}  # fmt: skip
@@ -62,8 +61,10 @@ def test_no_body_harms_what_others_read(connection: http.client.HTTPConnection) 
             names = json.loads(ask(connection, "GET", "catalog/services")[1])
             for read in [*READS, *[f"{kind}/service/{quote(name)}" for name in names if name for kind in ("health", "catalog")]]:  # fmt: skip
                 status, text = ask(connection, "GET", read)
-                assert status == 200, (SEED, path, body, read, text)
-                json.loads(text)
+                # Consul, too, refuses a path with a control character, although it registers such a name
+                assert status == (200 if unquote(read).isprintable() else 400), (SEED, path, body, read, text)
+                if status == 200:
+                    json.loads(text)
 
 
 class _Nobody:

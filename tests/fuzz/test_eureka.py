@@ -2,17 +2,16 @@
 
 import http.client
 import json
-import os
 import random
-import secrets
 from collections.abc import Iterator
 from xml.etree import ElementTree
 
 import pytest
 from tests.fuzz.test_consul_services import spoilt
+from tests.support import soaking
 from tests.support.registrynodes import RegistryNodes
 
-SEED = int(os.environ.get("QUORATE_FUZZ_SEED") or secrets.randbits(32))
+SEED = soaking.seed("QUORATE_FUZZ_SEED")
 CENTER = {"@class": "com.netflix.appinfo.AmazonInfo", "name": "Amazon", "metadata": {"instance-id": "i"}}
 LEASE = {"renewalIntervalInSecs": 30, "durationInSecs": 90, "registrationTimestamp": 0}
 INSTANCE = {"instanceId": "i", "hostName": "h", "app": "FUZZ", "ipAddr": "1.1.1.1", "sid": "na", "status": "UP", "overriddenstatus": "UNKNOWN", "port": {"$": 80, "@enabled": "true"}, "securePort": {"$": 443, "@enabled": "false"}, "countryId": 1, "dataCenterInfo": CENTER, "leaseInfo": LEASE, "metadata": {"a": "b", "c d": "<"}, "homePageUrl": "http://h/", "vipAddress": "v", "lastDirtyTimestamp": "1", "asgName": "g"}  # fmt: skip

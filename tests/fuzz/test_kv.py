@@ -4,10 +4,8 @@ import asyncio
 import contextlib
 import http.client
 import json
-import os
 import random
 import re
-import secrets
 import socket
 import struct
 import sys
@@ -18,6 +16,7 @@ from pathlib import Path
 import pytest
 from tests.fuzz.commands import command
 from tests.fuzz.conftest import MEBIBYTE
+from tests.support import soaking
 from tests.support.kvcluster import KEY, PATIENCE, KvCluster, prove
 from tests.support.processes import wait_until
 
@@ -28,7 +27,7 @@ from quorate.kv.machine import Machine
 from quorate.kv.results import Result, unpack_result
 from quorate.kv.snapshot import Restorer, snapshot
 
-SEED = int(os.environ.get("QUORATE_FUZZ_SEED") or secrets.randbits(32))
+SEED = soaking.seed("QUORATE_FUZZ_SEED")
 BIG = random.Random(1).randbytes(500_000)
 READS = 2000
 GROWTH = 64 * MEBIBYTE

@@ -7,7 +7,6 @@ An input is what one connection says, or one datagram. ``make test`` sends a sli
 import contextlib
 import http.client
 import os
-import secrets
 import socket
 import sys
 import time
@@ -38,7 +37,7 @@ from quorate.sentinel.resp import command as resp
 from quorate.testing import Cluster
 from quorate.zookeeper.constants import Op
 
-SEED = int(os.environ.get("QUORATE_FUZZ_SEED") or secrets.randbits(32))
+SEED = soaking.seed("QUORATE_FUZZ_SEED")
 INPUTS = int(os.environ.get("QUORATE_FUZZ_INPUTS") or soaking.count(2000, hourly=1_000_000))
 CHECKS = 3 if INPUTS < 10_000 else 10
 """So often everything is looked at."""

@@ -8,10 +8,8 @@ import base64
 import contextlib
 import http.client
 import json
-import os
 import random
 import re
-import secrets
 import sys
 import time
 import urllib.parse
@@ -20,6 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
+from tests.support import soaking
 from tests.support.consul import SESSION_TTL_MIN, Consul, why_no_consul
 from tests.support.kvcluster import KvCluster
 
@@ -378,7 +377,7 @@ def test_answers_are_those_of_consul(name: str, addresses: tuple[str, str]) -> N
 
 
 def test_drawn_requests(addresses: tuple[str, str], capsys: pytest.CaptureFixture[str]) -> None:
-    seed = int(os.environ.get("QUORATE_SEED") or secrets.randbelow(1 << 32))
+    seed = soaking.seed("QUORATE_SEED")
     with capsys.disabled():
         sys.stdout.write(f"\nrequests to Consul and to us, seed {seed}")
     stream = random.Random(seed)

@@ -7,7 +7,6 @@ on purpose is listed in DIFFERENT, each with its reason.
 
 import contextlib
 import re
-import secrets
 import socket
 import sys
 from collections.abc import Iterator
@@ -16,6 +15,7 @@ from random import Random
 
 import pytest
 from tests.fuzz.sentinelrequests import request
+from tests.support import soaking
 from tests.support.processes import ROOT, ServerProcess, free_ports, wait_until
 
 from quorate.sentinel import quoting
@@ -176,7 +176,7 @@ def comparable(words: list[bytes]) -> bool:
 
 @pytest.mark.parametrize("protocol", ["2", "3"])
 def test_drawn_requests_get_the_same_bytes(sentinels: tuple[int, int], protocol: str) -> None:
-    random = Random(seed := secrets.randbits(32))
+    random = Random(seed := soaking.seed())
     ours, theirs = map(Talk, sentinels)
     for talk in (ours, theirs):
         talk.ask(command("hello", protocol))

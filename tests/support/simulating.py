@@ -1,14 +1,15 @@
-"""What the tests of all simulations have in common: many seeds on all CPUs, fresh ones for as long as a budget lasts, and runs that once found a bug.
+"""What the tests of all simulations have in common: many seeds on all CPUs, further ones for as long as a budget lasts, and runs that once found a bug.
 
 A failing seed is named; ``quorate simulate PROTOCOL --seed N --trace out.html`` runs it again and draws it. QUORATE_SEEDS=A..B names the fresh seeds.
 """
 
 import json
 import os
-import secrets
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
+
+from tests.support import soaking
 
 from quorate.cli.simulate import parse_seeds
 from quorate.simulation.batch import Batch, RunSummary, Totals
@@ -33,11 +34,11 @@ def passed(protocol: str, seeds: Iterable[int], time_budget: float = 0.0) -> Tot
 
 
 def fresh(protocol: str, seconds: float) -> str:
-    """Seeds that were never run, or those of QUORATE_SEEDS. Returns what was run, in a line."""
+    """Run consecutive seeds from ``soaking.seed()`` on, or those of QUORATE_SEEDS. Returns what was run, in a line."""
     given = os.environ.get("QUORATE_SEEDS")
     if given:
         return f"{protocol}: {passed(protocol, parse_seeds(given)[0]).seeds:,} seeds, {given}"
-    first = secrets.randbelow(_FRESH_SPAN)
+    first = soaking.seed()
     totals = passed(protocol, range(first, first + _FRESH_SPAN), seconds)
     assert totals.seeds, f"not one seed from {first} on in {seconds:g} s"
     struck = sum(often for name, (often, _) in totals.probes.items() if name.startswith("fault: "))

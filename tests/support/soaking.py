@@ -7,6 +7,7 @@ A test that must reach a count may need more than its part. It is marked ``chaos
 
 import os
 import random
+import secrets
 import time
 
 import pytest
@@ -15,6 +16,8 @@ LEAST = 10.0
 """Seconds for a test that begins when all is spent."""
 ENDING = 1800
 """Seconds that a test may need beyond its share, to judge what it saw."""
+FIXED_SEED = 1_000_000
+"""The seed of ``make test``. It lies beyond the seed ranges that the simulation tests list."""
 
 
 class Budget:
@@ -47,6 +50,13 @@ class Budget:
 
 BUDGET = Budget(60 * float(os.environ["QUORATE_SOAK_MINUTES"])) if "QUORATE_SOAK_MINUTES" in os.environ else None
 """None in ``make test``, which has a slice of each."""
+
+
+def seed(variable: str = "QUORATE_SEED") -> int:
+    """The seed in the environment variable, if set; otherwise a random one in ``make soak`` and a fixed one in ``make test``."""
+    if given := os.environ.get(variable):
+        return int(given)
+    return FIXED_SEED if BUDGET is None else secrets.randbits(32)
 
 
 def seconds(usual: float) -> float:

@@ -1,7 +1,7 @@
 """Validation of the records in a producer's batch. tests/originals/test_kafka.py compares the codes with Apache's."""
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 from tests.support.kafkanodes import Client
 from tests.support.logs import START_MS, all_records, whole_batches
@@ -79,7 +79,6 @@ HEADERS = st.lists(st.tuples(st.sampled_from(["", "a", "\udcff", "n" * 70]), FIE
 RECORDS = st.lists(st.builds(Record, FIELD, FIELD, st.integers(START_MS - 20_000, START_MS), HEADERS), min_size=1)
 
 
-@settings(derandomize=True, deadline=None)
 @given(RECORDS, st.sampled_from(CODECS))
 def test_valid_batches_are_stored_unchanged(records: list[Record], codec: int) -> None:
     data = build(records, attributes=codec)

@@ -4,6 +4,7 @@ import random
 import re
 
 import pytest
+from tests.support import soaking
 
 from quorate.consul.answers import Refusal
 from quorate.registry.consul.filters import DEPTH_MAX, LENGTH_MAX, compiled
@@ -49,7 +50,7 @@ def test_what_is_no_expression_is_refused(expression: str) -> None:
 
 
 def test_any_text_is_an_expression_or_refused() -> None:
-    seed = random.randrange(1 << 32)
+    seed = soaking.seed()
     draw = random.Random(seed)
     words = ["Service.ID", "Checks", "==", "!=", "in", "not", "is", "empty", "and", "or", "(", ")", "matches", '"a"', "`", "[", "1", " "]  # fmt: skip
     for _ in range(3000):
@@ -80,7 +81,7 @@ def drawn_pattern(draw: random.Random, depth: int = 0) -> str:
 
 
 def test_patterns_find_what_pythons_find() -> None:
-    seed = random.randrange(1 << 32)
+    seed = soaking.seed()
     draw = random.Random(seed)
     for _ in range(3000):
         pattern, text = drawn_pattern(draw), "".join(draw.choice("abc") for _ in range(draw.randrange(6)))
