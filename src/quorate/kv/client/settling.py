@@ -15,6 +15,12 @@ from quorate.kv.results import Locker, Result
 if TYPE_CHECKING:
     from quorate.kv.client.aio import Client
 
+_ANSWER_SECONDS = 0.5
+"""The end of a call's time, at most a quarter of it, in which a write to a locked key is not sent again.
+
+An attempt that the deadline cuts short would turn ``Locked`` (not done) into ``DeadlineExceeded`` (may be done).
+"""
+
 
 class Settler:
     def __init__(self, client: "Client") -> None:
@@ -40,7 +46,7 @@ class Settler:
     ) -> Result:
         """LOCKED if the time was up before all that was in the way was finished."""
         left = max(deadline - asyncio.get_running_loop().time(), 0.0)
-        work = resolving.carried_out(kind, body, group, left, mine, first)
+        work = resolving.carried_out(kind, body, group, left - min(left / 4, _ANSWER_SECONDS), mine, first)
         return await self.run(what, work, [] if first is None else first.lockers, deadline, seconds)
 
     async def run(

@@ -1,0 +1,45 @@
+"""A client's write to a locked key, on a loop with virtual time."""
+
+import asyncio
+from typing import cast
+
+import pytest
+from tests.unit.kv.test_keeping import run
+
+from quorate.kv import commands
+from quorate.kv.client.aio import Client
+from quorate.kv.client.errors import DeadlineExceeded
+from quorate.kv.client.settling import Settler
+from quorate.kv.results import Locker, Result
+
+LATENCY_S = 0.1
+
+
+class LockedStore:
+    """Answers every write with LOCKED after LATENCY_S. The transaction in the way is never decided."""
+
+    async def settle(self, group: int, id_: bytes, deadline: float, seconds: float) -> bool:
+        return False
+
+    async def submit(self, what: str, group: int, kind: int, body: bytes, deadline: float, seconds: float) -> Result:
+        await asyncio.sleep(LATENCY_S)
+        if asyncio.get_running_loop().time() > deadline:
+            raise DeadlineExceeded(what, seconds, maybe_done=True)
+        result = Result(commands.LOCKED, 1)
+        result.lockers = [Locker(b"transaction/store", b"", 0)]
+        return result
+
+
+def test_no_attempt_begins_too_late_to_be_answered(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The caller learns that the key is locked and the write not done, rather than that it may be done."""
+
+    async def work() -> None:
+        loop = asyncio.get_running_loop()
+        monkeypatch.setattr("quorate.kv.client.settling.time", loop)
+        settler = Settler(cast(Client, LockedStore()))
+        for hundredths in range(100, 200):
+            seconds = hundredths / 100
+            result = await settler.carry_out("put", 1, commands.COMMIT, b"", loop.time() + seconds, seconds)
+            assert result.status == commands.LOCKED
+
+    run(work())
