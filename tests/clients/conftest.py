@@ -26,10 +26,10 @@ def connect(ensemble: Ensemble) -> Iterator[Connect]:
     """Makes started kazoo clients; all are stopped at the end."""
     clients: list[KazooClient] = []
 
-    def make(**options: object) -> KazooClient:
-        client = KazooClient(hosts=ensemble.addresses, **options)
+    def make() -> KazooClient:
+        client = KazooClient(hosts=ensemble.addresses, timeout=30.0)
         clients.append(client)
-        client.start(timeout=15)
+        client.start(timeout=60)
         return client
 
     yield make

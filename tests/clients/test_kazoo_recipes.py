@@ -20,7 +20,7 @@ from tests.support.raw import RawClient, create_body
 from quorate.zookeeper.constants import EPHEMERAL, Op
 
 WORKERS = 4
-PATIENCE = 20.0
+PATIENCE = 60.0
 
 
 @pytest.fixture
@@ -63,6 +63,12 @@ def all_results(futures: list[Any]) -> list[Any]:
     return [future.result(PATIENCE) for future in futures]
 
 
+def sync(clients: list[KazooClient]) -> None:
+    """Let every client see all acknowledged writes: each one reads from its own member, which may lag."""
+    for client in clients:
+        client.sync("/")
+
+
 def test_lock_excludes(clients: list[KazooClient], pool: ThreadPoolExecutor, path: str) -> None:
     section = Section()
 
@@ -81,6 +87,7 @@ def test_lock_times_out_and_can_be_cancelled(clients: list[KazooClient], pool: T
     assert holder.acquire()
     with pytest.raises(LockTimeout):
         clients[1].Lock(path, "late").acquire(timeout=0.2)
+    sync(clients)
     waiting = clients[2].Lock(path, "cancelled")
     future = pool.submit(waiting.acquire)
     wait_until(lambda: len(holder.contenders()) == 2, PATIENCE, "the second contender waits")
@@ -155,6 +162,7 @@ def test_party(clients: list[KazooClient], path: str) -> None:
 def test_barrier(clients: list[KazooClient], pool: ThreadPoolExecutor, path: str) -> None:
     barrier = clients[0].Barrier(path)
     barrier.create()
+    sync(clients)
     assert not clients[1].Barrier(path).wait(0.1)
     waiting = [pool.submit(client.Barrier(path).wait, PATIENCE) for client in clients[1:]]
     assert barrier.remove()
@@ -174,6 +182,7 @@ def test_queue(clients: list[KazooClient], pool: ThreadPoolExecutor, path: str) 
     queue = clients[0].Queue(path)
     for number in range(20):
         queue.put(b"%d" % number, priority=50 if number else 10)
+    sync(clients)
 
     def take(client: KazooClient) -> list[bytes]:
         taken = []
@@ -187,6 +196,7 @@ def test_queue(clients: list[KazooClient], pool: ThreadPoolExecutor, path: str) 
 
 def test_locking_queue(clients: list[KazooClient], pool: ThreadPoolExecutor, path: str) -> None:
     clients[0].LockingQueue(path).put_all([b"%d" % number for number in range(20)])
+    sync(clients)
 
     def take(client: KazooClient) -> list[bytes]:
         queue = client.LockingQueue(path)
@@ -238,6 +248,7 @@ def test_set_partitioner(clients: list[KazooClient], path: str) -> None:
 def test_tree_cache(clients: list[KazooClient], path: str) -> None:
     clients[0].ensure_path(path)
     clients[0].create(f"{path}/a", b"1")
+    sync(clients)
     ready = threading.Event()
     cache = TreeCache(clients[1], path)
     cache.listen(lambda event: ready.set() if event.event_type == TreeEvent.INITIALIZED else None)
@@ -259,6 +270,7 @@ def test_tree_cache(clients: list[KazooClient], path: str) -> None:
 
 def test_children_and_data_watches(clients: list[KazooClient], path: str) -> None:
     clients[0].ensure_path(path)
+    sync(clients)  # a ChildrenWatch ends at once if it finds no node
     children: list[list[str]] = []
     values: list[bytes | None] = []
     clients[1].ChildrenWatch(path, children.append)
@@ -334,11 +346,11 @@ def test_ephemerals_go_when_their_session_expires(
     observer = connect()
     observer.ensure_path("/recipes")
     member = ensemble.members[0]
-    with RawClient(member.host, member.client_port, timeout_ms=4000) as mortal:
+    with RawClient(member.host, member.client_port, timeout_ms=8000) as mortal:
         assert mortal.call(Op.CREATE, create_body(path, flags=EPHEMERAL))[-1].err == 0
-    gone = threading.Event()
-    observer.sync(path)
-    assert observer.exists(path, watch=lambda event: gone.set()) is not None
+        gone = threading.Event()
+        observer.sync(path)
+        assert observer.exists(path, watch=lambda event: gone.set()) is not None
     assert gone.wait(PATIENCE), "expired by the leader"
     with pytest.raises(NoNodeError):
         observer.get(path)

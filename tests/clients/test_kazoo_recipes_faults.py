@@ -105,7 +105,7 @@ def party(scene: Scene) -> None:
     scene.ready.release()
     assert scene.lost.wait(PATIENCE)
     members[2].join()
-    scene.clients[0].retry(scene.clients[0].sync, "/party")
+    members[0].client.retry(members[0].client.sync, "/party")
     assert sorted(members[0]) == ["member-0", "member-1", "member-2"]
 
 

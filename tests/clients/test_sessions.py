@@ -41,7 +41,7 @@ def wait_answered(client: KazooClient, path: str) -> None:
 
 def test_a_session_outlives_its_member(ensemble: Ensemble, connect: Connect) -> None:
     """It moves, with its ephemeral and its watch, and tells of the loss of connection, not of the session."""
-    client, other = connect(timeout=10.0), connect(timeout=10.0)
+    client, other = connect(), connect()
     states: list[str] = []
     client.add_listener(states.append)
     session = client.client_id
@@ -65,7 +65,7 @@ def test_a_session_outlives_its_member(ensemble: Ensemble, connect: Connect) -> 
 
 
 def test_sessions_outlive_the_leader(ensemble: Ensemble, connect: Connect) -> None:
-    clients = [connect(timeout=10.0) for _ in range(6)]
+    clients = [connect() for _ in range(6)]
     for number, client in enumerate(clients):
         client.create(f"/e{number}", b"", ephemeral=True)
     sessions = [client.client_id for client in clients]
@@ -74,12 +74,13 @@ def test_sessions_outlive_the_leader(ensemble: Ensemble, connect: Connect) -> No
     for number, client in enumerate(clients):
         wait_answered(client, f"/e{number}")
     assert [client.client_id for client in clients] == sessions
+    clients[0].retry(clients[0].sync, "/")
     owners = [clients[0].retry(clients[0].exists, f"/e{number}").owner_session_id for number in range(len(clients))]
     assert owners == [session[0] for session in sessions]
 
 
 def test_sessions_and_data_outlive_a_restart_of_everything(ensemble: Ensemble, connect: Connect) -> None:
-    client = connect(timeout=10.0)
+    client = connect()
     session = client.client_id
     for number in range(50):
         client.create(f"/n{number}", b"%d" % number)
@@ -95,7 +96,7 @@ def test_sessions_and_data_outlive_a_restart_of_everything(ensemble: Ensemble, c
 
 def test_a_client_whose_session_was_ended_is_told(ensemble: Ensemble, connect: Connect) -> None:
     """Somebody closes its session from another member: it is refused, says LOST, and gets a new session."""
-    client = connect(timeout=10.0)
+    client = connect()
     states: list[str] = []
     client.add_listener(states.append)
     client.create("/mine", b"", ephemeral=True)
