@@ -1,5 +1,6 @@
 """A small synchronous ZooKeeper client on a raw socket: any request, any bytes, every frame in the order it came."""
 
+import contextlib
 import select
 import socket
 import struct
@@ -11,6 +12,8 @@ from quorate.zookeeper.constants import NOTIFICATION_XID, PING_XID, Op
 
 NO_PASSWORD = bytes(16)
 PING_SECONDS = 1.0
+STALL_SECONDS = 3.0
+"""After this time without an answer to a handshake, a member of Apache ZooKeeper is taken to sleep (``_wake``)."""
 OF_APACHES: set[int] = set()
 """Client ports of Apache's members (``ensembles``). After a second without an answer to a request they get a ping, as every client sends them. Those of 3.8.0 need it:
 their CommitProcessor can miss that there is a read to be answered, and sleeps until anything else comes (three of Apache's alone do it once in some 30,000 reads on
@@ -51,7 +54,7 @@ class RawClient:
         password: bytes = NO_PASSWORD,
         last_zxid: int = 0,
         read_only: bool | None = False,
-        patience: float = 10.0,
+        patience: float = 60.0,
     ) -> None:
         self._socket = socket.create_connection((host, port), patience)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -66,6 +69,9 @@ class RawClient:
             body += b"\1" if read_only else b"\0"
         self.send_bytes(pack_buffer(body))
         try:
+            may_stall = self._needs_pings and not session and patience > STALL_SECONDS
+            if may_stall and not select.select([self._socket], [], [], STALL_SECONDS)[0]:
+                _wake(host, port, patience)
             answer = self.read_bytes()
         except BaseException:
             self._socket.close()
@@ -156,6 +162,19 @@ class RawClient:
     def ping(self) -> list[Frame]:
         """Everything that came before the answer to a ping, and that answer."""
         return self.call(Op.PING, xid=PING_XID)
+
+
+def _wake(host: str, port: int, seconds: float) -> None:
+    """Open and close another session, which wakes the CommitProcessor of Apache ZooKeeper 3.8.0.
+
+    It can miss the commit of a new session, as it can miss a read (``OF_APACHES``), and a client cannot ping before its
+    handshake is answered.
+    """
+    handshake = struct.pack(">iqiq", 0, 0, 30_000, 0) + pack_buffer(NO_PASSWORD) + b"\0"
+    with contextlib.suppress(OSError), socket.create_connection((host, port), seconds) as other:
+        other.sendall(pack_buffer(handshake) + pack_buffer(struct.pack(">ii", 1, Op.CLOSE_SESSION)))
+        while other.recv(65536):
+            pass
 
 
 def is_event(frame: Frame) -> bool:

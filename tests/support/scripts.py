@@ -218,7 +218,7 @@ DECODERS: dict[int, Decoder] = {
 def handshake(host: str, port: int, **options: Any) -> str:
     """What a server says to a handshake: negotiated timeout, whether a session was given, the response's size."""
     try:
-        client = RawClient(host, port, patience=5.0, **options)
+        client = RawClient(host, port, **options)
     except Closed:
         return "closed"
     with client:
