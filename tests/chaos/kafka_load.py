@@ -37,6 +37,7 @@ def make_topic(cluster: Cluster, name: str, partitions: int) -> None:
     new = NewTopic(name, partitions, 3, config={"min.insync.replicas": "2"})
     admin = AdminClient({"bootstrap.servers": cluster.bootstrap})
     admin.create_topics([new], operation_timeout=PATIENCE)[name].result(PATIENCE)
+    cluster.wait_for_topic(name)
 
 
 class Client(threading.Thread):

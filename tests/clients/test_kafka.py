@@ -29,9 +29,10 @@ def admin(cluster: Cluster) -> AdminClient:
     return AdminClient({"bootstrap.servers": cluster.bootstrap})
 
 
-def make(admin: AdminClient, name: str, partitions: int = 2, **configs: str) -> str:
+def make(cluster: Cluster, admin: AdminClient, name: str, partitions: int = 2, **configs: str) -> str:
     topic = NewTopic(name, partitions, 3, config={key.replace("_", "."): value for key, value in configs.items()})
     admin.create_topics([topic], operation_timeout=PATIENCE)[name].result(PATIENCE)
+    cluster.wait_for_topic(name)
     return name
 
 
@@ -43,7 +44,7 @@ def records_of(who: str, codec: str) -> list[Record]:
 def test_every_client_reads_what_every_client_wrote(cluster: Cluster, admin: AdminClient, codec: str) -> None:
     if shutil.which("kcat") is None:
         pytest.skip("kcat is not installed (make test-deps)")
-    topic = make(admin, f"all-{codec}")
+    topic = make(cluster, admin, f"all-{codec}")
     written: list[Record] = []
     partners = [partner for partner in PARTNERS if codec in partner.codecs]
     for partner in partners:
@@ -60,12 +61,13 @@ def test_topics_are_made_for_who_writes(cluster: Cluster, partner: Partner) -> N
     topic = f"made-for-{partner.name}"
     records = records_of(partner.name, "none")
     partner.write(cluster.bootstrap, topic, "none", records)
+    cluster.wait_for_topic(topic)
     assert sorted(partner.read(cluster.bootstrap, topic, len(records))) == sorted(records)
 
 
 def test_groups_of_librdkafka(cluster: Cluster, admin: AdminClient) -> None:
     """Two members share the partitions; what one has committed, the next one goes on from."""
-    topic = make(admin, "shared", 4)
+    topic = make(cluster, admin, "shared", 4)
     producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap})
     for number in range(100):
         producer.produce(topic, str(number), partition=number % 4)
@@ -115,7 +117,7 @@ def test_groups_of_librdkafka(cluster: Cluster, admin: AdminClient) -> None:
 
 def test_groups_of_kafka_python_and_aiokafka(cluster: Cluster, admin: AdminClient) -> None:
     """A member each in one group, of different libraries."""
-    topic = make(admin, "mixed", 2)
+    topic = make(cluster, admin, "mixed", 2)
 
     async def both() -> None:
         first = kafka.KafkaConsumer(topic, bootstrap_servers=cluster.bootstrap, group_id="mixed")
@@ -132,8 +134,8 @@ def test_groups_of_kafka_python_and_aiokafka(cluster: Cluster, admin: AdminClien
     asyncio.run(both())
 
 
-def test_administration_by_librdkafka(admin: AdminClient) -> None:
-    topic = make(admin, "run", 1, cleanup_policy="compact")
+def test_administration_by_librdkafka(cluster: Cluster, admin: AdminClient) -> None:
+    topic = make(cluster, admin, "run", 1, cleanup_policy="compact")
     resource = ConfigResource(ConfigResource.Type.TOPIC, topic)
     configs = admin.describe_configs([resource])[resource].result(PATIENCE)
     assert configs["cleanup.policy"].value == "compact"
@@ -143,7 +145,7 @@ def test_administration_by_librdkafka(admin: AdminClient) -> None:
 
 
 def test_a_record_of_many_mebibytes(cluster: Cluster, admin: AdminClient) -> None:
-    topic = make(admin, "large", 1, max_message_bytes=str(10 * MIB))
+    topic = make(cluster, admin, "large", 1, max_message_bytes=str(10 * MIB))
     settings = {"bootstrap.servers": cluster.bootstrap, "message.max.bytes": 9 * MIB}
     producer = confluent_kafka.Producer(settings)
     value = bytes(range(256)) * (8 * MIB // 256)

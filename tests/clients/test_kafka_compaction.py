@@ -19,6 +19,7 @@ Pair = tuple[bytes | None, bytes | None]
 def create(cluster: Cluster, topic: str, replicas: list[int], config: dict[str, str]) -> None:
     admin = AdminClient(client(cluster))
     admin.create_topics([NewTopic(topic, 1, replica_assignment=[replicas], config=config)])[topic].result()
+    cluster.wait_for_topic(topic)
 
 
 def write(cluster: Cluster, topic: str, pairs: Iterable[Pair], batch: int = 50) -> None:

@@ -54,6 +54,7 @@ def create(cluster: Cluster, topic: str, replicas: list[int], config: dict[str, 
     """One partition with RECORDS, which are an hour old."""
     admin = AdminClient(client(cluster))
     admin.create_topics([NewTopic(topic, 1, replica_assignment=[replicas], config=config or {})])[topic].result()
+    cluster.wait_for_topic(topic)
     wait_until(lambda: state(cluster.node(replicas[0]), topic)["leader_id"] >= 0, TIMEOUT, f"{topic} has a leader")
     write(cluster, topic)
 
@@ -236,6 +237,7 @@ def test_a_node_without_a_quorum_does_not_apply_the_retention_of_its_snapshot(th
     admin = AdminClient(client(three))
     topic = NewTopic("kept", 1, replica_assignment=[[3, 1, 2]], config={"retention.ms": "1000"})
     admin.create_topics([topic])["kept"].result()
+    three.wait_for_topic("kept")
     alter(admin, "kept", "leader.replication.throttled.replicas", "0:111111111," * 2600 + "0:1")
     wait_until(lambda: any((node.folder / "metadata").rglob("*snap*")), TIMEOUT, "that large change causes a snapshot")
     alter(admin, "kept", "retention.ms", "-1")

@@ -26,8 +26,7 @@ from tests.clients.kafkamembers import (
     place_of,
 )
 from tests.clients.test_consul import built
-from tests.support.kafka import LIBRARY, OURS, TOOL_JAVA, Cluster, Node, why_no_apache
-from tests.support.kafkawire import Wire
+from tests.support.kafka import LIBRARY, OURS, TOOL_JAVA, Cluster, why_no_apache
 from tests.support.processes import wait_until
 
 PATIENCE = 60.0
@@ -57,13 +56,7 @@ def whole(cluster: Cluster) -> None:
 def make(cluster: Cluster, admin: AdminClient, name: str, partitions: int) -> str:
     """Create a topic, and wait until every broker knows it: a group leader that misses it assigns no partitions."""
     admin.create_topics([NewTopic(name, partitions, 3)], operation_timeout=PATIENCE)[name].result(PATIENCE)
-
-    def known(node: Node) -> bool:
-        with Wire(node.host, node.port, PATIENCE) as wire:
-            answer = wire.ask("Metadata", 9, topics=[{"name": name}], allow_auto_topic_creation=False)
-        return len(answer["topics"][0]["partitions"]) == partitions
-
-    wait_until(lambda: all(map(known, cluster.nodes)), PATIENCE, f"every broker knows {name}")
+    cluster.wait_for_topic(name)
     return name
 
 

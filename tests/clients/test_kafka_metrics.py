@@ -54,6 +54,7 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
         for _ in range(RECORDS):
             producer.produce(TOPIC, b"x" * SIZE)
         assert producer.flush(PATIENCE) == 0
+        cluster.wait_for_topic(TOPIC)
         settings = {"bootstrap.servers": cluster.bootstrap, "group.id": GROUP, "auto.offset.reset": "earliest"}
         consumer = confluent_kafka.Consumer({**settings, "enable.auto.commit": False})
         consumer.subscribe([TOPIC])

@@ -1,6 +1,7 @@
 """Listeners with TLS and logins, as Kafka's settings describe them, for librdkafka; and nodes that show each other certificates or log in."""
 
 import sys
+import uuid
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -89,16 +90,16 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
             node.kill()
 
 
-def write(settings: dict[str, Any]) -> None:
+def write(settings: dict[str, Any], topic: str = "guarded") -> None:
     errors: list[object] = []
     producer = Producer(settings)
-    producer.produce("guarded", b"a", on_delivery=lambda error, _: errors.append(error))
+    producer.produce(topic, b"a", on_delivery=lambda error, _: errors.append(error))
     assert producer.flush(PATIENCE) == 0
     assert errors == [None]
 
 
 def allow(secured: Secured, user: str) -> None:
-    """Let the user write, and make topics."""
+    """Let the user write, and make topics. Returns when both brokers know that, and all earlier changes."""
     acls: Any = administration
     rights = [(acls.ResourceType.TOPIC, "guarded", "WRITE"), (acls.ResourceType.TOPIC, "guarded", "CREATE")]
     entries = [
@@ -116,6 +117,8 @@ def allow(secured: Secured, user: str) -> None:
     admin = AdminClient(secured.client(sasl_username="root"))
     for created in admin.create_acls(entries).values():
         created.result(PATIENCE)
+    # both must replicate a topic that follows these entries in the metadata log
+    write(secured.client(sasl_username="root"), f"barrier-{uuid.uuid4()}")
 
 
 def test_plain(secured: Secured) -> None:

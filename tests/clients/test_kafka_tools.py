@@ -23,6 +23,7 @@ def tools(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tools]:
 
 def topic(tools: Tools, name: str, *options: str) -> str:
     tools.admin("TopicCommand", "--create", "--topic", name, *options)
+    tools.cluster.wait_for_topic(name)
     return name
 
 
@@ -40,6 +41,7 @@ def fields(line: str) -> dict[str, str]:
 
 def test_topics(tools: Tools) -> None:
     assert tools.admin("TopicCommand", "--create", "--topic", "t", "--partitions", "3") == "Created topic t."
+    tools.cluster.wait_for_topic("t")
     assert "t" in tools.admin("TopicCommand", "--list").splitlines()
     head, *partitions = tools.admin("TopicCommand", "--describe", "--topic", "t").splitlines()
     assert (fields(head)["PartitionCount"], fields(head)["ReplicationFactor"]) == ("3", "3")
@@ -61,11 +63,16 @@ def test_configs(tools: Tools) -> None:
         "ConfigCommand", *entity, "--alter", "--add-config", "retention.ms=60000,cleanup.policy=[compact,delete]"
     )
     assert done == f"Completed updating config for topic {name}."
-    shown = tools.admin("ConfigCommand", *entity, "--describe")
-    assert "retention.ms=60000 sensitive=false synonyms={DYNAMIC_TOPIC_CONFIG:retention.ms=60000" in shown
-    assert "cleanup.policy=compact,delete" in shown
+
+    def described(*texts: str) -> set[bool]:
+        """The tool asks any broker, which may not have learned of the last change yet."""
+        shown = tools.admin("ConfigCommand", *entity, "--describe")
+        return {text in shown for text in texts}
+
+    retention = "retention.ms=60000 sensitive=false synonyms={DYNAMIC_TOPIC_CONFIG:retention.ms=60000"
+    wait_until(lambda: described(retention, "cleanup.policy=compact,delete") == {True}, PATIENCE, "both are shown")
     tools.admin("ConfigCommand", *entity, "--alter", "--delete-config", "retention.ms")
-    assert "retention.ms" not in tools.admin("ConfigCommand", *entity, "--describe")
+    wait_until(lambda: described("retention.ms") == {False}, PATIENCE, "the deleted setting is gone")
     refused = tools.admin("ConfigCommand", *entity, "--alter", "--add-config", "retention.ms=soon", status=1)
     assert "InvalidConfigurationException" in refused
     assert "min.insync.replicas" in tools.admin(
@@ -129,6 +136,7 @@ def test_reassignment_and_election(tools: Tools, tmp_path: Path) -> None:
     )
     elected = tools.admin("LeaderElectionCommand", "--election-type", "preferred", "--topic", name, "--partition", "0")
     assert "moving-0" in elected
+    tools.cluster.wait_for_topic(name)
     line = tools.admin("TopicCommand", "--describe", "--topic", name).splitlines()[1]
     assert (fields(line)["Leader"], fields(line)["Replicas"]) == ("3", "3,1")
     assert tools.admin("GetOffsetShell", "--topic", name) == f"{name}:0:100"

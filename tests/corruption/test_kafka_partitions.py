@@ -220,6 +220,8 @@ class Matrix:
         admin = AdminClient(self.client())
         for future in admin.create_topics(topics, request_timeout=TIMEOUT).values():
             future.result()
+        for topic in topics:
+            self.cluster.wait_for_topic(topic.topic)
         producer = Producer({**self.client(), "transactional.id": "matrix", "transaction.timeout.ms": 600_000})
         producer.init_transactions(TIMEOUT)
         for number in range(ROUNDS):

@@ -71,6 +71,7 @@ def test_a_cluster_goes_on_with_ours(tmp_path: Path) -> None:
         admin = AdminClient({"bootstrap.servers": before.bootstrap})
         topic = NewTopic("kept", 1, 3, config={"retention.ms": "987654321"})
         admin.create_topics([topic])["kept"].result(PATIENCE)
+        before.wait_for_topic("kept")
         write(before.bootstrap, range(RECORDS))
         first = read(before.bootstrap, "readers", READ)
         for node in before.nodes:
@@ -108,6 +109,7 @@ def test_a_cluster_of_ours_goes_on_with_apache_kafka_and_comes_back(tmp_path: Pa
             made.result(PATIENCE)
         admin.alter_user_scram_credentials([user])["alice"].result(PATIENCE)
         admin.create_acls([rule])[rule].result(PATIENCE)
+        before.wait_for_topic("kept")
         write(before.bootstrap, range(RECORDS))
         first = read(before.bootstrap, "readers", READ)
         for node in before.nodes:

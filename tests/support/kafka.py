@@ -186,6 +186,26 @@ class Cluster:
 
         wait_until(condition, PATIENCE, "the nodes know one another")
 
+    def wait_for_topic(self, name: str) -> None:
+        """Wait until all running nodes know the topic and agree on its partitions.
+
+        Each broker learns of a change in its own time, and a client may ask any of them.
+        """
+        from tests.support.kafkawire import Wire
+
+        def partitions(node: Node) -> list[tuple[int, int, list[int]]]:
+            with Wire(node.host, node.port, PATIENCE) as wire:
+                (topic,) = wire.ask("Metadata", 9, topics=[{"name": name}], allow_auto_topic_creation=False)["topics"]
+            return sorted(
+                (row["partition_index"], row["leader_id"], row["replica_nodes"]) for row in topic["partitions"]
+            )
+
+        def agreed() -> bool:
+            first, *others = (partitions(node) for node in self.nodes if node.process.alive)
+            return bool(first) and all(other == first for other in others)
+
+        wait_until(agreed, PATIENCE, f"every broker knows {name}")
+
     def __enter__(self) -> "Cluster":
         try:
             self.start()
@@ -210,6 +230,7 @@ class Tools:
     """Kafka's command-line tools, each in the same warm Java."""
 
     def __init__(self, cluster: Cluster, options: Sequence[str] = TOOL_JAVA) -> None:
+        self.cluster = cluster
         self.bootstrap = cluster.bootstrap
         command = java("Tools", options=options)
         self._process = subprocess.Popen(

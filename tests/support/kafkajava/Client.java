@@ -156,7 +156,12 @@ public class Client {
         while (!admin.listPartitionReassignments().reassignments().get().isEmpty()) {
             Thread.yield();
         }
-        tell("moved", admin.describeTopics(List.of(TOPIC)).allTopicNames().get().get(TOPIC).partitions().get(0).replicas().size());
+        // any broker answers, and it may not have learned of the reassignment yet
+        int replicas;
+        do {
+            replicas = admin.describeTopics(List.of(TOPIC)).allTopicNames().get().get(TOPIC).partitions().get(0).replicas().size();
+        } while (replicas > others.size());
+        tell("moved", replicas);
         tell("log directories", admin.describeLogDirs(List.of(1, 2, 3)).allDescriptions().get().size());
         // static members do not leave when they are closed
         admin.removeMembersFromConsumerGroup("java-group", new RemoveMembersFromConsumerGroupOptions()).all().get();
