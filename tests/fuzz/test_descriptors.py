@@ -15,6 +15,8 @@ from quorate.zookeeper.constants import Op
 
 IDLE = 300
 LIMITS = (64, 128, 256)
+CROWD_HOST = "127.0.0.2"
+"""The source of the idle connections. A member keeps room for other addresses, which the test's client needs if the leader changes."""
 
 
 def limited(files: int) -> list[str]:
@@ -27,8 +29,10 @@ def crowd(addresses: Sequence[tuple[str, int]], log: Callable[[], str]):  # type
     with contextlib.ExitStack() as opened:
         for address in addresses:
             for _ in range(IDLE):
-                opened.enter_context(socket.create_connection(address, PATIENCE))
-        wait_until(lambda: "connections, the last one from 127.0.0.1" in log(), PATIENCE, "refused clients are logged")
+                opened.enter_context(socket.create_connection(address, PATIENCE, (CROWD_HOST, 0)))
+        wait_until(
+            lambda: f"connections, the last one from {CROWD_HOST}" in log(), PATIENCE, "refused clients are logged"
+        )
         yield
 
 
