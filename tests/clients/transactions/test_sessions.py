@@ -24,6 +24,8 @@ from quorate.transactions.sync import Coordinator
 
 PG_OUT = "update accounts set balance = balance - 7 where id = 1"
 MY_IN = "update accounts set balance = balance + 7 where id = 1"
+LONG_LOCK_WAIT = "set session innodb_lock_wait_timeout = 300"
+"""The coordinator sets this timeout to the transaction's own, so the server could otherwise answer just before the deadline."""
 
 
 BLOCKING: dict[str, Callable[[Bank], Any]] = {"PyMySQL": Bank.my, "psycopg": Bank.pg}
@@ -138,6 +140,7 @@ def test_a_connection_that_does_not_answer_in_time_answers_nothing_wrong_later(
         tx.enlist("orders").execute(PG_OUT)
         with tx.enlist(connection, resource="stock").cursor() as cursor:
             cursor.execute(MY_IN)
+            cursor.execute(LONG_LOCK_WAIT)
         in_the_way.insert(tx.gtid)
         with pytest.raises(Aborted, match="no answer in time"):
             tx.commit()
@@ -165,6 +168,7 @@ async def _nor_does_an_asynchronous_one(bank: Bank, decisions: Path, in_the_way:
         await (await tx.enlist("orders")).execute(PG_OUT)
         async with (await tx.enlist(connection, resource="stock")).cursor() as cursor:
             await cursor.execute(MY_IN)
+            await cursor.execute(LONG_LOCK_WAIT)
         await asyncio.to_thread(in_the_way.insert, tx.gtid)
         with pytest.raises(Aborted, match="no answer in time"):
             await tx.commit()
