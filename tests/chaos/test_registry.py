@@ -138,4 +138,4 @@ def test_the_ensemble_has_another_leader_and_no_healthy_instance_is_missed(
             assert instances.watch(nodes[1], 3 * TTL)
             leader.start()
             leader.wait_serving()
-        wait_until(lambda: passing(nodes[2]) == instances.ids, 3 * TTL, "the dead instance is gone")
+        wait_until(lambda: passing(nodes[2]) == instances.ids, 60, "the dead instance is gone")

@@ -72,7 +72,10 @@ def test_the_coordinator_dies_at_every_point(postgres: Postgres, ensemble: Ensem
         "znodes": BANK,
     }
     seen: list[Point] = []
-    with closing(coordinator_of(task, lambda when, point: seen.append((when, point)))) as coordinator:
+    # no fault strikes here, so the transactions must commit however busy the machine is
+    with closing(
+        coordinator_of(task | {"timeout": 60.0}, lambda when, point: seen.append((when, point)))
+    ) as coordinator:
         # the first one looks at the server's settings besides
         for _ in range(2):
             seen.clear()

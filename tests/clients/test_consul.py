@@ -105,7 +105,7 @@ def test_sessions_hold_locks(members: Consuls) -> None:
 
 def test_a_lock_that_was_lost_is_delayed(members: Consuls) -> None:
     one, two, _ = members
-    first, second = one.session.create(lock_delay=1), one.session.create(lock_delay=0)
+    first, second = one.session.create(lock_delay=5), one.session.create(lock_delay=0)
     assert one.kv.put("delayed", "", acquire=first)
     assert one.session.destroy(first)
     assert not two.kv.put("delayed", "", acquire=second)

@@ -211,7 +211,7 @@ def test_both_front_ends_on_an_ensemble_of_apache(tmp_path: Path) -> None:
 def test_an_instance_that_dies_without_goodbye(nodes: RegistryNodes) -> None:
     """Its lease ends after its duration, which Eureka itself doubles after the first heartbeat."""
     one, two = nodes.nodes
-    register(one.address, "d", 2)
+    register(one.address, "d", 5)
     two.ask("PUT", "/eureka/apps/DYING/d")
     index, found = consul_at(nodes, 1).health.service("dying")
     assert len(found) == 1

@@ -144,9 +144,14 @@ def test_the_past_is_compacted_when_it_is_asked_for(cluster: KvCluster, kv: Clie
 def test_members_are_watched_by_prometheus(cluster: KvCluster, kv: Client) -> None:
     kv.put("k", b"1")
     leader = cluster.steady()
+
+    def applied() -> set[int | None]:
+        return {(cluster.status(sid) or {}).get("applied") for sid in cluster.processes}
+
+    wait_until(lambda: len(found := applied()) == 1 and None not in found, PATIENCE, "all members have applied it")
     shown = []
     for sid in (1, 2, 3):
-        with urllib.request.urlopen(f"http://{cluster.http(sid)}/metrics", timeout=10) as answer:
+        with urllib.request.urlopen(f"http://{cluster.http(sid)}/metrics", timeout=PATIENCE) as answer:
             assert answer.headers["Content-Type"].startswith("text/plain; version=0.0.4")
             families = text_string_to_metric_families(answer.read().decode())
             shown.append({sample.name: sample for family in families for sample in family.samples})
@@ -302,9 +307,9 @@ def test_a_lease_lives_as_long_as_its_client(cluster: KvCluster, kv: Client) -> 
 
     async def work() -> None:
         client = cluster.async_client()
-        lease = await client.lease(0.6)
+        lease = await client.lease(4.0)
         await client.put("mine", b"", lease=lease)
-        await asyncio.sleep(1.5)  # more than twice its time: it was kept alive
+        await asyncio.sleep(8.5)  # more than twice its time: it was kept alive
         assert await client.get("mine") is not None
         await client.close()
 

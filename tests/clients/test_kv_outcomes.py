@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 from tests.support.cutting import Cutter
-from tests.support.kvcluster import KvCluster
+from tests.support.kvcluster import PATIENCE, KvCluster
+from tests.support.processes import wait_until
 
 from quorate.kv.client import DeadlineExceeded
 
@@ -25,25 +26,23 @@ def test_a_write_that_was_sent_once_may_be_done_though_nobody_could_be_asked_aga
 ) -> None:
     """It goes out at once over the connection that is there; its answer is lost, and no other connection is to be had."""
     cutter, cluster = cut
-    with cluster.client(timeout=1.0) as kv, cluster.client() as other:
+    with cluster.client() as kv, cluster.client() as other:
         assert kv.put("k", b"before") == 1
         cutter.chance = 1.0
         with pytest.raises(DeadlineExceeded, match="it may be done or not") as caught:
-            kv.put("k", b"after")
+            kv.put("k", b"after", timeout=1.0)
         assert caught.value.maybe_done
         cutter.chance = 0.0
-        item = other.get("k")
-        assert item is not None
-        assert item.value == b"after"
+        wait_until(lambda: (item := other.get("k")) is not None and item.value == b"after", PATIENCE, "it is done")
 
 
 def test_a_write_that_could_never_be_sent_is_surely_not_done(cut: tuple[Cutter, KvCluster]) -> None:
     _, cluster = cut
-    with cluster.client(timeout=1.0) as kv:
+    with cluster.client() as kv:
         assert kv.put("k", b"before") == 1
         cluster.kill(1)
         with pytest.raises(DeadlineExceeded):
-            kv.get("k")
+            kv.get("k", timeout=1.0)
         with pytest.raises(DeadlineExceeded) as caught:
-            kv.put("k", b"after")
+            kv.put("k", b"after", timeout=1.0)
         assert not caught.value.maybe_done

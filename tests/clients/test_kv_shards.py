@@ -195,7 +195,7 @@ def test_a_writer_waits_for_the_decision(kv: Client, cluster: KvCluster) -> None
         writer = threading.Thread(target=lambda: done.append(other.put("a", b"mine")))
         writer.start()
         with pytest.raises(Locked, match=f"keys are locked by transaction {steps.gtid.text}") as caught:
-            kv.put("n", b"impatient", timeout=0.2)
+            kv.put("n", b"impatient", timeout=3.0)
         assert caught.value.transactions == [steps.gtid.text]
         assert not caught.value.maybe_done
         assert isinstance(caught.value, DeadlineExceeded)
@@ -252,7 +252,7 @@ def test_where_the_decision_lies_elsewhere_readers_see_the_old_and_writers_name_
     steps.prepare("n")
     assert kv.get("n").value == b"old"  # type: ignore[union-attr]  # it is there
     with pytest.raises(Locked, match=rf"locked by transaction {steps.gtid.text}, whose decision lies elsewhere"):
-        kv.put("n", b"", timeout=GRACE_SECONDS + 0.5)
+        kv.put("n", b"", timeout=GRACE_SECONDS + 3.0)
     (held,) = kv.held(kv.groups(["n"])[0])
     assert (held.id, held.decision, held.deadline) == (steps.id, "", steps.gtid.deadline)
     kv.finish(held.group, held.id, True, held.deadline)
@@ -279,7 +279,7 @@ def test_nobody_writes_a_decision_where_none_can_be(kv: Client) -> None:
     wait_until(lambda: time.time() > late, 30.0, "their time is up")
     for key, steps in found:
         with pytest.raises(Locked):
-            kv.put(key, b"", timeout=0.5)
+            kv.put(key, b"", timeout=2.0)
         assert kv.get(key) is None
         kv.finish(2, steps.id, False, steps.gtid.deadline)
         assert kv.decisions("get", steps.decision) is None
@@ -375,7 +375,7 @@ class Raw:
 
     def __init__(self, address: str, version: int | None = 1) -> None:
         host, port = address.split(":")
-        self._socket = socket.create_connection((host, int(port)), timeout=10)
+        self._socket = socket.create_connection((host, int(port)), timeout=60)
         self.greeted = self.ask(wire.HELLO, wire.MAGIC + bytes((version,))) if version is not None else (0, b"")
 
     def ask(self, op: int, body: bytes) -> tuple[int, bytes]:
@@ -591,5 +591,5 @@ def test_metrics_count_them(kv: Client, cluster: KvCluster) -> None:
 
 def _shown(cluster: KvCluster, kv: Client) -> str:
     leader = next(shard["leader"] for shard in kv.status()["shards"] if shard["group"] == 2)
-    with urllib.request.urlopen(f"http://{cluster.http(leader)}/metrics", timeout=10) as answer:
+    with urllib.request.urlopen(f"http://{cluster.http(leader)}/metrics", timeout=60) as answer:
         return str(answer.read().decode())

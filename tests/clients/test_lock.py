@@ -117,7 +117,7 @@ def test_a_lock_that_two_may_hold(addresses: str, tmp_path: Path) -> None:
 
 
 def test_a_place_is_free_again_when_its_holder_has_died(addresses: str) -> None:
-    dying = started(addresses, "--limit", "2", "--ttl", "1s", "places", "sh", "-c", "echo on; exec sleep 60")
+    dying = started(addresses, "--limit", "2", "--ttl", "4s", "places", "sh", "-c", "echo on; exec sleep 60")
     assert dying.stdout is not None
     assert dying.stdout.readline() == "on\n"
     with Client(addresses) as client, client.lock("places", limit=2):
@@ -233,9 +233,9 @@ def test_a_lock_outlives_its_member(cluster: KvCluster) -> None:
     addresses = ",".join(cluster.http(sid) for sid in (1, 2, 3))
 
     async def hold() -> None:
-        async with AsyncClient(addresses) as client, await client.lock("moved", ttl=6.0) as lock:
+        async with AsyncClient(addresses) as client, await client.lock("moved", ttl=10.0) as lock:
             cluster.kill(1)
-            await asyncio.sleep(7.0)
+            await asyncio.sleep(11.0)
             assert not lock.lost.is_set()
             with pytest.raises(NotAcquired):
                 await client.lock("moved", wait=0.5)
@@ -251,8 +251,8 @@ def test_no_member_to_be_reached(cluster: KvCluster) -> None:
     """A holder that is cut off takes its lock for lost before the store gives it to another one."""
 
     async def hold() -> None:
-        async with AsyncClient(cluster.http(2), timeout=1.0) as client, AsyncClient(cluster.http(3)) as other:
-            lock = await client.lock("cut", ttl=3.0)
+        async with AsyncClient(cluster.http(2), timeout=3.0) as client, AsyncClient(cluster.http(3)) as other:
+            lock = await client.lock("cut", ttl=6.0)
             cluster.signal(2, signal.SIGSTOP)
             try:
                 await asyncio.wait_for(lock.lost.wait(), PATIENCE)
@@ -266,7 +266,7 @@ def test_no_member_to_be_reached(cluster: KvCluster) -> None:
 
 
 @REAL
-def test_consuls_own_lock_is_excluded(addresses: str) -> None:
+def test_consuls_own_lock_is_excluded(addresses: str, tmp_path: Path) -> None:
     """Ours waits for `consul lock`, which waits for ours."""
     host = addresses.split(",")[0]
     consul_lock = [program(), "lock", f"-http-addr=http://{host}"]
@@ -281,11 +281,16 @@ def test_consuls_own_lock_is_excluded(addresses: str) -> None:
             )
             assert "no\n" not in found.stdout
             assert found.returncode == 1
-        theirs = subprocess.Popen([*consul_lock, "shared", "echo on; sleep 2"], stdout=subprocess.PIPE, text=True)
+        release = tmp_path / "release"
+        script = f"echo on; until [ -e {release} ]; do sleep 0.05; done"
+        theirs = subprocess.Popen([*consul_lock, "shared", script], stdout=subprocess.PIPE, text=True)
         assert theirs.stdout is not None
         assert theirs.stdout.readline() == "on\n"
-        with pytest.raises(NotAcquired):
-            client.lock("shared", wait=0.3)
+        try:
+            with pytest.raises(NotAcquired):
+                client.lock("shared", wait=0.3)
+        finally:
+            release.touch()
         with client.lock("shared", wait=PATIENCE):
             assert theirs.wait(PATIENCE) == 0
         theirs.stdout.close()

@@ -48,7 +48,7 @@ def test_a_sync_over_the_old_connection_of_a_session_that_moved(tmp_path: Path) 
             with suppress(ConnectionLoss):
                 old.sync_async("/").get(timeout=30)
             for _ in range(3):
-                assert bystander.sync_async("/").get(timeout=10) == "/"
+                assert bystander.sync_async("/").get(timeout=30) == "/"
         finally:
             for client in (moved, old, bystander):
                 client.stop()

@@ -72,13 +72,13 @@ def test_registered_for_as_long_as_the_program_runs(addresses: list[str]) -> Non
 def test_heartbeats(addresses: list[str]) -> None:
     """An instance with a short time to live stays healthy: no watcher sees it go. Once its program is dead it turns critical."""
     program = "import sys, time; from quorate.registry.client.sync import Client; "
-    program += "Client(sys.argv[1]).register('beating', ttl=1.5); print('on', flush=True); time.sleep(60)"
+    program += "Client(sys.argv[1]).register('beating', ttl=4.0); print('on', flush=True); time.sleep(60)"
     states: list[int] = []
     with Client(addresses[0]) as client:
         process = subprocess.Popen([sys.executable, "-c", program, addresses[1]], stdout=subprocess.PIPE, text=True)
         assert process.stdout is not None
         assert process.stdout.readline() == "on\n"
-        killing = threading.Timer(4.0, process.kill)
+        killing = threading.Timer(9.0, process.kill)
         killing.start()
         for found in client.watch("beating"):
             states.append(len(found))

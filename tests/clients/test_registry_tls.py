@@ -19,7 +19,7 @@ from quorate.registry.client.errors import Unreachable
 from quorate.registry.client.sync import Client
 
 PATIENCE = 30
-TTL = 2
+TTL = 4
 TABLE = """[tls]
 certificate = "tls/node.pem"
 key = "tls/node.key"
@@ -98,7 +98,7 @@ def test_members_tell_one_another_of_heartbeats(secured: Secured) -> None:
     first, second = secured.nodes
     check = {"TTL": f"{TTL}s", "Status": "passing"}
     secured.ask(first, "PUT", "/v1/agent/service/register", {"Name": "beats", "Port": 80, "Check": check})
-    until = time.monotonic() + 3 * TTL
+    until = time.monotonic() + 2.5 * TTL
     while time.monotonic() < until:
         secured.ask(second, "PUT", "/v1/agent/check/pass/service:beats")
         assert len(secured.ask(second, "GET", "/v1/health/service/beats?passing")) == 1

@@ -20,7 +20,7 @@ from tests.support.registrynodes import RegistryNodes, refusals
 from quorate.registry.client.errors import Refused
 from quorate.registry.client.sync import Client
 
-TTL = 2
+TTL = 4
 
 
 ACL = """credentials = "registry:password"
@@ -105,7 +105,7 @@ def test_members_have_it_for_one_another(nodes: RegistryNodes) -> None:
     one, two = [consul.Consul(port=int(address.rpartition(":")[2]), token="secret") for address in nodes.http]
     one.agent.service.register("beats", port=80, check=consul.Check.ttl(f"{TTL}s"))
     two.agent.check.ttl_pass("service:beats")
-    until = time.monotonic() + 3 * TTL
+    until = time.monotonic() + 2.5 * TTL
     while time.monotonic() < until:
         two.agent.check.ttl_pass("service:beats")
         assert len(two.health.service("beats", passing=True)[1]) == 1

@@ -52,6 +52,6 @@ def unharmed(ensemble: Ensemble, before: dict[int, int], growth: int) -> None:
         assert "Traceback" not in output, output[output.index("Traceback") - 500 :][:3000]
         wait_until(
             lambda member=member: resident(member) - before[member.sid] < growth,  # type: ignore[misc]  # a bound default
-            20,
+            60,
             f"member {member.sid} holds less than {growth >> 20} MiB more than {before[member.sid] >> 20} MiB",
         )

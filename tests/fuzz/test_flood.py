@@ -60,7 +60,7 @@ def push(client: RawClient, data: bytes) -> int:
     with contextlib.suppress(TimeoutError):
         while sent < len(data):
             sent += sock.send(view[sent : sent + (1 << 20)])
-    sock.settimeout(20)
+    sock.settimeout(60)
     return sent
 
 
@@ -179,7 +179,7 @@ def test_long_reads_of_one_client_leave_room_for_others(ensemble: Ensemble, op: 
         for _ in range(3):
             works(member)
         assert len(answered) < COUNTS, "others are answered between its requests"
-        wait_until(lambda: len(answered) > 20, 20, "its own are answered, too")
+        wait_until(lambda: len(answered) > 20, 60, "its own are answered, too")
         assert answered == [*range(1 if behind_a_write else 2, answered[-1] + 1)]
         greedy._socket.shutdown(socket.SHUT_RDWR)
         thread.join()

@@ -76,7 +76,7 @@ def test_malformed_input_is_one_clear_line(ensemble: Ensemble, what: str) -> Non
         fresh = member.process.output()[start:].splitlines()
         return [line for line in fresh if re.search(expected, line)]
 
-    sock = socket.create_connection((member.host, port_of(member, kind)), 10)
+    sock = socket.create_connection((member.host, port_of(member, kind)), 60)
     ours = sock.getsockname()
     give(sock, data)
     wait_until(lambda: bool(lines()), 60, f"the member's log says {expected!r} of {what}")

@@ -214,7 +214,7 @@ def test_connections_are_limited_and_expire(tmp_path: Path) -> None:
     settings = {
         "max.connections": "5",
         "max.connections.per.ip": "3",
-        "connections.max.idle.ms": "1000",
+        "connections.max.idle.ms": "4000",
         "group.consumer.session.timeout.ms": "100",
         "group.consumer.heartbeat.interval.ms": "10",
         "group.consumer.max.size": "1",

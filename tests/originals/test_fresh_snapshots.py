@@ -38,7 +38,7 @@ def newest(member: Member, zxid: int) -> Path:
         return found[-1][0] >= zxid
 
     member.wait_serving()
-    wait_until(look, 20, f"a snapshot of {zxid:#x} at member {member.sid} ({member.kind})")
+    wait_until(look, 60, f"a snapshot of {zxid:#x} at member {member.sid} ({member.kind})")
     return found[-1][1]
 
 

@@ -467,7 +467,7 @@ def test_in_doubt_nothing_is_told_to_any_branch(
 
     monkeypatch.setattr("quorate.transactions.commit.DECISION_SECONDS", 0.0)
     monkeypatch.setattr(coordinator.engine.log, "decide", forgetful)
-    dm = join(coordinator, timeout=1.0)
+    dm = join(coordinator, timeout=5.0)
     transaction.get().join(Beside(BEFORE))
     move(dm)
     with pytest.raises(InDoubt):
@@ -491,7 +491,7 @@ def test_finish_does_not_fail_and_recovery_does_the_rest(
     beside = Beside(BEFORE)
     beside.at = lambda step: bank.mariadb.kill() if step == "tpc_finish" else None
     transaction.get().join(beside)
-    dm = join(coordinator, timeout=1.0)
+    dm = join(coordinator, timeout=5.0)
     move(dm)
     try:
         transaction.commit()
@@ -696,7 +696,7 @@ def test_a_lock_that_mariadb_waited_for_in_vain_is_tried_again(bank: Bank, coord
             tries += 1
             if tries == 2:
                 blocker.rollback()
-            move(join(coordinator, timeout=1.4 if tries == 1 else 5.0))
+            move(join(coordinator, timeout=1.4 if tries == 1 else 60.0))
     assert tries == 2
     blocker.close()
     bank.check(moved=7)

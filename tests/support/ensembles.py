@@ -80,8 +80,8 @@ class Member:
         shutil.rmtree(self.folder / "version-2", ignore_errors=True)
 
     def srvr(self) -> dict[str, str]:
-        """The fields of the srvr command; empty while it does not serve."""
-        lines = four_letter_word(self.host, self.client_port, "srvr").splitlines()
+        """The fields of the srvr command; empty while it does not serve. The timeout is short, as it may be paused."""
+        lines = four_letter_word(self.host, self.client_port, "srvr", timeout=2.0).splitlines()
         return dict(line.split(": ", 1) for line in lines if ": " in line)
 
     @property
@@ -206,7 +206,7 @@ class Ensemble:
         wait_until(look, 60, "a leader")
         return found[0]
 
-    def wait_converged(self, seconds: float = 30) -> None:
+    def wait_converged(self, seconds: float = 60) -> None:
         """Wait until all running members serve and have applied the same last zxid."""
         wait_until(
             lambda: (

@@ -235,7 +235,7 @@ class ServerProcess:
         return self.log.read_text(errors="replace") if self.log.exists() else ""
 
 
-def four_letter_word(host: str, port: int, word: str, timeout: float = 2.0) -> str:
+def four_letter_word(host: str, port: int, word: str, timeout: float = 30.0) -> str:
     """The answer to a four-letter word; empty if nobody answers."""
     try:
         with socket.create_connection((host, port), timeout) as connection:

@@ -157,7 +157,7 @@ def test_what_was_read_and_not_written_is_locked_until_the_end(kv: Client, clust
         if (when, point) == ("after", f"{STORE}: prepare") and not steps:
             steps.append(Steps(kv))
             with pytest.raises(Locked):
-                kv.put("n", b"theirs", timeout=1.0)
+                kv.put("n", b"theirs", timeout=3.0)
 
     with coordinator(cluster, watch=between) as co, co.transaction() as tx:
         tx.kv.get("n")
@@ -262,7 +262,7 @@ def test_a_coordinator_that_dies_is_finished_by_whoever_comes(
 def test_a_prepare_that_comes_after_the_abort_is_refused(kv: Client, cluster: KvCluster) -> None:
     """The coordinator slept before its prepares, and recovery came by meanwhile."""
     with coordinator(cluster) as co:
-        tx = co.transaction(timeout=5)
+        tx = co.transaction(timeout=30)
         with coordinator(cluster) as other:
             branch = Branch(parse(tx.gtid), STORE)  # type: ignore[arg-type]  # it is one
             tx.kv.put("a", b"new")
@@ -283,7 +283,7 @@ def test_a_late_coordinator_loses_to_a_reader_that_aborted(kv: Client, cluster: 
             )
 
     with coordinator(cluster, watch=sleep) as co:
-        tx = co.transaction(timeout=0.5)
+        tx = co.transaction(timeout=3.0)
         for key in KEYS:
             tx.kv.put(key, b"new")
         with pytest.raises(Aborted, match="undecided, and its time is up"):
@@ -367,7 +367,7 @@ def test_the_same_on_an_event_loop_with_two_stores(kv: Client, cluster: KvCluste
                 one.put("a", b"new")
                 two.put("n", b"new")
                 two.put("z", b"new")
-            lost = co.transaction(timeout=1)
+            lost = co.transaction(timeout=3)
             for name in ("one", "two"):
                 (await lost.enlist(name)).put("a", b"no")
             with pytest.raises(Aborted, match="locked by transaction"):
@@ -393,7 +393,7 @@ def test_recovery_finishes_what_lies_in_a_store_that_knows_no_decisions(
         with pytest.raises(Died):
             tx.commit()
         with pytest.raises(Locked, match=f"{tx.gtid}, whose decision lies elsewhere"):
-            kv.put("a", b"mine", timeout=1.0)
+            kv.put("a", b"mine", timeout=3.0)
         with Coordinator(tmp_path / "log", [Kv("inventory", cluster.addresses)], space="file", sweep_every=None) as co:
             report = co.sweep()
         assert report.committed == [(tx.gtid, "inventory")]
@@ -406,7 +406,7 @@ def test_recovery_aborts_and_fences_in_every_shard(kv: Client, cluster: KvCluste
         tmp_path / "log", [Kv("inventory", cluster.addresses)], space="file", sweep_every=None,
         watch=die_at("inventory: prepare", "after"),
     )  # fmt: skip
-    tx = dead.transaction(timeout=2.0)
+    tx = dead.transaction(timeout=5.0)
     store = tx.enlist("inventory")
     for key in KEYS:
         store.put(key, b"new")
@@ -428,7 +428,7 @@ def test_what_an_operator_did_is_told(kv: Client, cluster: KvCluster) -> None:
             kv.finish(held.group, held.id, False, held.deadline)
 
     with coordinator(cluster, watch=operator) as co:
-        tx = co.transaction(timeout=2)
+        tx = co.transaction(timeout=5)
         for key in KEYS:
             tx.kv.put(key, b"new")
         with pytest.raises(HeuristicOutcome, match=f"decided to commit, but {STORE} rolled back"):

@@ -134,12 +134,12 @@ def test_a_member_that_never_starts_is_given_up(start: Callable[..., Platform]) 
 
 
 def test_a_member_that_does_not_end_is_killed(start: Callable[..., Platform]) -> None:
-    platform = start("stubborn", "serving", stop_seconds=0.2)
+    platform = start("stubborn", "serving", stop_seconds=3.0)
     platform.wait_ready()
     members = platform.members()
     status, said = platform.end()
     assert status == 0
-    assert said.endswith("member/1 did not end within 0.2 s and is killed\n")
+    assert said.endswith("member/1 did not end within 3 s and is killed\n")
     wait_gone(members)
 
 

@@ -1,7 +1,7 @@
 """Heartbeats, their end, and the end of the member that heard them."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 
 import pytest
 from tests.support.ensembles import OURS, THEIRS, Ensemble
@@ -10,7 +10,7 @@ from tests.support.registry import call, fresh, run, stop
 from quorate.registry.records import CRITICAL, PASSING, TTL, Check, Instance
 from quorate.registry.registry import Registry
 
-LEASE = Check("lease", status=PASSING, kind=TTL, ttl_ms=1000)
+LEASE = Check("lease", status=PASSING, kind=TTL, ttl_ms=4000)
 WEB = Instance("web", "w1", checks=(LEASE,))
 
 
@@ -20,26 +20,26 @@ def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
         yield members
 
 
-async def change(registry: Registry) -> None:
-    """Wait for the next one."""
-    changed = asyncio.Event()
-    registry.catalogue.watch("web", registry.catalogue.index_of("web"), changed.set)
-    await changed.wait()
+async def until(registry: Registry, condition: Callable[[Sequence[Instance]], bool]) -> None:
+    """Watch the instances of web until they meet the condition, which they may do already."""
+    await fresh(registry)
+    while not condition(registry.catalogue.instances("web")):
+        changed = asyncio.Event()
+        registry.catalogue.watch("web", registry.catalogue.index_of("web"), changed.set)
+        await changed.wait()
 
 
 def test_without_heartbeats_a_check_turns_critical_and_the_instance_is_removed(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
-        check = LEASE._replace(ttl_ms=100, remove_after_ms=100, output="all well")
+        check = LEASE._replace(ttl_ms=100, remove_after_ms=3000, output="all well")
         assert await call(one.register, WEB._replace(checks=(check,))) == ""
-        await fresh(two)
-        await change(two)
+        await until(two, lambda found: not found or found[0].health != PASSING)
         (found,) = two.catalogue.instances("web")
         assert (found.health, found.checks[0].output) == (
             CRITICAL,
             "TTL expired (last output before timeout follows): all well",
         )
-        await change(two)
-        assert two.catalogue.instances("web") == ()
+        await until(two, lambda found: not found)
 
     run(ensemble, main)
 
@@ -48,9 +48,7 @@ def test_a_lease_that_ends_removes_the_instance_whatever_its_status(ensemble: En
     async def main(one: Registry, two: Registry) -> None:
         check = LEASE._replace(ttl_ms=100, remove_after_ms=0, status=CRITICAL)
         assert await call(one.register, WEB._replace(checks=(check,))) == ""
-        await fresh(two)
-        await change(two)
-        assert two.catalogue.instances("web") == ()
+        await until(two, lambda found: not found)
 
     run(ensemble, main)
 
@@ -60,7 +58,7 @@ def test_heartbeats_at_any_member_keep_an_instance_and_write_nothing(ensemble: E
         assert await call(one.register, WEB) == ""
         await fresh(two)
         index = two.catalogue.index
-        for _ in range(20):
+        for _ in range(80):  # twice the time to live
             await asyncio.sleep(0.1)
             assert await call(two.heartbeat, WEB.key, "lease", PASSING, "") == ""
         await fresh(two)
@@ -75,7 +73,7 @@ def test_another_member_takes_over_when_one_is_gone(ensemble: Ensemble) -> None:
         await fresh(two)
         assert two.members.owner(two.catalogue.instances("web")[0]) == "m1"
         await stop(one)
-        await change(two)
+        await until(two, lambda found: found[0].health != PASSING)
         assert two.members.owner(two.catalogue.instances("web")[0]) == "m2"
         assert two.catalogue.instances("web")[0].health == CRITICAL
 
