@@ -89,10 +89,11 @@ class Directories:
         for shorter in found[:-1]:
             reason = "another log directory has a copy that is at least as long, as after an interrupted move"
             shorter.set_aside(shorter.logs[key], reason)
-        reached = max(each.missing.get(key, 0) for each in self.all)
+        reached = max(each.lost_offset(key, topic_id) for each in self.all)
         self._forget_loss(key)
         if found:
             longest = found[-1].logs[key]
+            found[-1].confirm_topic_id(longest)
             if expected or longest.end_offset < reached:
                 # it may be the unfinished copy of a move whose source is lost
                 longest.report_incomplete("its copy in another log directory had more", max([reached, *expected]))

@@ -27,6 +27,7 @@ from quorate.kafka.log.names import (
     START_OFFSETS,
     STRAY,
     TEMPORARY,
+    TOPIC_IDS,
     folder_of,
     is_deleted,
     parse_folder,
@@ -88,6 +89,8 @@ class LogDirectory:
 
         They stay in the checkpoint until ``forget_missing``, so that another restart does not hide the loss.
         """
+        self._topic_ids: dict[tuple[str, int], int] = {}
+        """The topic ids that the metadata has confirmed for ``logs`` and ``missing``, as numbers."""
         self.broker_epoch = -1
         """Of the clean stop that ended the life before this one, -1 after any other end."""
         self.metadata_offset = -1
@@ -107,6 +110,7 @@ class LogDirectory:
         self._start_offsets = SmallFile(self._volume, START_OFFSETS)
         self._cleaned_offsets = SmallFile(self._volume, CLEANED_OFFSETS)
         self._metadata_offset = SmallFile(self._volume, METADATA_OFFSET)
+        self._topic_ids_file = SmallFile(self._volume, TOPIC_IDS)
         self.scrubber = Scrubber(self._volume, self.logs, schedule.scrub_rate)
         self._deleted: list[tuple[PartitionLog, str]] = []
         """Logs that were deleted or set aside in this turn of the loop, with the new names of their folders."""
@@ -169,6 +173,7 @@ class LogDirectory:
             self._read_offsets(name) for name in (RECOVERY_POINTS, START_OFFSETS, HIGH_WATERMARKS, CLEANED_OFFSETS)
         )
         self.metadata_offset = self._read_offsets(METADATA_OFFSET).get(_METADATA_PARTITION, -1)
+        self._topic_ids = self._read_offsets(TOPIC_IDS)
         present = set(map(parse_folder, names))
         self.missing = {key: offset for key, offset in high_watermarks.items() if offset > 0 and key not in present}
         lowered = False
@@ -249,7 +254,17 @@ class LogDirectory:
         )
         made.create(pack_topic_id(topic_id))
         self.logs[topic, partition] = made
+        self.confirm_topic_id(made)
         return made
+
+    def confirm_topic_id(self, partition: PartitionLog) -> None:
+        """The metadata has this log's topic id. The checkpoints keep a copy, which outlasts the loss of the folder."""
+        self._topic_ids[partition.topic, partition.partition] = int.from_bytes(partition.topic_id)
+
+    def lost_offset(self, key: tuple[str, int], topic_id: bytes) -> int:
+        """The high watermark of the partition's missing log; 0 if there is none, or if it was of another topic id."""
+        number = int.from_bytes(topic_id)
+        return self.missing.get(key, 0) if self._topic_ids.get(key, number) == number else 0
 
     def delete(self, partition: PartitionLog) -> None:
         """The log is gone at once, its files after ``file.delete.delay.ms``."""
@@ -314,11 +329,18 @@ class LogDirectory:
             if flush_ms < FOREVER and now - partition.flushed_at >= flush_ms * MILLISECOND:
                 partition.flushed_at = now
                 partition.flush_written()
+        self._topic_ids_file.save(self._pack_topic_ids())
         self._high_watermarks.save(self._pack_high_watermarks())
         self._metadata_offset.save(self._pack_metadata_offset())
 
     def _pack_high_watermarks(self) -> bytes:
         return pack_offsets(self.missing | {key: partition.high_watermark for key, partition in self.logs.items()})
+
+    def _pack_topic_ids(self) -> bytes:
+        self._topic_ids = {
+            key: each for key, each in self._topic_ids.items() if key in self.logs or key in self.missing
+        }
+        return pack_offsets(self._topic_ids)
 
     def _pack_metadata_offset(self) -> bytes:
         return pack_offsets({_METADATA_PARTITION: self.metadata_offset})
@@ -332,6 +354,7 @@ class LogDirectory:
     def _checkpoint_first(self) -> list[Operation]:
         return first(
             [
+                self._topic_ids_file.overtake(self._pack_topic_ids()),
                 self._high_watermarks.overtake(self._pack_high_watermarks()),
                 self._recovery_points.overtake(self._pack("recovery_point")),
                 self._start_offsets.overtake(self._pack("start_offset")),

@@ -34,6 +34,8 @@ START_OFFSETS: Final = "log-start-offset-checkpoint"
 CLEANED_OFFSETS: Final = "cleaner-offset-checkpoint"
 METADATA_OFFSET: Final = "quorate-metadata-offset"
 """Not one of Kafka's files: the highest offset of the cluster's metadata that was applied to the directory's logs."""
+TOPIC_IDS: Final = "quorate-topic-ids"
+"""Not one of Kafka's files: the topic id to which each entry of the other checkpoints belongs."""
 
 DELETE: Final = "-delete"
 """Ends the name of a partition's folder that is to be removed."""
