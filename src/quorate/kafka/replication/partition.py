@@ -152,6 +152,8 @@ class Partition:
         self._log = log
         if self._leadership is not None:
             self._leadership.log = log
+            # the copy has learned its epochs from batches, and ours may have none yet
+            log.epochs.assign(self.leader_epoch, log.end_offset)
 
     def stored(self, now: int) -> None:
         """Our log has grown or was cut, or more of it is durable."""
