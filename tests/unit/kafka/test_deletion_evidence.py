@@ -8,7 +8,7 @@ from tests.support.kafkanodes import Client, Nodes
 from tests.unit.kafka.asking import batch, create, fetch, leader_of, produce, values
 
 from quorate.errors import UsageError
-from quorate.kafka.controller import member
+from quorate.kafka.controller import feed, member
 from quorate.kafka.controller.image import BROKER, TOPIC
 from quorate.kafka.log import PartitionLog
 from quorate.kafka.log.loading import pack_topic_id
@@ -169,6 +169,44 @@ def test_an_unregistered_broker_deletes_nothing() -> None:
     assert log_of(nodes, 2).start_offset == 0
 
 
+# ---- truncation
+
+
+@pytest.mark.parametrize("resource", [(TOPIC, "t"), (BROKER, "")], ids=["topic", "cluster"])
+@pytest.mark.parametrize("leaderless", [False, True])
+def test_a_lower_min_isr_ends_the_eligibility_of_absent_replicas(resource: tuple[int, str], leaderless: bool) -> None:
+    nodes = cluster(1, brokers=2, min_insync_replicas=2)
+    topic(nodes, [2, 3])
+    nodes.stop(3)
+    if leaderless:
+        nodes.stop(2)
+    alter(nodes, *resource, "min.insync.replicas", "1")
+    restart(nodes, *[2] * leaderless)
+    assert produce(Client(nodes, 2), "t", batch("new"))["error_code"] == 0
+    alter(nodes, *resource, "min.insync.replicas", "2")
+    nodes.stop(2)
+    restart(nodes, 3)
+    restart(nodes, 2)
+    assert records(nodes) == [*RECORDS, "new"]
+
+
+def test_a_former_leader_rejoins_a_leader_whose_log_has_moved() -> None:
+    """Neither leader's epoch has a record, so the copy cannot learn the current epoch from a batch."""
+    nodes = cluster(1, brokers=2, log_dirs=("one", "two"), min_insync_replicas=2)
+    topic(nodes, [2, 3])
+    nodes.stop(2)
+    restart(nodes, 2)
+    isolate(nodes, 3)
+    nodes.until(lambda: state(nodes).leader == 2)
+    nodes.go(1)
+    moves = [{"path": "two", "topics": [{"name": "t", "partitions": [0]}]}]
+    Client(nodes, 2).ask(Api.ALTER_REPLICA_LOG_DIRS, 2, dirs=moves)
+    nodes.until(lambda: not folders(nodes, 2, "one"))
+    nodes.network.heal()
+    nodes.until(lambda: len(state(nodes).isr) == 2)
+    assert produce(Client(nodes, 2), "t", batch("new"))["error_code"] == 0
+
+
 # ---- whole logs
 
 
@@ -314,6 +352,31 @@ def test_the_only_replica_continues_when_its_log_is_lost(lose: Callable[[Nodes],
     """It does not use offsets again, if it knows them."""
     nodes = with_a_lost_log(lose, [2], min_isr=1)
     assert produce(Client(nodes, 2), "t", batch("new"))["base_offset"] == offset
+
+
+@pytest.mark.parametrize("replicas", [[2], [1, 2]], ids=["only replica", "follower"])
+@pytest.mark.parametrize("folder", ["kept", "removed"])
+def test_the_log_of_an_earlier_topic_of_the_same_name_is_not_lost(
+    folder: str, replicas: list[int], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Broker 2 gets the metadata as a snapshot, so it does not see the deletion."""
+    monkeypatch.setattr(feed, "KEPT_BYTES", 0)
+    nodes = cluster(1, brokers=1, replica_high_watermark_checkpoint_interval_ms=500)
+    topic(nodes, replicas)
+    isolate(nodes, 2)
+    nodes.kill(2)
+    if folder == "removed":
+        nodes.files(2).discard("t-0")
+    delete_topic(nodes)
+    create(Client(nodes, 1), "t", num_partitions=-1, assignments=[{"partition_index": 0, "broker_ids": replicas}])
+    nodes.go(15)
+    nodes.network.heal()
+    restart(nodes, 2)
+    assert folders(nodes, 2) == (["t-0", "t-0-stray"] if folder == "kept" else ["t-0"])
+    assert produce(Client(nodes, replicas[0]), "t", batch("new"))["base_offset"] == 0
+    assert records(nodes) == ["new"]
+    assert sorted(state(nodes).isr) == replicas
+    assert [record.message for record in caplog.records if record.levelname == "ERROR"] == []
 
 
 # ---- failed log directories

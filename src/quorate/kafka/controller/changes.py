@@ -72,7 +72,7 @@ def change(
     leader, unclean = _elect(old, target, rules)
     if leader != old.leader and not unclean and leader in target.elr:
         target.isr = (leader,)
-        target.elr = tuple(replica for replica in target.elr if replica != leader)
+        target.elr = tuple(replica for replica in target.elr if replica != leader) if rules.min_isr > 1 else ()
     if unclean:
         target.isr, target.elr = (leader,), ()
     elif not target.isr and not rules.elr:

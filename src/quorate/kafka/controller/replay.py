@@ -173,6 +173,16 @@ def _change_partition(image: Image, message: Message, delta: Delta) -> None:
     delta.topics.setdefault(topic.name, set()).add(number)
 
 
+def _clear_elr(image: Image, message: Message, delta: Delta) -> None:
+    """Apache Kafka writes this record when ``min.insync.replicas`` changes. An empty name stands for all topics."""
+    name = message["topic_name"]
+    cleared: Message = {"eligible_leader_replicas": [], "last_known_elr": []}
+    for topic in [topic for topic in image.topics.values() if name in ("", topic.name)]:
+        for number, state in enumerate(topic.partitions):
+            if state.elr or state.last_known_elr:
+                _change_partition(image, {"topic_id": topic.id, "partition_id": number, **cleared}, delta)
+
+
 def partition_record(topic_id: bytes, number: int, state: PartitionState) -> Record:
     """The whole of a partition."""
     return "PartitionRecord", {
@@ -295,6 +305,7 @@ _REPLAYS: dict[str, Callable[[Image, Message, Delta], None]] = {
     "RemoveTopicRecord": _remove_topic,
     "PartitionRecord": _partition,
     "PartitionChangeRecord": _change_partition,
+    "ClearElrRecord": _clear_elr,
     "ConfigRecord": _config,
     "FeatureLevelRecord": _feature,
     "ProducerIdsRecord": _producer_ids,

@@ -148,6 +148,21 @@ def _alter_one(draft: Draft, type_: int, name: str, changes: _Changes) -> None:
     for key, value in changes.items():
         if value != now.get(key):
             draft.add("ConfigRecord", {"resource_type": type_, "resource_name": name, "name": key, "value": value})
+            if key == MIN_ISR and (type_ == TOPIC or (type_, name) == (BROKER, "")):
+                _end_eligibility(draft, name, value)
+
+
+def _end_eligibility(draft: Draft, topic_name: str, min_isr: str | None) -> None:
+    """Empty the ELR wherever a new ``min.insync.replicas`` may let the leader commit records without those replicas.
+
+    An empty ``topic_name`` stands for all topics, and None for an inherited value. Kafka empties every ELR (KIP-966).
+    """
+    topics = draft.image.topics
+    for topic in [topics[topic_name]] if topic_name else topics.values():
+        for number, state in enumerate(topic.partitions):
+            if state.elr and len(state.isr) >= int(min_isr or 1):
+                change = {"topic_id": topic.id, "partition_id": number, "eligible_leader_replicas": []}
+                draft.add("PartitionChangeRecord", change)
 
 
 def _check_broker(draft: Draft, name: str, changes: _Changes) -> None:

@@ -3,6 +3,7 @@
 from tests.unit.kafka.controller.metadata import Metadata
 
 from quorate.kafka.controller import brokers, partitions, reassignment
+from quorate.kafka.controller.draft import Draft
 from quorate.kafka.protocol import ErrorCode
 
 NOBODY = -1
@@ -40,6 +41,17 @@ def test_below_min_isr_those_who_leave_stay_eligible() -> None:
     metadata.do(brokers.unfence, metadata.image.brokers[1])
     state = metadata.partition()
     assert (state.leader, state.isr, state.elr, state.recovering) == (1, (1,), (2,), False)
+
+
+def test_apache_kafkas_record_empties_the_eligible_replicas() -> None:
+    metadata = Metadata(min_insync_replicas=2)
+    metadata.create("t", [1, 2])
+    metadata.create("u", [1, 2])
+    metadata.fence(2)
+    metadata.do(Draft.add, "ClearElrRecord", {"topic_name": "t"})
+    assert (metadata.partition("t").elr, metadata.partition("u").elr) == ((), (2,))
+    metadata.do(Draft.add, "ClearElrRecord", {"topic_name": ""})
+    assert metadata.partition("u").elr == ()
 
 
 def test_each_partition_has_the_minimum_of_its_own_replicas() -> None:
