@@ -140,6 +140,6 @@ def test_only_a_known_loss_waits_for_every_replica(incomplete: bool) -> None:
     bench = recovering(incomplete)
     bench.partition.tick(TIMEOUT)
     assert bench.partition.leading != incomplete
-    bench.partition.settings_changed(TIMEOUT, ReplicationSettings(2, 100, unclean=True))
+    bench.partition.settings = ReplicationSettings(2, 100, unclean=True)
     bench.partition.tick(TIMEOUT)
     assert bench.partition.leading

@@ -104,7 +104,8 @@ def test_the_minimum_may_change() -> None:
     bench.lead(isr=(1,))
     bench.alive = {1: 10}
     bench.write(3)
-    bench.partition.settings_changed(0, ReplicationSettings(1, LAG))
+    bench.partition.settings = ReplicationSettings(1, LAG)
+    bench.lead(isr=(1,))
     assert bench.committed == 3
 
 

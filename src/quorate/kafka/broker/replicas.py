@@ -9,7 +9,7 @@ from quorate.kafka.broker.deadlines import Deadlines
 from quorate.kafka.broker.directories import Directories
 from quorate.kafka.broker.replica import PartitionReplica
 from quorate.kafka.broker.settings import TopicSettings
-from quorate.kafka.controller.image import TOPIC, Delta, Image, Topic
+from quorate.kafka.controller.image import BROKER, TOPIC, Delta, Image, Topic
 from quorate.kafka.controller.metadata import Metadata
 from quorate.kafka.log import LogDirectory
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
@@ -115,13 +115,9 @@ class Replicas:
             return
         for directory in self.places.all:
             directory.metadata_offset = max(directory.metadata_offset, image.offset)
-        if not self._registered:
+        if delta.everything or not self._registered:
             self._registered = True
             self._replace(image)
-            return
-        if delta.everything:
-            self._replace(image)
-            self._settings_changed(None)
             return
         due = self._due
         if delta.deleted:
@@ -132,9 +128,12 @@ class Replicas:
             due.update(dict.fromkeys((name, number) for number in sorted(numbers)))
         if delta.brokers:
             due.update(dict.fromkeys(key for key, replica in self.all.items() if replica.partition.leading))
-        self._go_on()
         for type_, name in delta.configs:
-            self._settings_changed(name if type_ == TOPIC else None)
+            if type_ == BROKER:
+                due.update(dict.fromkeys(self.all))
+            elif type_ == TOPIC and name in image.topics:
+                due.update(dict.fromkeys((name, number) for number in range(len(image.topics[name].partitions))))
+        self._go_on()
 
     def _is_registered(self) -> bool:
         own = self.image.brokers.get(self.broker)
@@ -214,6 +213,7 @@ class Replicas:
         if state is not None and self.broker in state.replicas:
             topic = self.image.topics[name]
             self._partition_changed(topic, number, partition if topic.id == topic_id else None)
+            self.recovered()
         else:
             self.places.discard((name, number))
 
@@ -242,6 +242,9 @@ class Replicas:
         self._become(replica, state)
 
     def _become(self, replica: PartitionReplica, state: PartitionState) -> None:
+        # Settings and state change together: the min.insync.replicas of one image is unsafe with the ISR of another.
+        settings = self._settings(replica.log.topic)
+        replica.log.settings, replica.partition.settings = settings.log, settings.replication
         replica.state_changed(state)
         self.follow(replica)
         self.places.placed(replica, state)
@@ -249,26 +252,12 @@ class Replicas:
     def _open(self, topic: Topic, number: int, partition: Partition | None) -> PartitionReplica:
         """Raises KafkaError."""
         found = self.places.open(topic.name, number, topic.id, topic.partitions[number])
-        settings = self._settings(topic.name)
-        found.settings = settings.log
         if partition is None:
-            partition = Partition(self.broker, settings.replication, found)
+            partition = Partition(self.broker, self._settings(topic.name).replication, found)
         else:
             partition.moved(found)
         replica = self.all[topic.name, number] = PartitionReplica(self, found, partition)
         return replica
-
-    def _settings_changed(self, topic: str | None) -> None:
-        """``topic`` None: of all topics."""
-        now = self.env.now()
-        for known in [*self.image.topics.values()] if topic is None else filter(None, [self.image.topics.get(topic)]):
-            settings = self._settings(known.name)
-            for number in range(len(known.partitions)):
-                replica = self.all.get((known.name, number))
-                if replica is not None:
-                    replica.log.settings = settings.log
-                    replica.partition.settings_changed(now, settings.replication)
-                    replica.drain()
 
     # ---- in-sync replicas
 

@@ -69,6 +69,8 @@ def change(
     target.complete_reassignment()
     if rules.elr:
         target.find_eligible(old, rules.min_isr, crashed)
+    else:
+        target.elr = ()
     leader, unclean = _elect(old, target, rules)
     if leader != old.leader and not unclean and leader in target.elr:
         target.isr = (leader,)
@@ -87,7 +89,7 @@ def change(
         target.replicas,
         target.adding,
         target.removing,
-        target.elr if rules.elr else (),
+        target.elr,
         unclean or (old.recovering if recovering is None else recovering),
         _last_leader(old, leader, target.isr, rules),
         _directories(old, target.replicas, directories or {}, rules),

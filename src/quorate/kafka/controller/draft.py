@@ -106,7 +106,8 @@ class Draft:
             acceptable,
             self.min_isr(topic, state),
             self.default_directory,
-            elr=self.image.features.get(ELR_FEATURE, 0) > 0,
+            # if the feature was disabled while the ISR was empty, only these rules still find the next leader
+            elr=self.image.features.get(ELR_FEATURE, 0) > 0 or not state.isr,
             election=election,
         )
 

@@ -71,13 +71,15 @@ def _cancelled(draft: Draft, topic: Topic, number: int, state: PartitionState) -
         raise KafkaError(
             ErrorCode.INVALID_REPLICA_ASSIGNMENT, "Invalid replica assignment: addingReplicas contains all replicas."
         )
-    if not isr and state.isr:
+    # without a leader, the ISR is empty, and others have the committed records
+    complete = state.isr or state.elr or state.last_known_elr
+    if complete and set(complete).isdisjoint(replicas):
         if not draft.unclean(topic):
             raise KafkaError(
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT,
                 f"Unable to revert partition assignment for {topic.name}:{number} because it would require an unclean leader election.",
             )
-        isr = replicas[:1]
+        isr = replicas[:1] if state.isr else []
     return {"isr": isr, "replicas": replicas, "removing": (), "adding": ()}
 
 

@@ -155,13 +155,16 @@ def _alter_one(draft: Draft, type_: int, name: str, changes: _Changes) -> None:
 def _end_eligibility(draft: Draft, topic_name: str, min_isr: str | None) -> None:
     """Empty the ELR wherever a new ``min.insync.replicas`` may let the leader commit records without those replicas.
 
+    Every replicated partition gets a new partition epoch, so its leader cannot shrink the ISR before it knows the value.
     An empty ``topic_name`` stands for all topics, and None for an inherited value. Kafka empties every ELR (KIP-966).
     """
     topics = draft.image.topics
     for topic in [topics[topic_name]] if topic_name else topics.values():
         for number, state in enumerate(topic.partitions):
-            if state.elr and len(state.isr) >= int(min_isr or 1):
-                change = {"topic_id": topic.id, "partition_id": number, "eligible_leader_replicas": []}
+            if len(state.replicas) > 1:
+                change: Message = {"topic_id": topic.id, "partition_id": number}
+                if len(state.isr) >= int(min_isr or 1):
+                    change["eligible_leader_replicas"] = []
                 draft.add("PartitionChangeRecord", change)
 
 
@@ -237,6 +240,20 @@ def _update_feature(draft: Draft, name: str, level: int, how: int) -> None:
         raise KafkaError(ErrorCode.INVALID_UPDATE_VERSION, f"Invalid update version {level} for feature {name}. {why}")
     if level != now:
         draft.add("FeatureLevelRecord", {"name": name, "feature_level": level})
+        if name == ELR_FEATURE and level:
+            _unify_min_isr(draft)
+
+
+def _unify_min_isr(draft: Draft) -> None:
+    """Give the cluster one default, as Kafka does: leaders and controllers must agree on which replicas are eligible."""
+    image = draft.image
+    record = {"resource_type": BROKER, "name": MIN_ISR}
+    if MIN_ISR not in image.config(BROKER, ""):
+        draft.add("ConfigRecord", {**record, "resource_name": "", "value": str(draft.get(MIN_ISR))})
+    for (type_, name), values in image.configs.items():
+        if type_ == BROKER and name and MIN_ISR in values:
+            draft.add("ConfigRecord", {**record, "resource_name": name, "value": None})
+    _end_eligibility(draft, "", None)
 
 
 def allocate_producer_ids(draft: Draft, request: Message) -> Message:

@@ -74,7 +74,7 @@ class Partition:
         log.high_watermark = max(log.start_offset, min(log.high_watermark, log.end_offset))
 
     def state_changed(self, now: int, state: PartitionState, alive: Alive) -> bool:
-        """The metadata changed, for this partition or the brokers that hold it.
+        """The metadata changed, for this partition or the brokers that hold it. New ``settings`` take effect here.
 
         Returns whether a new leader epoch began: then the writes that wait are answered NOT_LEADER_OR_FOLLOWER, and a follower fetches from its new leader.
         """
@@ -91,7 +91,7 @@ class Partition:
                 if not (self._log.incomplete or (state.recovering and not self.settings.unclean)):
                     self._begin_to_lead(now, state)
         elif self._leadership is not None:
-            self._leadership.alive = alive
+            self._leadership.alive, self._leadership.settings = alive, self.settings
             self._leadership.adopt(now, state)
         self._heal(now)
         return changed
@@ -140,12 +140,6 @@ class Partition:
     def _report_damage(self, state: PartitionState, successor: tuple[tuple[int, int], ...]) -> None:
         self._report = ProposeIsr(successor, state.leader_epoch, state.partition_epoch, damaged=True)
         self._events.append(self._report)
-
-    def settings_changed(self, now: int, settings: ReplicationSettings) -> None:
-        self.settings = settings
-        if self._leadership is not None:
-            self._leadership.settings = settings
-            self._leadership.advance(now)
 
     def moved(self, log: Log) -> None:
         """The same records are in another log now."""

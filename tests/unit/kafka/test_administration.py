@@ -1,0 +1,149 @@
+"""Administration that coincides with a log directory move or an absent broker, with whole nodes in virtual time."""
+
+from collections.abc import Callable
+
+import pytest
+from tests.support.kafkanodes import Client, Nodes
+from tests.unit.kafka.asking import batch, begin_produce, produce, produced
+from tests.unit.kafka.test_deletion_evidence import RECORDS, alter, cluster, records, restart, state, topic
+
+from quorate.kafka.broker.directories import Move
+from quorate.kafka.controller import feed
+from quorate.kafka.controller.draft import ELR_FEATURE, MIN_ISR
+from quorate.kafka.controller.image import BROKER, TOPIC
+from quorate.kafka.controller.settings import SAFE_DOWNGRADE, UPGRADE
+from quorate.kafka.protocol import Api, ErrorCode
+
+
+def move(nodes: Nodes, node: int, name: str, path: str) -> None:
+    moves = [{"path": path, "topics": [{"name": name, "partitions": [0]}]}]
+    (row,) = Client(nodes, node).ask(Api.ALTER_REPLICA_LOG_DIRS, 2, dirs=moves)["results"]
+    assert row["partitions"][0]["error_code"] == 0
+
+
+def reassign(nodes: Nodes, replicas: list[int] | None) -> int:
+    topics = [{"name": "t", "partitions": [{"partition_index": 0, "replicas": replicas}]}]
+    (row,) = Client(nodes, 1).ask(Api.ALTER_PARTITION_REASSIGNMENTS, 0, topics=topics, timeout_ms=1000)["responses"]
+    return int(row["partitions"][0]["error_code"])
+
+
+def set_elr(nodes: Nodes, level: int) -> None:
+    update = {"feature": ELR_FEATURE, "max_version_level": level, "upgrade_type": UPGRADE if level else SAFE_DOWNGRADE}
+    assert Client(nodes, 1).ask(Api.UPDATE_FEATURES, 1, feature_updates=[update], timeout_ms=1000)["error_code"] == 0
+
+
+@pytest.fixture
+def switches(monkeypatch: pytest.MonkeyPatch) -> list[Move]:
+    """Moves that wait before their last step, as they do while a slow disk syncs the copy."""
+    waiting: list[Move] = []
+    monkeypatch.setattr(Move, "_switch", lambda self: waiting.append(self))
+    return waiting
+
+
+def test_a_setting_that_changes_during_a_move_applies(switches: list[Move], monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes = cluster(1, brokers=2, log_dirs=("one", "two"))
+    topic(nodes, [2, 3])
+    move(nodes, 2, "t", "two")
+    nodes.until(lambda: bool(switches))
+    alter(nodes, TOPIC, "t", MIN_ISR, "2")
+    nodes.go(0.1)
+    monkeypatch.undo()
+    switches[0]._switch()
+    nodes.stop(3)
+    nodes.go(1)
+    assert state(nodes).elr == (3,)
+    assert produce(Client(nodes, 2), "t", batch("new"))["error_code"] == ErrorCode.NOT_ENOUGH_REPLICAS
+
+
+def test_a_coordinator_continues_after_a_cancelled_move(switches: list[Move]) -> None:
+    nodes = cluster(1, log_dirs=("one", "two"), offsets_topic_num_partitions=1, offsets_topic_replication_factor=1)
+    topic(nodes, [1])
+    Client(nodes, 1).ask(Api.FIND_COORDINATOR, 3, key="group", key_type=0)
+    nodes.go(1)
+    move(nodes, 1, "__consumer_offsets", "one")
+    nodes.until(lambda: bool(switches))
+    switches[0].end()
+    nodes.go(1)
+    topics = [{"name": "t", "partitions": [{"partition_index": 0, "committed_offset": 1}]}]
+    answer = Client(nodes, 1).ask(
+        Api.OFFSET_COMMIT, 8, group_id="group", generation_id_or_member_epoch=-1, topics=topics
+    )
+    assert answer["topics"][0]["partitions"][0]["error_code"] == 0
+
+
+def test_a_leader_applies_min_isr_together_with_the_isr() -> None:
+    """The leader gets both changes in one batch of metadata, while a write waits for the follower."""
+    nodes = cluster(1, brokers=2)
+    topic(nodes, [2, 3])
+    nodes.network.block(nodes.machines[1], nodes.machines[2])
+    alter(nodes, TOPIC, "t", "retention.bytes", "1000000")  # this answers the fetch that waits
+    alter(nodes, TOPIC, "t", MIN_ISR, "2")
+    nodes.stop(3)
+    answer = begin_produce(Client(nodes, 2), "t", batch("new"), timeout_ms=20_000)
+    nodes.go(0.1)
+    nodes.network.heal()
+    nodes.until(lambda: answer() is not None)
+    assert state(nodes).elr == (3,)
+    assert produced(answer())["error_code"] == ErrorCode.REQUEST_TIMED_OUT
+
+
+def test_a_leader_does_not_shrink_the_isr_before_it_knows_a_higher_min_isr(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The response to AlterPartition overtakes the metadata, which comes in many parts."""
+    monkeypatch.setattr(feed, "PART_BYTES", 1)
+    nodes = cluster(1, brokers=2, replica_lag_time_max_ms=1000)
+    topic(nodes, [2, 3])
+    nodes.network.block(nodes.machines[1], nodes.machines[2])
+    nodes.network.block(nodes.machines[2], nodes.machines[3])
+    for size in range(20):
+        alter(nodes, TOPIC, "t", "retention.bytes", str(1_000_000 + size))
+    alter(nodes, TOPIC, "t", MIN_ISR, "2")
+    answer = begin_produce(Client(nodes, 2), "t", batch("new"))
+    nodes.go(2)
+    nodes.network.heal()
+    nodes.network.block(nodes.machines[2], nodes.machines[3])
+    nodes.until(lambda: answer() is not None)
+    assert state(nodes).elr == (3,)
+    assert produced(answer())["error_code"] == ErrorCode.REQUEST_TIMED_OUT
+
+
+@pytest.mark.parametrize("end", [Nodes.stop, Nodes.kill])
+def test_cancelling_a_reassignment_keeps_the_only_complete_replica(end: Callable[[Nodes, int], None]) -> None:
+    nodes = cluster(1, brokers=3)
+    topic(nodes, [2])
+    nodes.stop(4)
+    assert reassign(nodes, [3, 4]) == 0
+    nodes.until(lambda: 3 in state(nodes).isr)
+    nodes.stop(2)
+    nodes.go(1)
+    assert produce(Client(nodes, 3), "t", batch("new"))["error_code"] == 0
+    end(nodes, 3)
+    nodes.until(lambda: state(nodes).leader < 0)
+    code = reassign(nodes, None)
+    restart(nodes, 2, 3, 4)
+    nodes.until(lambda: state(nodes).leader > 0 and not state(nodes).adding)
+    assert records(nodes) == [*RECORDS, "new"]
+    assert code == ErrorCode.INVALID_REPLICA_ASSIGNMENT
+
+
+def test_enabling_eligible_replicas_removes_a_brokers_own_min_isr() -> None:
+    nodes = cluster(1, brokers=2, min_insync_replicas=2)
+    topic(nodes, [1, 3])
+    set_elr(nodes, 0)
+    alter(nodes, BROKER, "1", MIN_ISR, "1")
+    set_elr(nodes, 1)
+    nodes.stop(3)
+    nodes.go(1)
+    assert state(nodes).elr == (3,)
+    assert produce(Client(nodes, 1), "t", batch("new"))["error_code"] == ErrorCode.NOT_ENOUGH_REPLICAS
+
+
+def test_a_partition_without_a_leader_gets_one_after_eligible_replicas_are_disabled() -> None:
+    nodes = cluster(1, brokers=2)
+    topic(nodes, [2, 3])
+    nodes.stop(3)
+    nodes.stop(2)
+    set_elr(nodes, 0)
+    restart(nodes, 3)
+    restart(nodes, 2)
+    assert state(nodes).leader == 2
+    assert records(nodes) == RECORDS
