@@ -167,7 +167,13 @@ def _cells() -> dict[str, tuple[Target, Damage]]:
 
 
 CELLS = _cells()
-CHECKPOINTS = (names.HIGH_WATERMARKS, names.RECOVERY_POINTS, names.START_OFFSETS, names.CLEANED_OFFSETS)
+CHECKPOINTS = (
+    names.HIGH_WATERMARKS,
+    names.RECOVERY_POINTS,
+    names.START_OFFSETS,
+    names.CLEANED_OFFSETS,
+    names.TOPIC_IDS,
+)
 LOST = ("folder: deleted", *(cell for cell in CELLS if cell.startswith(names.METADATA)))
 """An only replica may stay without a leader after these."""
 SHORTENED = (*LOST, "folder: old copy")
