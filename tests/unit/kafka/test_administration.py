@@ -4,8 +4,8 @@ from collections.abc import Callable
 
 import pytest
 from tests.support.kafkanodes import Client, Nodes
-from tests.unit.kafka.asking import batch, begin_produce, produce, produced
-from tests.unit.kafka.test_deletion_evidence import RECORDS, alter, cluster, records, restart, state, topic
+from tests.unit.kafka.asking import batch, begin_produce, fetch, produce, produced, values
+from tests.unit.kafka.test_deletion_evidence import RECORDS, alter, cluster, folders, records, restart, state, topic
 
 from quorate.kafka.broker.directories import Move
 from quorate.kafka.controller import feed
@@ -13,6 +13,7 @@ from quorate.kafka.controller.draft import ELR_FEATURE, MIN_ISR
 from quorate.kafka.controller.image import BROKER, TOPIC
 from quorate.kafka.controller.settings import SAFE_DOWNGRADE, UPGRADE
 from quorate.kafka.protocol import Api, ErrorCode
+from quorate.kafka.protocol.batches import Record, build
 
 
 def move(nodes: Nodes, node: int, name: str, path: str) -> None:
@@ -147,3 +148,23 @@ def test_a_partition_without_a_leader_gets_one_after_eligible_replicas_are_disab
     restart(nodes, 2)
     assert state(nodes).leader == 2
     assert records(nodes) == RECORDS
+
+
+def test_a_move_does_not_miss_a_tombstone(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The copy has the key's value, and then takes longer than ``delete.retention.ms``."""
+    nodes = cluster(1, log_dirs=("one", "two"))
+    compact = {"cleanup.policy": "compact", "delete.retention.ms": "100", "min.cleanable.dirty.ratio": "0.01"}
+    topic(nodes, [1], configs=compact)
+    waiting: list[Move] = []
+    monkeypatch.setattr(Move, "_harden", lambda self: self._go_on() if waiting else waiting.append(self))
+    move(nodes, 1, "t", "two")
+    nodes.until(lambda: bool(waiting))
+    client = Client(nodes, 1)
+    for key, value in [(b"key", None), *[(b"other", b"value")] * 5]:
+        assert produce(client, "t", bytes(build([Record(key, value, nodes.client_env.wall_ms())])))["error_code"] == 0
+        nodes.go(1)
+    waiting[0]._go_on()
+    nodes.until(lambda: not folders(nodes, 1, "one"))
+    nodes.go(3)
+    found = {value for offset in range(10) for value in values(fetch(client, "t", offset)["records"])}
+    assert found - {""} == {"value"}

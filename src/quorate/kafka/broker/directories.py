@@ -230,6 +230,7 @@ class Move:
         source = self.source = replica.log
         self._key = (source.topic, source.partition)
         self.copy = target.create(source.topic, source.partition, source.topic_id)
+        source.moving = True
         self._detached = False
         self._over = False
         self._steps = iter((self._harden, self._detach, self._harden, self._switch))
@@ -245,6 +246,7 @@ class Move:
 
     def _finish(self) -> None:
         self._over = True
+        self.source.moving = False
         del self._places.moves[self._key]
 
     def _later(self, work: Callable[[], None], delay: int) -> None:

@@ -37,7 +37,7 @@ def clean_dirtiest(logs: Iterable[PartitionLog], now_ms: int) -> Generator[Step,
     """Compact the log that has the most to gain; False if none has enough. Damaged logs are left as they are."""
     best: tuple[float, PartitionLog, int, int] | None = None
     for partition in logs:
-        if partition.settings.compact and len(partition.segments) > 1:
+        if partition.settings.compact and len(partition.segments) > 1 and not partition.moving:
             if partition.uncleanable or partition.damaged or partition.truncating or partition.compacting:
                 continue
             dirty = max(partition.cleaned_offset, partition.start_offset)

@@ -67,7 +67,7 @@ class PartitionLog(LogFiles):
     ``written_offset`` and ``durable_offset`` tell how far. ``settings`` may be replaced by others while running.
     """
 
-    __slots__ = ("_refilled_at", "partition", "topic", "topic_id", "uncleanable")
+    __slots__ = ("_refilled_at", "moving", "partition", "topic", "topic_id", "uncleanable")
 
     def __init__(
         self,
@@ -92,6 +92,8 @@ class PartitionLog(LogFiles):
         self._refilled_at = -1
         self.uncleanable = False
         """Compaction has met a batch that it cannot open."""
+        self.moving = False
+        """It is being copied to another log directory. Compaction waits, or the copy could miss tombstones and markers."""
         super().__init__(
             volume,
             folder_of(topic, partition),
