@@ -10,9 +10,11 @@ from tests.support.logs import START_MS, LogBench, all_records, batch, whole_bat
 
 from quorate.kafka.log import PartitionLog, names
 from quorate.kafka.log.damage import DamageError
+from quorate.kafka.log.retention import delete_old_segments
 from quorate.kafka.log.salvage import salvage
 from quorate.kafka.log.volume import Steps
 from quorate.kafka.protocol.batches import CONTROL, HEADER_SIZE, TRANSACTIONAL, Record, batches, build
+from quorate.storage.disk import Truncate
 
 BATCHES = 24
 
@@ -586,3 +588,40 @@ def test_files_that_await_deletion_do_not_excuse_a_missing_first_segment(policy:
     bench.files.remove(log.segments[0].path)
     bench.start()
     assert (bench.log().start_offset, bench.log().damaged) == (log.start_offset, True)
+
+
+@pytest.mark.parametrize("loss", ["next segment", "end of the segment"])
+def test_retention_does_not_pass_lost_records_that_may_be_too_new(loss: str) -> None:
+    """As a higher start offset, the loss would spread to the healthy replicas."""
+    bench = filled(retention_ms=1_000_000)
+    first, second = bench.log().segments[:2]
+    bench.stop()
+    if loss == "next segment":
+        bench.files.remove(second.path)
+    else:
+        bench.files.carry_out(Truncate(first.path, first.size // 2))
+    bench.start()
+    log = bench.log()
+    delete_old_segments(log, log.largest_time(log.segments[0]) + 1_000_001)
+    assert (log.start_offset, log.damaged) == (0, True)
+    delete_old_segments(log, log.largest_time(log.segments[1]) + 1_000_001)
+    assert log.start_offset > second.base
+    assert not log.damaged
+
+
+@pytest.mark.parametrize("end", ["stopped", "killed"])
+@pytest.mark.parametrize("segment", [0, 1])
+def test_a_segment_that_a_rewritten_manifest_lists_is_missed(end: str, segment: int) -> None:
+    """After the loss of its manifest, a log counts as written by Apache Kafka, whose cleaner leaves gaps."""
+    bench = filled()
+    lost = bench.log().segments[segment]
+    bench.stop()
+    bench.files.remove(f"t-0/{names.MANIFEST}")
+    bench.start()
+    END[end](bench)
+    bench.files.remove(lost.path)
+    for _ in range(2):
+        bench.start()
+        assert bench.log().damaged
+        assert readable(bench) == [*range(lost.base), *range(lost.end, 2 * BATCHES)]
+        END[end](bench)

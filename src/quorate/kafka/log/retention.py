@@ -30,7 +30,15 @@ def delete_old_segments(partition: PartitionLog, now_ms: int) -> None:
         _delete(partition, too_much)
     if settings.retention_ms >= 0:
         oldest = now_ms - settings.retention_ms
-        _delete(partition, lambda segment, following: partition.largest_time(segment) < oldest)
+        _delete(partition, lambda segment, following: _newest(partition, segment, following) < oldest)
+
+
+def _newest(partition: PartitionLog, segment: Segment, following: int) -> int:
+    """The highest timestamp (ms) before ``following``. Lost records count as being as new as the next segment."""
+    newest = partition.largest_time(segment)
+    if segment.end < following:
+        return max(newest, partition.largest_time(partition.segments[partition.segment_of(following)]))
+    return newest
 
 
 def _delete(partition: PartitionLog, wanted: Callable[[Segment, int], bool]) -> None:
