@@ -29,7 +29,8 @@ from quorate.kafka.broker.replicas import Replicas
 from quorate.kafka.broker.sasl import Sasl
 from quorate.kafka.broker.settings import TopicConfigs
 from quorate.kafka.controller.bootstrap import SUPPORTED
-from quorate.kafka.controller.image import Endpoint
+from quorate.kafka.controller.draft import MIN_ISR
+from quorate.kafka.controller.image import BROKER, Endpoint
 from quorate.kafka.controller.lifecycle import Lifecycle, Registration
 from quorate.kafka.controller.member import ControllerMember
 from quorate.kafka.controller.observer import Observer
@@ -258,6 +259,13 @@ class Broker:
             self._confirm(self._unconfirmed.pop())
 
     def _unfenced(self) -> None:
+        own, shared = self.config.values.get(MIN_ISR), self._node.metadata.image.config(BROKER, "").get(MIN_ISR)
+        if own is not None and shared is not None and own != int(shared):
+            log.warning(
+                "%s=%s in this broker's file has no effect: the cluster's default is %s. Change that with"
+                " kafka-configs --alter --entity-type brokers --entity-default",
+                *(MIN_ISR, own, shared),
+            )
         self.connections.serve()
         self._node._ready()
 

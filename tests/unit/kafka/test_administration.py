@@ -5,7 +5,18 @@ from collections.abc import Callable
 import pytest
 from tests.support.kafkanodes import Client, Nodes
 from tests.unit.kafka.asking import batch, begin_produce, fetch, produce, produced, values
-from tests.unit.kafka.test_deletion_evidence import RECORDS, alter, cluster, folders, records, restart, state, topic
+from tests.unit.kafka.test_deletion_evidence import (
+    RECORDS,
+    alter,
+    cluster,
+    fail,
+    folders,
+    isolate,
+    records,
+    restart,
+    state,
+    topic,
+)
 
 from quorate.kafka.broker.directories import Move
 from quorate.kafka.controller import feed
@@ -168,3 +179,118 @@ def test_a_move_does_not_miss_a_tombstone(monkeypatch: pytest.MonkeyPatch) -> No
     nodes.go(3)
     found = {value for offset in range(10) for value in values(fetch(client, "t", offset)["records"])}
     assert found - {""} == {"value"}
+
+
+def moved_unreported(replicas: list[int]) -> Nodes:
+    """Broker 2 has moved its log from ``one`` to ``two``, and died before the controller learned of that."""
+    nodes = cluster(1, brokers=2, log_dirs=("one", "two"))
+    topic(nodes, replicas)
+    nodes.stop(3)
+    isolate(nodes, 2)
+    move(nodes, 2, "t", "two")
+    nodes.until(lambda: not folders(nodes, 2, "one"))
+    nodes.go(6)
+    nodes.kill(2)
+    nodes.network.heal()
+    return nodes
+
+
+def test_a_log_that_moved_to_a_failed_directory_is_not_recreated() -> None:
+    nodes = moved_unreported([2])
+    fail(nodes, 2, "two")
+    for _ in range(2):
+        restart(nodes, 2)
+        assert produce(Client(nodes, 2), "t", batch("new"))["error_code"] != 0
+        assert state(nodes).leader < 0
+        nodes.stop(2)
+    nodes.files(2, "two").syncs_to_fail = 0
+    restart(nodes, 2)
+    assert records(nodes) == RECORDS
+    broker = nodes.nodes[2].broker
+    assert broker is not None
+    assert not any(each.missing for each in broker.directories)
+
+
+def records_without(nodes: Nodes, directory: str) -> list[str]:
+    """Broker 2 led last and starts without that directory. Broker 3 has the records, and starts much later."""
+    nodes.log_dirs = [each for each in ("one", "two") if each != directory]
+    restart(nodes, 2)
+    nodes.go(10)
+    nodes.log_dirs = ("one", "two")
+    restart(nodes, 3)
+    nodes.until(lambda: len(state(nodes).isr) == 2)
+    return records(nodes)
+
+
+def test_a_log_that_moved_to_a_removed_directory_is_lost() -> None:
+    assert records_without(moved_unreported([2, 3]), "two") == RECORDS
+
+
+def test_an_unfinished_copy_does_not_replace_a_removed_directory(monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes = cluster(1, brokers=2, log_dirs=("one", "two"))
+    topic(nodes, [2, 3])
+    monkeypatch.setattr(Move, "_detach", lambda self: None)
+    move(nodes, 2, "t", "two")
+    nodes.go(1)
+    assert produce(Client(nodes, 2), "t", batch("new"))["error_code"] == 0
+    nodes.stop(3)
+    nodes.go(6)
+    nodes.kill(2)
+    assert records_without(nodes, "one") == [*RECORDS, "new"]
+
+
+def test_a_longer_copy_of_an_older_epoch_does_not_replace_the_log(switches: list[Move]) -> None:
+    """The copy stays in a failed directory, with records that the log has truncated since."""
+    nodes = cluster(1, brokers=2, log_dirs=("one", "two"))
+    topic(nodes, [2, 3])
+    isolate(nodes, 2)
+    for _ in range(3):
+        assert produce(Client(nodes, 2), "t", batch("uncommitted"), acks=1)["error_code"] == 0
+    move(nodes, 2, "t", "two")
+    nodes.until(lambda: bool(switches) and state(nodes).leader == 3)
+    nodes.kill(2)
+    nodes.network.heal()
+    fail(nodes, 2, "two")
+    restart(nodes, 2)
+    nodes.stop(3)
+    nodes.go(1)
+    assert produce(Client(nodes, 2), "t", batch("new"))["error_code"] == 0
+    nodes.stop(2)
+    nodes.files(2, "two").syncs_to_fail = 0
+    restart(nodes, 2, 3)
+    assert records(nodes) == [*RECORDS, "new"]
+
+
+def test_a_partition_gets_a_leader_after_its_last_one_was_removed_by_a_cancellation() -> None:
+    nodes = cluster(1, brokers=3, min_insync_replicas=2)
+    topic(nodes, [2])
+    nodes.stop(4)
+    assert reassign(nodes, [3, 4]) == 0
+    nodes.until(lambda: 3 in state(nodes).isr)
+    nodes.go(6)
+    for node in (2, 3):
+        nodes.kill(node)
+        nodes.until(lambda: set(state(nodes).isr) <= set(nodes.nodes))
+    assert reassign(nodes, None) == 0
+    restart(nodes, 2, 3, 4)
+    assert state(nodes).leader == 2
+
+
+def test_a_partition_without_a_leader_gets_one_after_eligible_replicas_are_enabled() -> None:
+    nodes = cluster(1, brokers=1)
+    topic(nodes, [2])
+    set_elr(nodes, 0)
+    nodes.kill(2)
+    nodes.until(lambda: state(nodes).leader < 0)
+    set_elr(nodes, 1)
+    restart(nodes, 2)
+    assert state(nodes).leader == 2
+
+
+def test_a_broker_warns_if_the_cluster_overrides_its_min_isr(caplog: pytest.LogCaptureFixture) -> None:
+    nodes = cluster(1, brokers=1, min_insync_replicas=1)
+    assert "has no effect" not in caplog.text
+    nodes.stop(2)
+    nodes.values = {**nodes.values, MIN_ISR: 2}
+    restart(nodes, 2)
+    assert "min.insync.replicas=2 in this broker's file has no effect: the cluster's default is 1" in caplog.text

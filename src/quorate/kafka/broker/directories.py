@@ -4,7 +4,7 @@ The controllers must know it: when a directory fails, they move what was led fro
 another id.
 
 A replica moves as it would to another broker: a second log in the other directory follows the first one, by offsets and epochs. When it has all, the partition is not served for as long as
-the last writes take, and then the second log is the replica's. A crash in between leaves two logs; the longer one is used,
+the last writes take, and then the second log is the replica's. A crash in between leaves two logs; the newer one is used,
 and the other one is set aside.
 """
 
@@ -33,9 +33,18 @@ Key = tuple[str, int]
 
 _TIMEOUT: Final = 30_000 * MILLISECOND
 _RETRY: Final = 1_000 * MILLISECOND
+_REPLACED: Final = "its log directory was replaced or removed"
 _PIECE: Final = 1 << 20
 _LOOK: Final = MILLISECOND
 """How often a copy that has everything looks for more, until the last writes are in the file."""
+
+
+def _sort_copies(directories: list[LogDirectory], key: Key) -> None:
+    """Put the directory with the most recent log last. A longer log may end with records that the other one truncated."""
+    logs = {each: each.logs[key] for each in directories}
+    epochs = {each: found.epochs.epoch_of(found.end_offset - 1) for each, found in logs.items()}
+    known = -1 not in epochs.values()  # retention may have emptied a log
+    directories.sort(key=lambda each: (epochs[each] if known else 0, logs[each].end_offset, logs[each].high_watermark))
 
 
 class Directories:
@@ -84,28 +93,33 @@ class Directories:
             self._report(key, failed.identity.directory_id, state)
         if self.is_offline(state) or not self.online() or (failed is not None and not found):
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "its log directory has failed")
-        found.sort(key=lambda each: each.logs[key].end_offset)
+        _sort_copies(found, key)
         expected = [each.logs[key].expected_end for each in found[:-1] if each.logs[key].incomplete]
         for shorter in found[:-1]:
-            reason = "another log directory has a copy that is at least as long, as after an interrupted move"
+            reason = "another log directory has a copy that is at least as recent, as after an interrupted move"
             shorter.set_aside(shorter.logs[key], reason)
         reached = max(each.lost_offset(key, topic_id) for each in self.all)
-        self._forget_loss(key)
+        replaced = not self._is_ours(state.directory_of(self._replicas.broker))
         if found:
             longest = found[-1].logs[key]
             found[-1].confirm_topic_id(longest)
-            if expected or longest.end_offset < reached:
+            if expected or replaced or longest.end_offset < reached:
                 # it may be the unfinished copy of a move whose source is lost
-                longest.report_incomplete("its copy in another log directory had more", max([reached, *expected]))
+                cause = _REPLACED if replaced else "its copy in another log directory had more"
+                longest.report_incomplete(cause, max([reached, *expected]))
                 longest.save_manifest()
             return longest
+        if reached and any(each.offline for each in self.all):
+            self._report(key, LOST, state)
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "it may have moved to a log directory that has failed")
+        self._forget_loss(key)
         directory = self.wanted.pop(key, None)
         if directory is None or directory.offline:
             directory = min(self.online(), key=lambda each: len(each.logs))
         made = directory.create(topic, partition, topic_id)
-        if reached or not self._is_ours(state.directory_of(self._replicas.broker)):
+        if reached or replaced:
             # The controllers may still count on the lost records. The other replicas must not truncate to this log.
-            cause = "its folder is gone or set aside" if reached else "its log directory was replaced or removed"
+            cause = "its folder is gone or set aside" if reached else _REPLACED
             made.report_incomplete(cause, reached)
             made.save_manifest()
         return made
@@ -154,7 +168,10 @@ class Directories:
         """A replica that this broker has, as the metadata has it."""
         directory = self.of(replica.log)
         if directory is not None:
-            self._report((replica.log.topic, replica.log.partition), directory.identity.directory_id, state)
+            key = (replica.log.topic, replica.log.partition)
+            self._report(key, directory.identity.directory_id, state)
+            if state.directory_of(self._replicas.broker) == directory.identity.directory_id:
+                self._forget_loss(key)
 
     def _report(self, key: Key, directory: bytes, state: PartitionState) -> None:
         if state.directory_of(self._replicas.broker) != directory:
@@ -312,6 +329,9 @@ class Move:
         directory = self._places.of(source)
         if directory is not None:
             directory.delete(source)
+            if source.high_watermark > 0:
+                # Until the metadata names the target, nothing else shows that there were records if the target is lost.
+                directory.missing[self._key] = source.high_watermark
         log.info("%s-%d has moved to another log directory", *self._key)
         self._replicas.attach(*self._key)
 

@@ -91,7 +91,7 @@ def change(
         target.removing,
         target.elr,
         unclean or (old.recovering if recovering is None else recovering),
-        _last_leader(old, leader, target.isr, rules),
+        _last_leader(old, leader, target, rules),
         _directories(old, target.replicas, directories or {}, rules),
     )
     return None if _equal(old, new) else new
@@ -151,13 +151,14 @@ def _elect(old: PartitionState, target: _Target, rules: Rules) -> tuple[int, boo
     return NO_LEADER, False
 
 
-def _last_leader(old: PartitionState, leader: int, isr: tuple[int, ...], rules: Rules) -> tuple[int, ...]:
-    """Who led last, while nobody does."""
+def _last_leader(old: PartitionState, leader: int, target: _Target, rules: Rules) -> tuple[int, ...]:
+    """Who led last, while nobody does. If that replica is unknown or was removed, another complete one stands in."""
     if leader != NO_LEADER or not rules.elr:
         return ()
-    if not isr and old.isr and old.leader != NO_LEADER:
-        return (old.leader,)
-    return old.last_known_elr
+    if target.isr:
+        return old.last_known_elr
+    known = (old.leader, *old.last_known_elr, *old.isr, *old.elr)
+    return next(((replica,) for replica in known if replica in target.replicas), ())
 
 
 def _directories(
