@@ -79,9 +79,13 @@ def _remove_damaged(draft: Draft, topic: Topic, number: int, broker: int, succes
     if draft.unclean(topic):
         # while they are away, any replica would be elected
         eligible = [replica for replica in eligible if draft.is_active(replica)]
+    rules = draft.rules(topic, state, Election.ONLINE)
+    if not isr and state.elr and not rules.elr:
+        # The feature was disabled, so they cannot be elected. This change drops them, and the broker stops waiting.
+        draft.change(topic, number, state, rules)
+        eligible = []
     if not isr and not eligible:
         raise KafkaError(ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE)
-    rules = draft.rules(topic, state, Election.ONLINE)
     recovering = state.recovering and broker != state.leader
     new = draft.change(topic, number, state, rules, isr=isr, recovering=recovering, crashed=(broker,), new_epoch=True)
     assert new is not None

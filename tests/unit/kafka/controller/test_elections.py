@@ -3,8 +3,9 @@
 from tests.unit.kafka.controller.metadata import Metadata
 
 from quorate.kafka.controller import brokers, partitions, reassignment
-from quorate.kafka.controller.draft import Draft
+from quorate.kafka.controller.draft import ELR_FEATURE, Draft
 from quorate.kafka.protocol import ErrorCode
+from quorate.kafka.replication.state import DAMAGED
 
 NOBODY = -1
 
@@ -187,3 +188,23 @@ def test_a_leader_is_told_what_to_do_next() -> None:
     assert alter(metadata, 2, [2, 3]) == ErrorCode.NONE
     state = metadata.partition()
     assert (state.isr, state.leader_epoch) == ((2, 3), 1)
+
+
+def test_a_damaged_leader_stays_if_eligible_replicas_were_disabled() -> None:
+    metadata = Metadata(min_insync_replicas=2)
+    metadata.create("t", [1, 2])
+    metadata.fence(2)
+    metadata.do(lambda draft: draft.add("FeatureLevelRecord", {"name": ELR_FEATURE, "feature_level": 0}))
+    state = metadata.partition()
+    report = {
+        "partition_index": 0,
+        "leader_epoch": state.leader_epoch,
+        "partition_epoch": state.partition_epoch,
+        "new_isr_with_epochs": [],
+        "new_isr": [],
+        "leader_recovery_state": DAMAGED,
+    }
+    topics = [{"topic_id": metadata.image.topics["t"].id, "partitions": [report]}]
+    metadata.do(partitions.alter, {"broker_id": 1, "broker_epoch": metadata.image.brokers[1].epoch, "topics": topics})
+    state = metadata.partition()
+    assert (state.leader, state.isr, state.elr) == (1, (1,), ())
