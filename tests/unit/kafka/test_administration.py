@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 from tests.support.kafkanodes import Client, Nodes
-from tests.unit.kafka.asking import batch, begin_produce, fetch, produce, produced, values
+from tests.unit.kafka.asking import batch, begin_produce, create, fetch, produce, produced, values
 from tests.unit.kafka.test_deletion_evidence import (
     RECORDS,
     alter,
@@ -27,10 +27,10 @@ from quorate.kafka.protocol import Api, ErrorCode
 from quorate.kafka.protocol.batches import Record, build
 
 
-def move(nodes: Nodes, node: int, name: str, path: str) -> None:
+def move(nodes: Nodes, node: int, name: str, path: str, expected: ErrorCode = ErrorCode.NONE) -> None:
     moves = [{"path": path, "topics": [{"name": name, "partitions": [0]}]}]
     (row,) = Client(nodes, node).ask(Api.ALTER_REPLICA_LOG_DIRS, 2, dirs=moves)["results"]
-    assert row["partitions"][0]["error_code"] == 0
+    assert row["partitions"][0]["error_code"] == expected
 
 
 def reassign(nodes: Nodes, replicas: list[int] | None) -> int:
@@ -209,6 +209,33 @@ def test_a_log_that_moved_to_a_failed_directory_is_not_recreated() -> None:
     broker = nodes.nodes[2].broker
     assert broker is not None
     assert not any(each.missing for each in broker.directories)
+
+
+def test_a_log_that_moved_while_it_was_empty_is_not_recreated() -> None:
+    nodes = cluster(1, brokers=1, log_dirs=("one", "two"))
+    create(Client(nodes, 2), "t", num_partitions=-1, assignments=[{"partition_index": 0, "broker_ids": [2]}])
+    nodes.go(1)
+    isolate(nodes, 2)
+    move(nodes, 2, "t", "two")
+    nodes.go(1)
+    assert produce(Client(nodes, 2), "t", batch("old"))["error_code"] == 0
+    nodes.kill(2)
+    nodes.network.heal()
+    fail(nodes, 2, "two")
+    restart(nodes, 2)
+    assert produce(Client(nodes, 2), "t", batch("new"))["error_code"] != 0
+
+
+def test_a_log_does_not_move_again_before_the_controller_knows_where_it_is() -> None:
+    nodes = cluster(1, brokers=1, log_dirs=("one", "two"))
+    topic(nodes, [2])
+    isolate(nodes, 2)
+    move(nodes, 2, "t", "two")
+    nodes.go(1)
+    move(nodes, 2, "t", "one", ErrorCode.REPLICA_NOT_AVAILABLE)
+    nodes.network.heal()
+    nodes.go(40)
+    move(nodes, 2, "t", "one")
 
 
 def records_without(nodes: Nodes, directory: str) -> list[str]:

@@ -98,7 +98,8 @@ class Directories:
         for shorter in found[:-1]:
             reason = "another log directory has a copy that is at least as recent, as after an interrupted move"
             shorter.set_aside(shorter.logs[key], reason)
-        reached = max(each.lost_offset(key, topic_id) for each in self.all)
+        lost = [each.missing[key] for each in self.all if each.misses(key, topic_id)]
+        reached = max(lost, default=0)
         replaced = not self._is_ours(state.directory_of(self._replicas.broker))
         if found:
             longest = found[-1].logs[key]
@@ -109,7 +110,7 @@ class Directories:
                 longest.report_incomplete(cause, max([reached, *expected]))
                 longest.save_manifest()
             return longest
-        if reached and any(each.offline for each in self.all):
+        if lost and any(each.offline for each in self.all):
             self._report(key, LOST, state)
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "it may have moved to a log directory that has failed")
         self._forget_loss(key)
@@ -230,6 +231,9 @@ class Directories:
                 return
             under_way.end()
         if self.of(replica.log) is not target:
+            if any(key in each.missing for each in self.all):
+                # the metadata may still name the target, where a restart would take the unfinished copy for the log
+                raise KafkaError(ErrorCode.REPLICA_NOT_AVAILABLE, "the controllers do not know its last move yet")
             self.moves[key] = Move(self, replica, target, self._replicas)
 
 
@@ -329,9 +333,8 @@ class Move:
         directory = self._places.of(source)
         if directory is not None:
             directory.delete(source)
-            if source.high_watermark > 0:
-                # Until the metadata names the target, nothing else shows that there were records if the target is lost.
-                directory.missing[self._key] = source.high_watermark
+            # Until the metadata names the target, nothing else shows that there was a log if the target is lost.
+            directory.missing[self._key] = source.high_watermark
         log.info("%s-%d has moved to another log directory", *self._key)
         self._replicas.attach(*self._key)
 

@@ -85,7 +85,7 @@ class LogDirectory:
         self.logs: dict[tuple[str, int], PartitionLog] = {}
         """By topic and partition."""
         self.missing: Offsets = {}
-        """Partitions that had committed records here and whose logs are gone or set aside, with their high watermarks.
+        """Partitions whose logs were here and are gone, moved or set aside, with their high watermarks.
 
         They stay in the checkpoint until ``forget_missing``, so that another restart does not hide the loss.
         """
@@ -175,7 +175,7 @@ class LogDirectory:
         self.metadata_offset = self._read_offsets(METADATA_OFFSET).get(_METADATA_PARTITION, -1)
         self._topic_ids = self._read_offsets(TOPIC_IDS)
         present = set(map(parse_folder, names))
-        self.missing = {key: offset for key, offset in high_watermarks.items() if offset > 0 and key not in present}
+        self.missing = {key: offset for key, offset in high_watermarks.items() if key not in present}
         lowered = False
         for name in names:
             key = parse_folder(name)
@@ -261,10 +261,10 @@ class LogDirectory:
         """The metadata has this log's topic id. The checkpoints keep a copy, which outlasts the loss of the folder."""
         self._topic_ids[partition.topic, partition.partition] = int.from_bytes(partition.topic_id)
 
-    def lost_offset(self, key: tuple[str, int], topic_id: bytes) -> int:
-        """The high watermark of the partition's missing log; 0 if there is none, or if it was of another topic id."""
+    def misses(self, key: tuple[str, int], topic_id: bytes) -> bool:
+        """Whether the partition is in ``missing``, and its log was not of another topic id."""
         number = int.from_bytes(topic_id)
-        return self.missing.get(key, 0) if self._topic_ids.get(key, number) == number else 0
+        return key in self.missing and self._topic_ids.get(key, number) == number
 
     def delete(self, partition: PartitionLog) -> None:
         """The log is gone at once, its files after ``file.delete.delay.ms``."""
