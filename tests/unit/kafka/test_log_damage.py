@@ -625,3 +625,21 @@ def test_a_segment_that_a_rewritten_manifest_lists_is_missed(end: str, segment: 
         assert bench.log().damaged
         assert readable(bench) == [*range(lost.base), *range(lost.end, 2 * BATCHES)]
         END[end](bench)
+
+
+@pytest.mark.parametrize("end", ["stopped", "killed"])
+def test_a_segment_that_is_shortened_after_a_takeover_is_damaged(end: str) -> None:
+    """It ends between two batches, as a segment does that Apache Kafka's cleaner wrote."""
+    bench = filled()
+    short = bench.log().segments[1]
+    bench.stop()
+    bench.files.remove(f"t-0/{names.MANIFEST}")
+    bench.start()
+    END[end](bench)
+    position, first = [*batches(bytes(content(bench, short.path)))][2]
+    bench.files.carry_out(Truncate(short.path, position))
+    for _ in range(2):
+        bench.start()
+        assert bench.log().damaged
+        assert readable(bench) == [*range(first.base_offset), *range(short.end, 2 * BATCHES)]
+        END[end](bench)

@@ -44,7 +44,7 @@ Key = tuple[bytes, int]
 class _Place:
     """One partition that is followed. ``position``: as the leader's session has it; None if the session does not have the partition."""
 
-    __slots__ = ("backoff", "moved_in", "position", "replica", "resting")
+    __slots__ = ("backoff", "diverged", "moved_in", "position", "replica", "resting")
 
     def __init__(self, replica: PartitionReplica) -> None:
         self.replica = replica
@@ -53,6 +53,8 @@ class _Place:
         """The number of the first request with the offset of ``position``."""
         self.backoff = 0
         """Nanoseconds to wait after the next error."""
+        self.diverged: tuple[int, tuple[int, int]] | None = None
+        """The leader epoch of the last truncation, and the leader's diverging epoch with its end offset."""
         self.resting = False
         """It had an error, and is asked for again later."""
 
@@ -322,6 +324,15 @@ class Fetcher:
             except KafkaError as error:
                 log.warning("%s-%d: records from broker %d: %s", *_name(place.replica), self.leader, error)
                 acted = False
+            if acted and row.diverging is not None:
+                before, place.diverged = place.diverged, (place.position.leader_epoch, row.diverging)
+                if before == place.diverged:
+                    log.warning(
+                        "%s-%d: broker %d reports the same divergence again; a batch there may have a damaged "
+                        "leader epoch, at or after offset %d",
+                        *(*_name(place.replica), self.leader, place.replica.log.end_offset),
+                    )
+                    place.backoff, acted = self._hub.backoff, False
             if not acted:
                 self._rest(key, place)
                 continue

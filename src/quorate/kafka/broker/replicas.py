@@ -111,7 +111,7 @@ class Replicas:
         """Nothing is done before this process is in the image: until then the controller may take it for the one that ran here before, and think that it still has
         all that one had."""
         self.places.deleted_topics.update(delta.deleted)
-        if not (self._registered or self._is_registered()):
+        if self.stopped or not (self._registered or self._is_registered()):
             return
         for directory in self.places.all:
             directory.metadata_offset = max(directory.metadata_offset, image.offset)

@@ -90,7 +90,7 @@ def load(
     trusted = 0
     if stored is not None or file_epochs is not None:
         trusted = yield from _open_synced(volume, segments, stored, synced)
-    manifest = _with_gaps_checked(volume, manifest, segments[trusted:])
+    manifest = _with_gaps_checked(volume, manifest, known, segments[trusted:])
     evidence = volume.disk.read(f"{folder}/{WRITTEN_EPOCH}") if WRITTEN_EPOCH in names else b""
     written_epoch, epoch_start, gaps_end = unpack_evidence(evidence) or (-1, 0, _NOWHERE)
     dense_from = max(gaps_end, manifest.written_from, manifest.cleaned_offset, known.cleaned, known.recovery_point)
@@ -176,16 +176,19 @@ def _start_offset(
     return start
 
 
-def _with_gaps_checked(volume: Volume, manifest: Manifest, segments: list[Segment]) -> Manifest:
-    """Lower ``written_from`` to the first listed segment that is missing, so that it cannot pass for a cleaner's gap.
+def _with_gaps_checked(volume: Volume, manifest: Manifest, known: Known, segments: list[Segment]) -> Manifest:
+    """Lower ``written_from`` to the first listed segment that is missing or short, or it would pass for a gap.
 
-    The cleaner also removes segments, but it rewrites the one before them.
+    The cleaner also removes segments, but it rewrites the one before them. After a crash, the manifest may be older
+    than the cleaner's last work.
     """
+    sizes_hold = known.clean or max(manifest.cleaned_offset, known.cleaned) < 0
     summaries = {summary.base: summary for summary in manifest.segments}
     for segment, following in pairwise(segments):
         summary, size = summaries.get(segment.base), volume.disk.size(segment.path)
         if size and summary is not None:
             lost = size == summary.size and summary.end in summaries and summary.end < following.base
+            lost = lost or (sizes_hold and size < summary.size)
         else:  # ``_start_offset`` puts an empty file in the place of a lost first segment
             lost = not size and any(each.size and each.base <= segment.base < each.end for each in manifest.segments)
         if lost and segment.base < manifest.written_from:

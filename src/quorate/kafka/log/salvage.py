@@ -1,6 +1,6 @@
 """``quorate kafka --salvage``: gives up the damaged records of a log that no other replica can repair.
 
-An empty batch, as compaction leaves them, takes the place of each damaged or missing range. Consumers and followers
+An empty batch, as compaction leaves them, ends each damaged or missing range. Consumers and followers
 then pass over these offsets. The damaged segments are set aside.
 """
 
@@ -71,12 +71,16 @@ def _replacement(
     """Batches for the offsets from ``first`` up to ``end``: empty ones, and the abort markers that the index names.
 
     Without its marker, a consumer would take all later transactions of that producer for aborted.
+    Each empty batch has one offset, the last of a range or the first of a leader epoch. A follower could not append a
+    longer one if its own log or a leader epoch ended inside it.
     """
     now = log.volume.env.wall_ms()
     for entry in [*(entry for entry in aborted if first <= entry.last_offset < end), None]:
         stop = end if entry is None else entry.last_offset
         if first < stop:
-            yield build([], base_offset=first, last_offset=stop - 1, leader_epoch=_epoch(log, first))
+            starts = [start for _, start in log.epochs.entries() if first <= start < stop - 1]
+            for offset in (*starts, stop - 1):
+                yield build([], base_offset=offset, last_offset=offset, leader_epoch=_epoch(log, offset))
         if entry is not None:
             yield build(
                 [Record(bytes(4), bytes(6), now)],  # version 0, abort; version 0, coordinator epoch 0

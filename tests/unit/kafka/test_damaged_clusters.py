@@ -1,0 +1,95 @@
+"""Damaged files and their remedies (docs/kafka.md), with whole nodes in virtual time."""
+
+import pytest
+from tests.support.kafkanodes import Client, Nodes
+from tests.unit.kafka.asking import fetch, produce, values
+from tests.unit.kafka.test_deletion_evidence import cluster, folders, log_of, restart, state, topic
+
+from quorate.kafka.config.server import ServerConfig
+from quorate.kafka.log import names
+from quorate.kafka.protocol import Api
+from quorate.kafka.protocol.batches import Record, build
+
+
+def segment(base: int) -> str:
+    return names.path_of("t-0", base, names.LOG)
+
+
+def write(nodes: Nodes, *texts: str) -> None:
+    """A segment for each."""
+    client = Client(nodes, state(nodes).leader)
+    for text in texts:
+        record = Record(b"key", text.encode(), nodes.client_env.wall_ms())
+        assert produce(client, "t", bytes(build([record])))["error_code"] == 0
+        nodes.go(0.01)
+
+
+def reassign(nodes: Nodes, *replicas: int) -> None:
+    topics = [{"name": "t", "partitions": [{"partition_index": 0, "replicas": [*replicas]}]}]
+    Client(nodes, 1).ask(Api.ALTER_PARTITION_REASSIGNMENTS, 0, topics=topics, timeout_ms=1000)
+
+
+def start_with_salvage(nodes: Nodes, node: int) -> None:
+    def config(node: int) -> ServerConfig:
+        found = Nodes.config(nodes, node)
+        found.salvage = ["t-0"]
+        return found
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(nodes, "config", config)
+        restart(nodes, node)
+
+
+def test_a_follower_that_diverges_again_and_again_backs_off(caplog: pytest.LogCaptureFixture) -> None:
+    """The leader epochs of batches from before a takeover are not verified."""
+    nodes = cluster(1, brokers=1)
+    topic(nodes, [2])
+    nodes.stop(2)
+    nodes.files(2).remove(f"t-0/{names.MANIFEST}")
+    restart(nodes, 2)
+    nodes.files(2).file(segment(1)).data[15] ^= 1
+    reassign(nodes, 2, 1)
+    nodes.go(0.2)
+    assert log_of(nodes, 1).cuts <= 3
+    assert "t-0: broker 2 reports the same divergence again" in caplog.text
+
+
+def test_a_follower_passes_a_salvaged_range_with_two_leader_epochs() -> None:
+    nodes = cluster(1, brokers=1)
+    topic(nodes, [2])
+    nodes.stop(2)
+    restart(nodes, 2)
+    produce(Client(nodes, 2), "t", bytes(build([Record(b"key", b"4", 0)])))  # too old to begin a segment
+    write(nodes, "5")
+    nodes.stop(2)
+    lost = nodes.files(2).file(segment(3)).data
+    lost[:] = bytes(len(lost))
+    start_with_salvage(nodes, 2)
+    reassign(nodes, 2, 1)
+    nodes.until(lambda: len(state(nodes).isr) == 2, 0.2)
+
+
+def test_a_follower_whose_log_ends_inside_a_salvaged_range_catches_up() -> None:
+    nodes = cluster(1, brokers=2)
+    topic(nodes, [2, 3])
+    nodes.stop(3)
+    write(nodes, "4", "5")
+    nodes.stop(2)
+    for base in (3, 4):
+        nodes.files(2).remove(segment(base))
+    start_with_salvage(nodes, 2)
+    restart(nodes, 3)
+    nodes.until(lambda: len(state(nodes).isr) == 2, 10)
+    assert values(fetch(Client(nodes, 3), "t", 5)["records"]) == ["5"]
+
+
+def test_a_broker_that_closes_its_logs_no_longer_acts_on_the_metadata() -> None:
+    """A log that was deleted while it was being closed made its whole directory fail."""
+    nodes = cluster(1, brokers=1)
+    topic(nodes, [1, 2])
+    broker = nodes.nodes[2].broker
+    assert broker is not None
+    broker.replicas.stop()
+    reassign(nodes, 1)
+    nodes.go(1)
+    assert (state(nodes).replicas, folders(nodes, 2)) == ((1,), ["t-0"])
