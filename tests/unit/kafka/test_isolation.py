@@ -96,3 +96,16 @@ def test_readers_are_told_what_was_aborted(client: Client) -> None:
     assert [row["first_offset"] for row in aborted] == [begins[0], begins[2]]
     assert committed(client, begins[1])[2] == [{"producer_id": producer.id, "first_offset": begins[2]}]
     assert fetch(client, "t", 0)["aborted_transactions"] is None
+
+
+def test_the_last_stable_offset_is_not_below_the_log_start(client: Client) -> None:
+    """Otherwise a consumer that seeks to the end gets an offset that is out of range."""
+    producer = Producer(client, "p")
+    producer.send("t", "a", "b")
+    producer.send("t", "c")
+    rows = [{"name": "t", "partitions": [{"partition_index": 0, "offset": 2}]}]
+    client.ask(Api.DELETE_RECORDS, 2, topics=rows, timeout_ms=5000)
+    assert committed(client, 2) == ([], 2, [])
+    producer.end(False)
+    client.nodes.go(1)
+    assert committed(client, 2)[1:] == (4, [{"producer_id": producer.id, "first_offset": 0}])

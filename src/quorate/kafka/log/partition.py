@@ -110,8 +110,8 @@ class PartitionLog(LogFiles):
 
     @property
     def last_stable_offset(self) -> int:
-        """What consumers with isolation level read_committed may read up to."""
-        return self.producers.last_stable_offset(self.high_watermark)
+        """What consumers with isolation level read_committed may read up to; never below the log start, as in Kafka."""
+        return max(self.start_offset, self.producers.last_stable_offset(self.high_watermark))
 
     # ---- appending
 
