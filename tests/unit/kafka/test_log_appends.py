@@ -1,5 +1,7 @@
 """What a log accepts of clients, leaders and the broker itself, with the answers of Kafka 4.4."""
 
+from collections.abc import Callable
+
 import pytest
 from crc32c import crc32c
 from tests.support.logs import START_MS, LogBench, all_records, batch, whole_batches
@@ -223,15 +225,16 @@ def test_what_followers_append(bench: LogBench) -> None:
     assert log.end_offset == 8
 
 
-def test_a_follower_begins_in_the_midst_of_a_batch(bench: LogBench) -> None:
-    """DeleteRecords has moved the leader's start there."""
+@pytest.mark.parametrize("end", [LogBench.stop, LogBench.crash])
+def test_a_follower_begins_in_the_midst_of_a_batch(bench: LogBench, end: Callable[[LogBench], None]) -> None:
+    """DeleteRecords has moved the leader's start there. The deleted records must not return after a restart."""
     log = bench.log()
     log.truncate_fully(6)
     log.append_as_follower(placed(GOOD, 5, 1) + placed(GOOD, 8, 1), 1)
     assert (log.start_offset, log.end_offset) == (6, 11)
     bench.settle()
     assert [found.base_offset for found in bench.all_batches(log)] == [5, 8]
-    bench.stop()
+    end(bench)
     bench.start()
     assert (bench.log().start_offset, bench.log().end_offset) == (6, 11)
 

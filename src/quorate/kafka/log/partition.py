@@ -206,7 +206,7 @@ class PartitionLog(LogFiles):
             # DeleteRecords has put the leader's start in the middle of a batch, and our log, which is empty, begins there
             start = self.start_offset
             cutting.truncate_fully(self, found[0][1].base_offset)
-            self.start_offset = start
+            self.raise_start(start)
         self._store(data, found)
 
     def _store(self, data: Data, found: list[tuple[int, Batch]]) -> None:
