@@ -255,7 +255,9 @@ class Move:
         self._detached = False
         self._over = False
         self._steps = iter((self._harden, self._detach, self._harden, self._switch))
-        """What is done each time that the copy has everything."""
+        """What is done each time that the copy has caught up."""
+        self._goal: int | None = None
+        """Where the source ended at the last read. Producers may never pause, so reaching it counts as catching up."""
         self._later(self._go_on, 0)
 
     def end(self) -> None:
@@ -295,12 +297,19 @@ class Move:
             self._failed(KafkaError(ErrorCode.CORRUPT_MESSAGE, "its log is damaged"))
         elif copy.truncating:
             self._later(self._go_on, _LOOK)
+        elif self._goal is not None and self._goal <= copy.end_offset and not self._detached:
+            self._step()
         elif copy.end_offset < source.written_offset:
+            self._goal = source.written_offset
             source.read(copy.end_offset, _PIECE, source.written_offset, self._found)
         elif copy.written_offset < (source.end_offset if self._detached else source.written_offset):
             self._later(self._go_on, _LOOK)
         else:
-            next(self._steps)()
+            self._step()
+
+    def _step(self) -> None:
+        self._goal = None
+        next(self._steps)()
 
     def _harden(self) -> None:
         """What was safe from a loss of power must be so in its new place before the old one goes."""

@@ -1,6 +1,7 @@
 """Several log directories: the controllers know where replicas are, and replicas move between them without losing a record."""
 
 from random import Random
+from typing import Any
 
 import pytest
 from tests.support.kafkanodes import Client, Nodes
@@ -192,3 +193,24 @@ def test_the_unfinished_copy_of_a_lost_log_is_incomplete(caplog: pytest.LogCaptu
     nodes.start(1)
     nodes.serve()
     assert "its copy in another log directory had more" in caplog.text
+
+
+def test_a_move_ends_although_producers_never_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    """During each read of the copy, the log grows."""
+    nodes, client = ready()
+    assert produce(client, "t", batch("0000"))["error_code"] == 0
+    found, written = directories.Move._found, ["0000"]
+
+    def write_first(self: directories.Move, result: Any) -> None:
+        assert len(written) < 300, "the move does not end"
+        if not self._replica.gone:
+            written.append(f"{len(written):04}")
+            self._replica.append(batch(written[-1]), 0, 0, lambda appended: None)
+        self.source.volume.disk.submit([], lambda error: found(self, result))
+
+    monkeypatch.setattr(directories.Move, "_found", write_first)
+    target = other(client)
+    assert move(client, target) == 0
+    nodes.go(5)
+    assert not places(client)[target][0]["is_future_key"]
+    assert everything(client) == written
