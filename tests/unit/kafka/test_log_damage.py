@@ -14,7 +14,7 @@ from quorate.kafka.log.retention import delete_old_segments
 from quorate.kafka.log.salvage import salvage
 from quorate.kafka.log.volume import Steps
 from quorate.kafka.protocol.batches import CONTROL, HEADER_SIZE, TRANSACTIONAL, Record, batches, build
-from quorate.storage.disk import Truncate
+from quorate.storage.disk import Truncate, Write
 
 BATCHES = 24
 
@@ -643,3 +643,24 @@ def test_a_segment_that_is_shortened_after_a_takeover_is_damaged(end: str) -> No
         assert bench.log().damaged
         assert readable(bench) == [*range(first.base_offset), *range(short.end, 2 * BATCHES)]
         END[end](bench)
+
+
+def test_a_segment_from_before_its_compaction_is_damage() -> None:
+    """All its batches are valid, and it ends at the right offset. But it has a record whose tombstone may be gone."""
+    bench = LogBench(segment_bytes=1000, cleanup_policy="compact", min_cleanable_dirty_ratio=0.01)
+    log = bench.log()
+    for key, size in ((b"k", 40), (b"a", 700), (b"k", 800), (b"b", 800)):
+        log.append_as_leader(batch(size=size, keys=[key]), 0, START_MS)
+    bench.settle(100)
+    path = log.segments[0].path
+    old = bytes(content(bench, path))
+    log.high_watermark = log.end_offset
+    bench.settle(40_000)
+    bench.stop()
+    bench.start()
+    assert [each.count for each in bench.all_batches(bench.log())] == [0, 1, 1, 1]
+    assert not bench.log().damaged
+    bench.stop()
+    bench.files.carry_out(Write(path, 0, [old]))
+    bench.start()
+    assert bench.log().damaged

@@ -82,6 +82,7 @@ class Copy:
         operations += remove(partition, group)
         operations += [Rename(path + SWAP, path) for path in paths]
         partition.changing = segment
+        partition.touched = True  # a stop may come before the caller saves the manifest
         if number < len(partition.segments):
             segment.recent_from = partition.segments[number].base
         partition.segments.insert(number, segment)

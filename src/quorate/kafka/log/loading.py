@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from quorate.kafka.log.aborted import ENTRY_SIZE as ABORTED_ENTRY_SIZE
 from quorate.kafka.log.checkpoints import unpack_epochs
-from quorate.kafka.log.damage import DamageError
+from quorate.kafka.log.damage import Damage, DamageError
 from quorate.kafka.log.epochs import LeaderEpochs
 from quorate.kafka.log.identity import id_from, id_text
 from quorate.kafka.log.manifest import Manifest, Summary, unpack_evidence, unpack_manifest
@@ -288,6 +288,13 @@ def _report(loaded: PartitionLog, manifest: Manifest, known: Known, recovery: Re
     for segment, following in pairwise(loaded.segments):
         if loaded.written_from <= segment.end < following.base:
             loaded.report(missing(segment, segment.end, following.base))
+    # valid batches prove nothing here: a copy from before a compaction has records whose tombstones are gone
+    summaries = {summary.base: summary for summary in manifest.segments if known.clean}
+    for segment in loaded.segments:
+        summary = summaries.get(segment.base)
+        if summary is not None and segment.end == summary.end and segment.size != summary.size:
+            reason = f"the file was replaced: it has {segment.size} bytes, expected {summary.size}"
+            loaded.report(Damage(segment.path, 0, segment.base, segment.end, reason))
     for first, end in (*recovery.unresolved, manifest.unresolved):
         if first < min(end, loaded.end_offset):
             loaded.report_unresolved(first, end)
