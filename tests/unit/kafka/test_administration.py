@@ -321,3 +321,52 @@ def test_a_broker_warns_if_the_cluster_overrides_its_min_isr(caplog: pytest.LogC
     nodes.values = {**nodes.values, MIN_ISR: 2}
     restart(nodes, 2)
     assert "min.insync.replicas=2 in this broker's file has no effect: the cluster's default is 1" in caplog.text
+
+
+@pytest.mark.parametrize("cancelled", [False, True])
+def test_writes_wait_for_the_last_step_of_a_move(
+    switches: list[Move], monkeypatch: pytest.MonkeyPatch, cancelled: bool
+) -> None:
+    """After an error for a stored batch, and a gap in the sequence numbers, librdkafka would write that batch twice."""
+    nodes = cluster(1, brokers=2, log_dirs=("one", "two"))
+    topic(nodes, [2, 3])
+    client = Client(nodes, 2)
+    nodes.network.block(nodes.machines[2], nodes.machines[3])
+    responses = [begin_produce(client, "t", batch("before"), timeout_ms=20_000)]
+    nodes.go(0.1)
+    move(nodes, 2, "t", "two")
+    nodes.until(lambda: bool(switches))
+    responses.append(begin_produce(client, "t", batch("during"), timeout_ms=20_000))
+    nodes.go(0.1)
+    monkeypatch.undo()
+    if cancelled:
+        switches[0].end()
+    else:
+        switches[0]._switch()
+    responses.append(begin_produce(client, "t", batch("after"), timeout_ms=20_000))
+    nodes.go(0.1)
+    assert [response() for response in responses] == [None] * 3, "the follower has none of them yet"
+    nodes.network.heal()
+    nodes.until(lambda: responses[-1]() is not None)
+    results = [produced(response()) for response in responses]
+    assert [(row["error_code"], row["base_offset"]) for row in results] == [(0, len(RECORDS) + n) for n in range(3)]
+
+
+def test_writes_that_wait_for_a_move_fail_if_the_leader_changes(
+    switches: list[Move], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    nodes = cluster(1, brokers=2, log_dirs=("one", "two"))
+    topic(nodes, [2, 3])
+    client = Client(nodes, 2)
+    nodes.network.block(nodes.machines[2], nodes.machines[3])
+    responses = [begin_produce(client, "t", batch("before"), timeout_ms=20_000)]
+    nodes.go(0.1)
+    move(nodes, 2, "t", "two")
+    nodes.until(lambda: bool(switches))
+    responses.append(begin_produce(client, "t", batch("during"), timeout_ms=20_000))
+    assert reassign(nodes, [3]) == 0
+    nodes.go(1)
+    monkeypatch.undo()
+    switches[0]._switch()
+    nodes.until(lambda: responses[-1]() is not None)
+    assert [produced(response())["error_code"] for response in responses] == [ErrorCode.NOT_LEADER_OR_FOLLOWER] * 2

@@ -3,7 +3,7 @@
 The controllers must know it: when a directory fails, they move what was led from there, and nothing else. Of a new replica on a broker with one directory they know it by themselves; a disk that was replaced has
 another id.
 
-A replica moves as it would to another broker: a second log in the other directory follows the first one, by offsets and epochs. When it has all, the partition is not served for as long as
+A replica moves as it would to another broker: a second log in the other directory follows the first one, by offsets and epochs. When it has all, the partition is not served (and producers wait) for as long as
 the last writes take, and then the second log is the replica's. A crash in between leaves two logs; the newer one is used,
 and the other one is set aside.
 """

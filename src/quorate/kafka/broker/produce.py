@@ -157,7 +157,7 @@ class ProduceApi:
             raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION)
         if version < _ZSTD_FROM and attributes & CODECS == ZSTD:
             raise KafkaError(ErrorCode.UNSUPPORTED_COMPRESSION_TYPE)
-        replica = self.replicas.get(topic, produced.partition)
+        replica = self.replicas.get(topic, produced.partition, suspended=True)
         batch = producing.validating
         if batch is None:
             log = replica.log

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from logging import getLogger
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from quorate.kafka.broker.counters import EXPECTED
 from quorate.kafka.log import Appended, ClientBatch, PartitionLog
@@ -59,9 +59,10 @@ class Deletion(Protocol):
 class _Write:
     """An append that waits. A deadlines.Waiting."""
 
-    __slots__ = ("answered", "appended", "over")
+    __slots__ = ("answered", "appended", "client", "over")
 
-    def __init__(self, appended: Appended, answered: Answered) -> None:
+    def __init__(self, appended: Appended, answered: Answered, client: bool) -> None:
+        self.client = client
         self.appended = appended
         self.answered = answered
         self.over = False
@@ -79,6 +80,14 @@ class _Write:
         self.end(Unreplicated(self.appended))
 
 
+class _Suspended(NamedTuple):
+    """The clients' writes that wait for the last step of a move: those in the log, and the arguments of later ones."""
+
+    storing: list[_Write]
+    committing: list[_Write]
+    appends: list[tuple[Data | ClientBatch, int, int, Answered]]
+
+
 class PartitionReplica:
     """``consumers`` are woken when the high watermark moves, ``followers`` when the log grows; both when the role changes."""
 
@@ -87,6 +96,7 @@ class PartitionReplica:
         "_hub",
         "_polling",
         "_storing",
+        "_suspended",
         "consumers",
         "deletions",
         "followers",
@@ -111,6 +121,7 @@ class PartitionReplica:
         self._committing: deque[_Write] = deque()
         """Appends with acks=-1, until all in-sync replicas have them."""
         self._polling = False
+        self._suspended: _Suspended | None = None
         log.changed = self.stored
         log.damage_found = self.tick
 
@@ -124,6 +135,9 @@ class PartitionReplica:
         ``acks``: 0, 1 when the leader's file has them, -1 when all in-sync replicas have them. ``timeout`` is nanoseconds; when it is over, the answer is
         :class:`Unreplicated`, and the batches stay. ``client`` False: batches of the broker's own, as in ``__consumer_offsets``.
         """
+        if self._suspended is not None and client:
+            self._suspended.appends.append((data, acks, timeout, answered))
+            return
         partition, traffic = self.partition, self.traffic
         traffic.produces += 1
         try:
@@ -150,7 +164,7 @@ class PartitionReplica:
         if appended.duplicate and required <= (partition.high_watermark if acks == -1 else self.log.durable_offset):
             answered(appended)
             return
-        write = _Write(appended, answered)
+        write = _Write(appended, answered, client)
         if acks == -1:
             self._committing.append(write)
             self._hub.deadlines.add(timeout, write)
@@ -254,6 +268,37 @@ class PartitionReplica:
         for reader in self.followers:
             reader.noted()
         self.drain()
+
+    def suspend(self) -> None:
+        """Hold the clients' writes until ``resume``, because the log is about to be replaced by its copy.
+
+        They must not fail. A later batch on the same connection would then get OUT_OF_ORDER_SEQUENCE_NUMBER, after which
+        librdkafka writes all of them again under a new producer epoch, also those that are in the log.
+        """
+        held = self._suspended = _Suspended([], [], [])
+        for waiting, kept in ((self._storing, held.storing), (self._committing, held.committing)):
+            kept += [write for write in waiting if write.client]
+            own = [write for write in waiting if not write.client]
+            waiting.clear()
+            waiting += own
+
+    def resume(self, successor: "PartitionReplica | None") -> None:
+        """Hand the held writes to the replica of the copy, which leads in the same epoch. With None, they fail."""
+        held, self._suspended = self._suspended, None
+        assert held is not None
+        if successor is None:
+            error = KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
+            for write in (*held.storing, *held.committing):
+                write.end(error)
+            for *_, answered in held.appends:
+                answered(error)
+            return
+        successor._storing += held.storing
+        successor._committing += held.committing
+        for arguments in held.appends:
+            successor.append(*arguments)
+        successor.stored()
+        successor._committed()
 
     def abandon(self, error: KafkaError) -> None:
         """Whoever waits has to look again, here or elsewhere."""

@@ -68,18 +68,20 @@ class Replicas:
         """Partitions that may not be as the image says."""
         self._scheduled = False
         self.stopped = False
-        self._detached: dict[tuple[str, int], tuple[bytes, Partition]] = {}
-        """Partitions that are not served for a moment, with their topics' ids. What their leader knows of its followers, and has asked the controllers for, outlasts that."""
+        self._detached: dict[tuple[str, int], PartitionReplica] = {}
+        """Partitions that are not served for a moment. What their leader knows of its followers, and has asked the controllers for, outlasts that."""
         self._timer: Timer | None = env.call_at(env.now() + lag_time // 2, self._tick)
 
     # ---- for handlers
 
-    def get(self, topic: str, partition: int) -> PartitionReplica:
-        """A replica that this broker leads.
+    def get(self, topic: str, partition: int, *, suspended: bool = False) -> PartitionReplica:
+        """A replica that this broker leads. With ``suspended``, also one in the last step of a move, for appends.
 
         Raises KafkaError: UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER, KAFKA_STORAGE_ERROR.
         """
         replica = self.find(topic, partition)
+        if replica is None and suspended:
+            replica = self._detached.get((topic, partition))
         if replica is not None and replica.partition.leading:
             return replica
         return self._missing(topic, partition, replica)
@@ -203,19 +205,24 @@ class Replicas:
 
     def detach(self, replica: PartitionReplica) -> None:
         """Serve the partition no more, until ``attach``: its log is about to be another one."""
-        found = replica.log
-        self._detached[found.topic, found.partition] = (found.topic_id, replica.partition)
+        self._detached[replica.log.topic, replica.log.partition] = replica
+        replica.suspend()
         self._drop(replica, KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))
 
     def attach(self, name: str, number: int) -> None:
-        topic_id, partition = self._detached.pop((name, number))
+        old = self._detached.pop((name, number))
+        leader_epoch = old.partition.leader_epoch
         state = self.image.partition(name, number)
-        if state is not None and self.broker in state.replicas:
-            topic = self.image.topics[name]
-            self._partition_changed(topic, number, partition if topic.id == topic_id else None)
-            self.recovered()
-        else:
+        if state is None or self.broker not in state.replicas:
             self.places.discard((name, number))
+            old.resume(None)
+            return
+        topic = self.image.topics[name]
+        same_topic = topic.id == old.log.topic_id
+        self._partition_changed(topic, number, old.partition if same_topic else None)
+        leads_on = same_topic and old.partition.leading and old.partition.leader_epoch == leader_epoch
+        old.resume(self.all.get((name, number)) if leads_on else None)
+        self.recovered()
 
     def _drop(self, replica: PartitionReplica, error: KafkaError) -> None:
         del self.all[replica.log.topic, replica.log.partition]
