@@ -17,14 +17,15 @@ from tests.unit.kafka.test_deletion_evidence import (
     state,
     topic,
 )
+from tests.unit.kafka.test_transactions import Producer
 
 from quorate.kafka.broker.directories import Move
 from quorate.kafka.controller import feed
 from quorate.kafka.controller.draft import ELR_FEATURE, MIN_ISR
 from quorate.kafka.controller.image import BROKER, TOPIC
 from quorate.kafka.controller.settings import SAFE_DOWNGRADE, UPGRADE
-from quorate.kafka.protocol import Api, ErrorCode
-from quorate.kafka.protocol.batches import Record, build
+from quorate.kafka.protocol import Api, ErrorCode, Message
+from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, build
 
 
 def move(nodes: Nodes, node: int, name: str, path: str, expected: ErrorCode = ErrorCode.NONE) -> None:
@@ -370,3 +371,58 @@ def test_writes_that_wait_for_a_move_fail_if_the_leader_changes(
     switches[0]._switch()
     nodes.until(lambda: responses[-1]() is not None)
     assert [produced(response())["error_code"] for response in responses] == [ErrorCode.NOT_LEADER_OR_FOLLOWER] * 2
+
+
+def test_an_isr_change_that_outlasts_a_move_wakes_the_coordinator() -> None:
+    """The coordinator loads again after the move, once the high watermark has reached the end of the log."""
+    nodes = cluster(1, brokers=2, log_dirs=("one", "two"), replica_lag_time_max_ms=1000)
+    topic(nodes, [1])
+    assignments = [{"partition_index": 0, "broker_ids": [2, 3]}]
+    create(Client(nodes, 2), "__consumer_offsets", num_partitions=-1, assignments=assignments)
+    nodes.go(1)
+    client = Client(nodes, 2)
+    topics = [{"name": "t", "partitions": [{"partition_index": 0, "committed_offset": 1}]}]
+    commit = {"group_id": "group", "generation_id_or_member_epoch": -1, "topics": topics}
+    nodes.network.block(nodes.machines[1], nodes.machines[2])
+    nodes.network.block(nodes.machines[2], nodes.machines[3])
+    for size in range(20):
+        alter(nodes, TOPIC, "t", "retention.bytes", str(1_000_000 + size))
+    Client(nodes, 2).begin(Api.OFFSET_COMMIT, 8, **commit)
+    nodes.go(2)
+    move(nodes, 2, "__consumer_offsets", "two")
+    nodes.go(0.2)
+    nodes.network.heal()
+    nodes.network.block(nodes.machines[2], nodes.machines[3])
+    nodes.until(lambda: state(nodes, "__consumer_offsets").isr == (2,))
+    nodes.go(1)
+    nodes.network.heal()
+    nodes.go(60)
+    assert client.ask(Api.OFFSET_COMMIT, 8, **commit)["topics"][0]["partitions"][0]["error_code"] == 0
+
+
+def test_a_transactional_write_that_waits_for_its_coordinator_outlasts_a_move() -> None:
+    nodes = cluster(1, brokers=2, log_dirs=("one", "two"))
+    topic(nodes, [2])
+    assignments = [{"partition_index": 0, "broker_ids": [3]}]
+    create(Client(nodes, 3), "__transaction_state", num_partitions=-1, assignments=assignments)
+    producer = Producer(nodes, renews=True)
+    assert producer.begin() == 0
+    client = Client(nodes, 2)
+
+    def send(sequence: int) -> Callable[[], Message | None]:
+        header = {"producer_id": producer.id, "producer_epoch": producer.epoch, "base_sequence": sequence}
+        partitions = [{"index": 0, "records": batch("new", attributes=TRANSACTIONAL, **header)}]
+        topics = [{"name": "t", "partition_data": partitions}]
+        return client.begin(Api.PRODUCE, 12, transactional_id="x", acks=-1, timeout_ms=5000, topic_data=topics)
+
+    nodes.network.block(nodes.machines[2], nodes.machines[3])
+    responses = [send(0)]
+    nodes.go(0.1)
+    move(nodes, 2, "t", "two")
+    nodes.go(0.3)
+    responses.append(send(1))
+    nodes.go(0.1)
+    nodes.network.heal()
+    nodes.until(lambda: responses[-1]() is not None)
+    results = [produced(response() or {}) for response in responses]
+    assert [(row["error_code"], row["base_offset"]) for row in results] == [(0, len(RECORDS) + n) for n in range(2)]

@@ -167,7 +167,7 @@ class ProduceApi:
 
         def append() -> None:
             timeout = asked.timeout_ms * MILLISECOND
-            replica.append(batch, asked.acks, timeout, lambda appended: producing.stored(result, appended))
+            replica.current().append(batch, asked.acks, timeout, lambda appended: producing.stored(result, appended))
 
         if not transactional:
             append()

@@ -103,6 +103,7 @@ class PartitionReplica:
         "gone",
         "log",
         "partition",
+        "successor",
         "traffic",
     )
 
@@ -116,6 +117,8 @@ class PartitionReplica:
         self.deletions: list[Deletion] = []
         self.gone = False
         """This broker has no replica of the partition any more."""
+        self.successor: PartitionReplica | None = None
+        """The replica that took over ``partition`` at the end of a move between log directories."""
         self._storing: deque[_Write] = deque()
         """Appends with acks=1, until the file has them."""
         self._committing: deque[_Write] = deque()
@@ -124,6 +127,13 @@ class PartitionReplica:
         self._suspended: _Suspended | None = None
         log.changed = self.stored
         log.damage_found = self.tick
+
+    def current(self) -> "PartitionReplica":
+        """This replica, or its latest successor. Code that has waited for a response must continue there."""
+        replica = self
+        while replica.successor is not None:
+            replica = replica.successor
+        return replica
 
     # ---- as the leader
 

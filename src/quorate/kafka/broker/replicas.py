@@ -220,8 +220,9 @@ class Replicas:
         topic = self.image.topics[name]
         same_topic = topic.id == old.log.topic_id
         self._partition_changed(topic, number, old.partition if same_topic else None)
-        leads_on = same_topic and old.partition.leading and old.partition.leader_epoch == leader_epoch
-        old.resume(self.all.get((name, number)) if leads_on else None)
+        old.successor = self.all.get((name, number)) if same_topic else None
+        leads_on = old.partition.leading and old.partition.leader_epoch == leader_epoch
+        old.resume(old.successor if leads_on else None)
         self.recovered()
 
     def _drop(self, replica: PartitionReplica, error: KafkaError) -> None:
@@ -322,7 +323,7 @@ class Replicas:
             else:
                 self.isr_shrinks += 1
             replica.partition.altered(now, proposal, outcome)
-            replica.drain()
+            replica.current().drain()
 
     def _tick(self) -> None:
         now = self.env.now()

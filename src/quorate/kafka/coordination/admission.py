@@ -7,6 +7,7 @@ the leader adds the partition for it.
 
 from collections.abc import Callable
 
+from quorate.kafka import replication
 from quorate.kafka.broker.replica import PartitionReplica
 from quorate.kafka.controller.image import Image
 from quorate.kafka.coordination.finding import partition_of
@@ -62,7 +63,7 @@ class Admission:
         self._image = image
         self._peers = peers
         self._verify = verify
-        self._waiting: dict[tuple[PartitionReplica, int], list[tuple[str | None, int, bool, Decided]]] = {}
+        self._waiting: dict[tuple[replication.Partition, int], list[tuple[str | None, int, bool, Decided]]] = {}
         """By partition and producer: batches keep their order while the first one waits."""
         self._turns: Turns[_Question] = Turns(self._ask)
 
@@ -76,7 +77,7 @@ class Admission:
         decided: Decided,
     ) -> None:
         """Whether a transactional batch may be appended. ``decided`` is called once, maybe at once; ``add``: the producer follows ``transaction.version`` 2."""
-        key = (replica, producer_id)
+        key = (replica.partition, producer_id)  # the partition outlasts a move between log directories
         waiting = self._waiting.get(key)
         if waiting is not None:
             waiting.append((transactional_id, epoch, add, decided))
@@ -92,11 +93,12 @@ class Admission:
         marker = _last_marker(replica, producer_id)
 
         def answered(code: ErrorCode) -> None:
+            current = replica.current()
             # The transaction may have ended since the coordinator answered. With ``add`` its marker fences the epoch.
-            outdated = not (code or add) and _last_marker(replica, producer_id) != marker
+            outdated = not (code or add) and _last_marker(current, producer_id) != marker
             for its_id, its_epoch, its_add, tell in self._waiting.pop(key):
                 if outdated or (its_id, its_epoch, its_add) != (transactional_id, epoch, add):
-                    self.admit(replica, its_id, producer_id, its_epoch, its_add, tell)
+                    self.admit(current, its_id, producer_id, its_epoch, its_add, tell)
                 else:
                     tell(code)
 
