@@ -121,6 +121,7 @@ def test_a_hole_behind_what_was_compacted_is_damage(known: bool, lost: int) -> N
     damaged = log.segments[-lost]
     assert log.segments[-lost + 1].base == damaged.base + 2, "it has two batches of the same size"
     bench.wait(lambda done: bench.disk.submit([Truncate(damaged.path, damaged.size // 2)], done))
+    bench.wait(log.manifest.saved)  # recovery knows only the recovery point that was saved
     synced = log.recovery_point > damaged.base
     assert synced == (lost == 3)
     bench.crash()

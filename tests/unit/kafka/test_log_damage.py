@@ -14,7 +14,7 @@ from quorate.kafka.log.retention import delete_old_segments
 from quorate.kafka.log.salvage import salvage
 from quorate.kafka.log.volume import Steps
 from quorate.kafka.protocol.batches import CONTROL, HEADER_SIZE, TRANSACTIONAL, Record, batches, build
-from quorate.storage.disk import Truncate, Write
+from quorate.storage.disk import Rename, Truncate, Write
 
 BATCHES = 24
 
@@ -663,4 +663,36 @@ def test_a_segment_from_before_its_compaction_is_damage() -> None:
     bench.stop()
     bench.files.carry_out(Write(path, 0, [old]))
     bench.start()
+    assert bench.log().damaged
+
+
+@pytest.mark.parametrize("end", ["stopped", "killed"])
+@pytest.mark.parametrize("number", [0, 2])
+def test_a_batch_that_is_cut_out_of_a_segment_is_damage(number: int, end: str) -> None:
+    """All other batches are valid, and the segment ends at the right offset."""
+    bench = filled()
+    path = bench.log().segments[1].path
+    END[end](bench)
+    data = bytes(content(bench, path))
+    at, lost = list(batches(data))[number]
+    bench.files.carry_out(Truncate(path, at))
+    bench.files.carry_out(Write(path, at, [data[at + lost.size :]]))
+    bench.start()
+    assert bench.log().damaged, "recovery must know: it rebuilds the transaction index, and the batch may be a marker"
+    assert set(range(2 * BATCHES)) - set(readable(bench)) == {lost.base_offset, lost.last_offset}
+    run(bench, salvage(bench.log()))
+    END[end](bench)
+    bench.start()
+    assert sum(each.count for each in bench.all_batches(bench.log())) == 2 * BATCHES - 2
+    assert not bench.log().damaged
+
+
+def test_a_segment_whose_name_has_a_lower_offset_leaves_no_silent_gap() -> None:
+    bench = filled()
+    log = bench.log()
+    segment = log.segments[2]
+    bench.stop()
+    bench.files.carry_out(Rename(segment.path, names.path_of(log.folder, segment.base - 2, names.LOG)))
+    bench.start()
+    assert set(range(2 * BATCHES)) - set(readable(bench)) == {segment.base - 2, segment.base - 1}
     assert bench.log().damaged

@@ -142,7 +142,7 @@ class LogFiles:
         self.written_epoch_start = 0
         """The first offset of that epoch."""
         self.gaps_end = 0
-        """From this offset on, appends have left no gap. Followers copy the gaps that the leader's cleaner has left."""
+        """From this offset on, batches have no gaps. Compaction and salvage leave gaps, and followers copy them."""
         self._credible_epoch: int | None = None
         """Set if the newest leader epochs are damage: the last one before them."""
         self.damage: Damage | None = None
@@ -387,6 +387,13 @@ class LogFiles:
         self._loose.append((self.written_offset, path))
         if not (self.synced or self._unused):
             self.run(self._settle())
+
+    def allow_gaps(self, end: int) -> Steps:
+        """Make it durable that gaps before the offset ``end`` are no damage."""
+        self.gaps_end = max(self.gaps_end, end)
+        path = f"{self.folder}/{WRITTEN_EPOCH}"
+        yield self.volume.submit(Write(path, 0, [self._pack_evidence()]))
+        yield self.volume.flush(path)
 
     def _pack_evidence(self) -> bytes:
         return pack_evidence(self.written_epoch, self.written_epoch_start, self.gaps_end)

@@ -93,7 +93,7 @@ def load(
     manifest = _with_gaps_checked(volume, manifest, known, segments[trusted:])
     evidence = volume.disk.read(f"{folder}/{WRITTEN_EPOCH}") if WRITTEN_EPOCH in names else b""
     written_epoch, epoch_start, gaps_end = unpack_evidence(evidence) or (-1, 0, _NOWHERE)
-    dense_from = max(gaps_end, manifest.written_from, manifest.cleaned_offset, known.cleaned, known.recovery_point)
+    dense_from = max(gaps_end, manifest.written_from, manifest.cleaned_offset, known.cleaned)
     recovery = Recovery(
         volume, segments, snapshots, epochs, synced, manifest.written_from, dense_from, manifest.epochs_from
     )

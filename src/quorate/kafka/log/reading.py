@@ -137,6 +137,7 @@ def scan_of(log: LogFiles, segment: Segment) -> Scan:
     """A scan from the beginning of one of the log's segments, which checks batches against all that the log knows."""
     scan = Scan(log.volume, segment, limit=log.following(segment))
     scan.epochs, scan.written_from = log.epochs, max(log.written_from, log.epochs_from)
+    scan.dense_from = max(log.gaps_end, log.written_from, log.cleaned_offset)
     return scan
 
 

@@ -119,6 +119,8 @@ class Recovery:
         size = self._volume.disk.size(segment.path)
         bounded = not last and self._segments[number + 1].base <= self._synced
         scan = Scan(self._volume, segment, size, self._segments[number + 1].base if bounded else None)
+        if bounded:
+            scan.dense_from = self._dense_from
         aborted = []
         whole = True
         while whole and scan.position < size:
@@ -130,7 +132,7 @@ class Recovery:
                     size = error.damage.position
             if (batch := scan.batch) is not None:
                 skips = scan.position == segment.size and batch.base_offset > scan.following >= self._dense_from
-                if skips and not bounded:
+                if skips:
                     # no later batch contradicts this offset, so the scan could not tell that it is wrong
                     reason = f"the batch claims offset {batch.base_offset}"
                     log.error("%s", Damage(segment.path, scan.position, scan.following, batch.next_offset, reason))

@@ -35,7 +35,7 @@ class Scan:
 
     A batch's CRC does not cover its offset, length and leader epoch. So offsets must also grow, from ``following`` on,
     and stay below ``limit``. If ``epochs`` is set, each batch from the offset ``written_from`` on must have the leader
-    epoch that it names.
+    epoch that it names. From the offset ``dense_from`` on, a gap before a batch is damage.
     """
 
     __slots__ = (
@@ -44,6 +44,7 @@ class Scan:
         "batch",
         "chunk",
         "data",
+        "dense_from",
         "end",
         "epochs",
         "following",
@@ -63,6 +64,7 @@ class Scan:
         self.limit = segment.base + MOST_OFFSETS + 1 if limit is None else limit
         self.epochs: LeaderEpochs | None = None
         self.written_from = 0
+        self.dense_from = self.limit
         self.chunk = _FIRST_CHUNK
         """Bytes that the next read asks for."""
         self.data = b""
@@ -96,6 +98,10 @@ class Scan:
                 problem = f"the batch has leader epoch {batch.leader_epoch}, expected {expected}"
         if problem:
             yield from self._fail(problem, batch.size)
+        if self.dense_from <= self.following < batch.base_offset:
+            first, self.following = self.following, batch.base_offset
+            reason = f"offsets {first} to {batch.base_offset - 1} are missing"
+            raise DamageError(Damage(self.path, self.position, first, batch.base_offset, reason))
         self.batch = batch
 
     def next_from(self, start: int) -> Steps:
