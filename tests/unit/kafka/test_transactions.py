@@ -248,6 +248,43 @@ def test_offsets_are_committed_with_the_transaction(renews: bool) -> None:
             nodes.until(lambda offset=offset: committed(group, "g") == {0: offset})  # type: ignore[misc]
 
 
+@pytest.mark.parametrize("restart", [False, True])
+def test_removing_the_offset_of_a_deleted_topic_spares_that_of_its_successor(restart: bool) -> None:
+    """The coordinator looks for offsets of deleted topics when it loads and when any topic is deleted."""
+    nodes = serve()
+    group = coordinator(nodes, "g")
+    create(group, "other")
+    producer = Producer(nodes, renews=True)
+    producer.begin()
+
+    def send_offset(offset: int) -> None:
+        create(group, "t")
+        topics = [{"name": "t", "partitions": [{"partition_index": 0, "committed_offset": offset}]}]
+        answer = group.ask(Api.TXN_OFFSET_COMMIT, 5, group_id="g", member_id="", topics=topics, **producer.who())
+        assert answer["topics"][0]["partitions"][0]["error_code"] == 0
+
+    def delete(topic: str) -> None:
+        group.ask(Api.DELETE_TOPICS, 5, topic_names=[topic], timeout_ms=1000)
+        nodes.go(1)
+
+    send_offset(5)
+    delete("t")
+    assert producer.end(commit=True) == 0
+    nodes.go(1)
+    send_offset(7)
+    if restart:
+        nodes.stop(1)
+        nodes.start(1)
+        nodes.serve()
+        group = producer.client = coordinator(nodes, "g")
+        nodes.go(1)
+    else:
+        delete("other")
+    assert producer.end(commit=True) == 0
+    nodes.go(1)
+    assert committed(group, "g") == {0: 7}
+
+
 def test_a_decision_outlives_its_coordinator() -> None:
     """Partitions of two leaders get their markers although the coordinator dies right after it has decided."""
     nodes = serve(3, default_replication_factor=3, min_insync_replicas=2)

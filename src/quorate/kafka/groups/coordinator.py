@@ -83,16 +83,19 @@ class GroupCoordinator:
             self.topics.version += 1
         self.shards.metadata_changed(delta)
         if delta.everything or delta.deleted:
+            # A tombstone also removes newer offsets that are not committed yet. For these names, there can be none.
+            deleted = {topic.name for topic in delta.deleted.values()}
             for shard in self.shards.led.values():
                 if shard.loaded:
-                    shard.forget(self.gone)
+                    shard.forget(lambda key, offset: key[1] in deleted or key[1] not in image.topics)
 
     def _begin(self, replica: PartitionReplica) -> Shard:
         return Shard(self.env, self.settings, self.topics, replica, self._loaded, self._membership.join_again)
 
     def _loaded(self, shard: Shard) -> None:
         # Whatever an offset was committed for was in the metadata before this broker came to lead: what is missing was deleted since.
-        shard.forget(self.gone)
+        # An open transaction may hold an offset of a newer topic with that name, which a tombstone would remove.
+        shard.forget(lambda key, offset: self.gone(key[1], offset) and not shard.offsets.unstable(key))
 
     def gone(self, topic: str, offset: CommittedOffset) -> bool:
         """Whether the topic that the offset was committed for is no more. Another one may have its name."""

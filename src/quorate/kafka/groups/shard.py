@@ -433,14 +433,14 @@ class Shard:
         else:
             self._bury(group, _ignore)
 
-    def forget(self, gone: Callable[[str, CommittedOffset], bool]) -> None:
+    def forget(self, gone: Callable[[Key, CommittedOffset], bool]) -> None:
         """Delete offsets of topics that were deleted."""
         keys = [
             (group, topic, number)
             for group in self.offsets.groups()
             for topic, numbers in self.offsets.of_group(group).items()
             for number, offset in numbers.items()
-            if gone(topic, offset)
+            if gone((group, topic, number), offset)
         ]
         self.delete_offsets(keys, _ignore)
 
