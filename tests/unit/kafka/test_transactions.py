@@ -9,6 +9,7 @@ from tests.unit.kafka.groups.test_coordinator import committed, coordinator, cre
 from quorate.kafka.coordination.finding import partition_of
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, batches, build, records
+from quorate.runtime.environment import MILLISECOND
 
 COMMITTED = 1
 """Isolation level."""
@@ -283,6 +284,44 @@ def test_removing_the_offset_of_a_deleted_topic_spares_that_of_its_successor(res
     assert producer.end(commit=True) == 0
     nodes.go(1)
     assert committed(group, "g") == {0: 7}
+
+
+@pytest.mark.parametrize("own_retention", [False, True])
+@pytest.mark.parametrize("transactional", [False, True])
+def test_an_offset_does_not_expire_while_its_successor_is_replicated(transactional: bool, own_retention: bool) -> None:
+    """The tombstone would follow the newer offset in the log, and remove it."""
+    nodes = serve(
+        3,
+        default_replication_factor=3,
+        offsets_retention_minutes=1,
+        offsets_retention_check_interval_ms=1_000,
+    )
+    group = coordinator(nodes, "g")
+    create(group, "t", 2)
+    producer = Producer(nodes, renews=True)
+    producer.begin()
+
+    def send_offset(api: Api, version: int, partition: int, offset: int, **more: Any) -> None:
+        topics = [{"name": "t", "partitions": [{"partition_index": partition, "committed_offset": offset}]}]
+        answer = group.ask(api, version, group_id="g", member_id="", topics=topics, **more)
+        assert answer["topics"][0]["partitions"][0]["error_code"] == 0
+
+    send_offset(Api.OFFSET_COMMIT, 4, 0, 5, retention_time_ms=60_000 if own_retention else -1)
+    nodes.go(58)
+    send_offset(Api.TXN_OFFSET_COMMIT, 5, 1, 1, **producer.who())
+    topics = nodes.nodes[1].metadata.image.topics
+    leaders = {
+        topics[topic].partitions[partition_of(key, 50)].leader
+        for topic, key in (("__consumer_offsets", "g"), ("__transaction_state", "x"))
+    }
+    nodes.machines[min({1, 2, 3} - leaders)].pause(nodes.scheduler.now + 4_000 * MILLISECOND)
+    if transactional:
+        send_offset(Api.TXN_OFFSET_COMMIT, 5, 0, 7, **producer.who())
+    else:
+        send_offset(Api.OFFSET_COMMIT, 4, 0, 7)
+    assert producer.end(commit=True) == 0
+    nodes.go(1)
+    assert committed(group, "g") == {0: 7, 1: 1}
 
 
 def test_a_decision_outlives_its_coordinator() -> None:

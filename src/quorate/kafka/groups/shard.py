@@ -310,13 +310,16 @@ class Shard:
 
     # ---- offsets
 
-    def commit(self, offsets: list[tuple[Key, CommittedOffset]], answered: Answered) -> None:
-        """Store offsets, which were checked before."""
+    def _postpone_expiry(self, offsets: list[tuple[Key, CommittedOffset]]) -> None:
+        """Keep the offsets that these will replace from expiring: their tombstones would remove the new ones too."""
         for key, offset in offsets:
             present = self.offsets.get(key)
             if present is not None:
-                # It is in use: it must not expire while this one is on its way.
-                present.commit_time = offset.commit_time
+                present.commit_time, present.expiry_time = offset.commit_time, offset.expiry_time
+
+    def commit(self, offsets: list[tuple[Key, CommittedOffset]], answered: Answered) -> None:
+        """Store offsets, which were checked before."""
+        self._postpone_expiry(offsets)
 
         def committed(first: int) -> None:
             for record, (key, offset) in enumerate(offsets, first):
@@ -331,6 +334,7 @@ class Shard:
         self, producer_id: int, epoch: int, offsets: list[tuple[Key, CommittedOffset]], answered: Answered
     ) -> None:
         """Store offsets that count when the transaction commits."""
+        self._postpone_expiry(offsets)
 
         def committed(first: int) -> None:
             for record, (key, offset) in enumerate(offsets, first):
