@@ -35,6 +35,20 @@ def test_a_topic_is_made_when_a_client_asks_for_it() -> None:
     assert [row["error_code"] for row in answer["topics"]] == [3, 17]
 
 
+@pytest.mark.parametrize("name", [None, ""])
+def test_metadata_finds_topics_by_id(name: str | None) -> None:
+    """A Java consumer with a SubscriptionPattern asks for its assigned topics by id, with empty names."""
+    nodes = Nodes()
+    nodes.serve()
+    client = Client(nodes, 1)
+    create(client, "a")
+    create(client, "b")
+    ids = [*nodes.nodes[1].metadata.image.topic_ids, b"x" * 16]
+    answer = client.ask(Api.METADATA, 13, topics=[{"name": name, "topic_id": each} for each in ids])
+    found = [(row["name"], row["error_code"]) for row in answer["topics"]]
+    assert found == [("a", 0), ("b", 0), (None, ErrorCode.UNKNOWN_TOPIC_ID)]
+
+
 def test_three_nodes_replicate_and_survive_their_leader() -> None:
     nodes = Nodes(3, default_replication_factor=3, min_insync_replicas=2)
     nodes.serve()

@@ -23,7 +23,7 @@ _HOT: Final = frozenset((Api.PRODUCE, Api.FETCH))
 """Their handlers decode the request themselves."""
 
 _ASKED_ONCE: Final[dict[Api, tuple[str, Callable[[Any], Hashable]]]] = {
-    Api.METADATA: ("topics", lambda row: row["topic_id"] if row["name"] is None else row["name"]),
+    Api.METADATA: ("topics", lambda row: row["name"] or row["topic_id"]),
     Api.DESCRIBE_GROUPS: ("groups", str),
     Api.CONSUMER_GROUP_DESCRIBE: ("group_ids", str),
     Api.DESCRIBE_TRANSACTIONS: ("transactional_ids", str),

@@ -56,7 +56,7 @@ class MetadataApis:
             rows = [{"name": row["name"] or "", "error_code": ErrorCode.INVALID_REQUEST} for row in asked]
             self._answer(request, rows)
             return
-        missing = {row["name"] for row in asked if row["name"] is not None and row["name"] not in self._image.topics}
+        missing = {row["name"] for row in asked if row["name"] and row["name"] not in self._image.topics}
         if not (missing and self._auto_create and message.get("allow_auto_topic_creation", True)):
             self._answer(request, [self._asked(request, row) for row in asked])
             return
@@ -85,6 +85,8 @@ class MetadataApis:
     def _asked(self, request: Request, row: Message) -> Message:
         """One topic that the request names, by name or id."""
         name, topic_id = row["name"], row.get("topic_id", _ZEROS)
+        if not name and topic_id != _ZEROS:
+            name = None  # the Java client sends an empty name with an id
         topic = self._image.topic_ids.get(topic_id) if name is None else self._image.topics.get(name)
         if topic is not None:
             return self._topic(request, topic)
