@@ -687,6 +687,23 @@ def test_a_batch_that_is_cut_out_of_a_segment_is_damage(number: int, end: str) -
     assert not bench.log().damaged
 
 
+def test_a_gap_before_a_former_truncation_is_damage() -> None:
+    """Each repair is such a truncation."""
+    bench = filled()
+    log = bench.log()
+    log.truncate(log.segments[2].base)
+    bench.settle(6000)
+    assert log.end_offset == BATCHES
+    path = log.segments[1].path
+    END["killed"](bench)
+    data = bytes(content(bench, path))
+    at, lost = list(batches(data))[1]
+    bench.files.carry_out(Truncate(path, at))
+    bench.files.carry_out(Write(path, at, [data[at + lost.size :]]))
+    bench.start()
+    assert bench.log().damaged
+
+
 def test_a_segment_whose_name_has_a_lower_offset_leaves_no_silent_gap() -> None:
     bench = filled()
     log = bench.log()

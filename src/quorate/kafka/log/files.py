@@ -557,7 +557,6 @@ class LogFiles:
         self.epochs_from = min(self.epochs_from, end)
         if not lowered:
             return []
-        self.gaps_end = max(self.gaps_end, end)  # the last segment may be a compacted one now
         path = f"{self.folder}/{WRITTEN_EPOCH}"
         return [
             Write(path, 0, [self._pack_evidence()]),
