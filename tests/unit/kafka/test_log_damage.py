@@ -645,7 +645,8 @@ def test_a_segment_that_is_shortened_after_a_takeover_is_damaged(end: str) -> No
         END[end](bench)
 
 
-def test_a_segment_from_before_its_compaction_is_damage() -> None:
+@pytest.mark.parametrize("end", ["stopped", "killed"])
+def test_a_segment_from_before_its_compaction_is_damage(end: str) -> None:
     """All its batches are valid, and it ends at the right offset. But it has a record whose tombstone may be gone."""
     bench = LogBench(segment_bytes=1000, cleanup_policy="compact", min_cleanable_dirty_ratio=0.01)
     log = bench.log()
@@ -656,11 +657,11 @@ def test_a_segment_from_before_its_compaction_is_damage() -> None:
     old = bytes(content(bench, path))
     log.high_watermark = log.end_offset
     bench.settle(40_000)
-    bench.stop()
+    END[end](bench)
     bench.start()
     assert [each.count for each in bench.all_batches(bench.log())] == [0, 1, 1, 1]
     assert not bench.log().damaged
-    bench.stop()
+    END[end](bench)
     bench.files.carry_out(Write(path, 0, [old]))
     bench.start()
     assert bench.log().damaged

@@ -181,7 +181,7 @@ class _Cleaning:
         # before anyone notes that this part is clean: a tombstone may go only if what it deletes has gone
         yield partition.volume.flush(partition.folder)
         self._check()
-        partition.cleaned_offset = keys.end
+        partition.cleaned_offset, partition.rewriting = keys.end, False
         partition.save_manifest()
         log.info(
             "%s: compacted up to offset %d, from %d to %d bytes", partition.folder, keys.end, before, partition.size

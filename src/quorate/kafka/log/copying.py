@@ -62,7 +62,7 @@ class Copy:
         yield volume.submit(*indexes)
         for path in self._paths:
             yield volume.flush(path + CLEANED)
-        yield from self._partition.allow_gaps(segment.end)
+        yield from self._partition.allow_rewrite(segment.end)
 
     def give_up(self) -> Steps:
         yield self._partition.volume.submit(*[Remove(path + CLEANED) for path in self._paths])

@@ -65,6 +65,7 @@ class LogFiles:
         "manifest",
         "producers",
         "recovery_point",
+        "rewriting",
         "segment",
         "segment_bytes",
         "segments",
@@ -137,6 +138,8 @@ class LogFiles:
         """Quorate wrote the log from this offset on. Before it, Kafka's cleaner may have left gaps between segments."""
         self.epochs_from = 0
         """The leader epochs of batches before this offset are not verified, and later ones may be lower."""
+        self.rewriting = False
+        """Set before a segment is replaced by its copy, and cleared when all such replacements are durable."""
         self.written_epoch = -1
         """The leader epoch of the last batch that was written; -1 if that is not known."""
         self.written_epoch_start = 0
@@ -320,6 +323,7 @@ class LogFiles:
                 tuple(self.epochs.entries()),
                 tuple(map(summarize, self.segments)),
                 self.epochs_from,
+                self.rewriting,
             )
         )
 
@@ -388,8 +392,12 @@ class LogFiles:
         if not (self.synced or self._unused):
             self.run(self._settle())
 
-    def allow_gaps(self, end: int) -> Steps:
-        """Make it durable that gaps before the offset ``end`` are no damage."""
+    def allow_rewrite(self, end: int) -> Steps:
+        """Make it durable that neither gaps before the offset ``end`` nor changed segment sizes are damage."""
+        if not self.rewriting:
+            self.rewriting = True
+            self.save_manifest()
+        yield self.manifest.saved
         self.gaps_end = max(self.gaps_end, end)
         path = f"{self.folder}/{WRITTEN_EPOCH}"
         yield self.volume.submit(Write(path, 0, [self._pack_evidence()]))
@@ -657,6 +665,7 @@ class LogFiles:
         yield from self._tighten(self.end_offset + 1)
         yield self.volume.flush(self.folder)
         self.recovery_point = self.segment.base
+        self.rewriting = self.rewriting and self.compacting
         self.save_manifest()
         yield self.manifest.saved
 

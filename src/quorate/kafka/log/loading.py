@@ -144,6 +144,7 @@ def load(
     loaded.written_epoch, loaded.written_epoch_start = written_epoch, epoch_start
     loaded.gaps_end = end if gaps_end == _NOWHERE else gaps_end
     loaded.written_from = min(manifest.written_from, end)
+    loaded.rewriting = manifest.rewriting
     loaded.epochs_from = min(manifest.epochs_from, end)
     loaded.cleaned_offset = min(manifest.cleaned_offset, segments[-1].base)
     loaded.touched = trusted < len(segments) or bool(operations) or stored is None or not epochs.saved
@@ -179,10 +180,10 @@ def _start_offset(
 def _with_gaps_checked(volume: Volume, manifest: Manifest, known: Known, segments: list[Segment]) -> Manifest:
     """Lower ``written_from`` to the first listed segment that is missing or short, or it would pass for a gap.
 
-    The cleaner also removes segments, but it rewrites the one before them. After a crash, the manifest may be older
-    than the cleaner's last work.
+    The cleaner also removes segments, but it rewrites the one before them. After a crash during a pass of the
+    cleaner, the manifest may be older than its last work.
     """
-    sizes_hold = known.clean or max(manifest.cleaned_offset, known.cleaned) < 0
+    sizes_hold = known.clean or not manifest.rewriting
     summaries = {summary.base: summary for summary in manifest.segments}
     for segment, following in pairwise(segments):
         summary, size = summaries.get(segment.base), volume.disk.size(segment.path)
@@ -289,7 +290,8 @@ def _report(loaded: PartitionLog, manifest: Manifest, known: Known, recovery: Re
         if loaded.written_from <= segment.end < following.base:
             loaded.report(missing(segment, segment.end, following.base))
     # valid batches prove nothing here: a copy from before a compaction has records whose tombstones are gone
-    summaries = {summary.base: summary for summary in manifest.segments if known.clean}
+    synced = _NOWHERE if known.clean else 0 if manifest.rewriting else manifest.recovery_point
+    summaries = {summary.base: summary for summary in manifest.segments if summary.base < synced}
     for segment in loaded.segments:
         summary = summaries.get(segment.base)
         if summary is not None and segment.end == summary.end and segment.size != summary.size:

@@ -48,6 +48,8 @@ class Manifest(NamedTuple):
     segments: tuple[Summary, ...] = ()
     epochs_from: int = 0
     """The leader epochs of batches before this offset are not verified, and later ones may be lower."""
+    rewriting: bool = False
+    """Compaction or salvage may have replaced segments since, so their sizes may differ from ``segments``."""
 
 
 def summarize(segment: Segment) -> Summary:
