@@ -209,7 +209,7 @@ class Walk:
         assert len({start for _, start in entries}) == len(entries)
 
 
-FOUND = (1128, 1725, 3862)
+FOUND = (1128, 1725, 3862, 900409)
 """Seeds that once found a bug."""
 
 

@@ -169,7 +169,8 @@ class LogFiles:
         """Of the appends that the disk has not confirmed: where the log ends after each."""
         self._unused = not any(segment.size for segment in segments)
         """It has no records yet. Its names are not synced before the first ones come, as thousands of idle partitions would keep the disk busy."""
-        self._loose = self._names(end_offset) if self._unused else []
+        # a process that was killed may not have synced the evidence for its batches
+        self._loose = self._names(end_offset) if self._unused else [(0, f"{folder}/{WRITTEN_EPOCH}")]
         """Files and folders that have to be synced before the log is durable beyond an offset."""
         self._syncing = False
         self._flushing = False
