@@ -192,6 +192,25 @@ def test_silent_producers_are_forgotten(bench: LogBench) -> None:
     assert append(bench.log(), from_producer(1)) == 1
 
 
+@pytest.mark.parametrize("event", ["truncation", "clock"])
+def test_a_forgotten_producer_goes_on_after_states_are_read_from_a_snapshot(bench: LogBench, event: str) -> None:
+    """OUT_OF_ORDER_SEQUENCE_NUMBER would be fatal to librdkafka. A clock that was ahead hides the age of the log."""
+    time = START_MS + (48 * HOUR if event == "clock" else 0)
+    bench.log().append_as_leader(batch(producer_id=7, producer_epoch=0, base_sequence=0, time=time), 0, time)
+    bench.settle(25 * HOUR)
+    bench.stop()
+    bench.start()
+    if event == "truncation":
+        append(bench.log(), batch(producer_id=8, producer_epoch=0, base_sequence=0))
+        bench.truncate(bench.log(), 1)
+    assert append(bench.log(), from_producer(1)) == 1
+
+
+def test_a_producer_goes_on_in_a_copy_that_lacks_its_compacted_batches(bench: LogBench) -> None:
+    bench.log().append_as_follower(placed(batch(), 0, 0) + placed(batch(), 2, 0), 0)
+    assert append(bench.log(), from_producer(1)) == 3
+
+
 def placed(data: bytes, offset: int, epoch: int) -> bytes:
     copy = bytearray(data)
     place(copy, 0, offset, epoch)

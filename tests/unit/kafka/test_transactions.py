@@ -324,6 +324,16 @@ def test_an_offset_does_not_expire_while_its_successor_is_replicated(transaction
     assert committed(group, "g") == {0: 7, 1: 1}
 
 
+def test_a_transaction_is_the_first_to_need_the_offsets_topic() -> None:
+    """Clients look for the group's coordinator only after AddOffsetsToTxn has succeeded."""
+    nodes = serve()
+    producer = Producer(nodes)
+    producer.begin()
+    producer.client.ask(Api.ADD_OFFSETS_TO_TXN, 3, group_id="g", **producer.who())
+    nodes.go(1)
+    assert producer.client.ask(Api.ADD_OFFSETS_TO_TXN, 3, group_id="g", **producer.who())["error_code"] == 0
+
+
 def test_a_decision_outlives_its_coordinator() -> None:
     """Partitions of two leaders get their markers although the coordinator dies right after it has decided."""
     nodes = serve(3, default_replication_factor=3, min_insync_replicas=2)

@@ -3,6 +3,8 @@
 The first one who asks has their topic made. Kafka answers COORDINATOR_NOT_AVAILABLE until it is there, and the client asks again; ours answers when it is there.
 """
 
+from collections.abc import Callable
+
 from quorate.kafka.broker.creating import Creator
 from quorate.kafka.broker.request import Handler, Request
 from quorate.kafka.controller.image import Image
@@ -86,7 +88,11 @@ class Finder:
         if topic is None or topic.name in self._image.topics:
             self.answer(request, topic)
             return
-        self._creator.create([topic.name], lambda: self.answer(request, topic))
+        self.create(topic.name, lambda: self.answer(request, topic))
+
+    def create(self, name: str, done: Callable[[], None]) -> None:
+        """Create a coordinator's topic. ``done`` is called after the attempt, even if it fails."""
+        self._creator.create([name], done)
 
     def answer(self, request: Request, topic: InternalTopic | None) -> None:
         message = request.message

@@ -228,6 +228,8 @@ class PartitionLog(LogFiles):
                     self.write(writing.path, position, view[begin:end])
                     writing = None
                 segment = self.room_for(batch.base_offset, last, size, time)
+            if batch.base_offset > self.end_offset:
+                self.producers.forgotten = True  # the gap may have held the last batch of an expired producer
             if batch.base_offset > max(self.end_offset, self.gaps_end):
                 self.gaps_end = found[-1][1].base_offset  # once for all of these batches
                 self.record_evidence()

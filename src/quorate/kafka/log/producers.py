@@ -109,7 +109,7 @@ class ProducerStates:
 
     def __init__(self) -> None:
         self.forgotten = False
-        """Whether some were silent for so long that they are not known any more."""
+        """Whether producers may be missing: they expired here, or the leader compacted their batches away."""
         self.last_marker = -1
         """No transaction marker is behind this offset; -1 if none is known."""
         self.states: dict[int, Producer] = {}
@@ -305,8 +305,9 @@ class ProducerStates:
         """The content of a ``.snapshot`` file.
 
         Kafka's format has no field for ``begun``. It is the sequence number of an extra entry without offset and time, before the producer's own. Kafka drops that entry as expired.
+        Such an entry for the producer id -1 stands for ``forgotten``.
         """
-        entries = []
+        entries = [_ENTRY.pack(-1, -1, -1, -1, 0, -1, -1, -1)] if self.forgotten else []
         for producer_id, state in self.states.items():
             if state.begun:
                 entries.append(_ENTRY.pack(producer_id, state.epoch, state.begun, -1, 0, -1, -1, -1))
@@ -335,6 +336,9 @@ def unpack_producers(content: bytes, now_ms: int, expiration_ms: int = EXPIRATIO
     for producer_id, epoch, sequence, offset, delta, timestamp, coordinator, transaction in _ENTRY.iter_unpack(
         content[_HEAD.size :]
     ):
+        if producer_id < 0:
+            found.forgotten = True
+            continue
         state = found.states.setdefault(producer_id, Producer(epoch))
         if offset >= 0:
             state.batches.append(((sequence - delta) & 0x7FFFFFFF, sequence, offset - delta, offset, timestamp))

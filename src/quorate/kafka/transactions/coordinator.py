@@ -44,6 +44,7 @@ class TransactionCoordinator:
         self._env = env
         self._settings = settings
         self._image = image
+        self._finder = finder
         self._ids = ids
         self._markers = markers
         topic = InternalTopic(
@@ -223,7 +224,8 @@ class TransactionCoordinator:
             request.answer({"error_code": code})
 
         if topic is None:
-            ended(ErrorCode.COORDINATOR_NOT_AVAILABLE)
+            # Clients retry this request, and look for the group's coordinator only after it has succeeded.
+            self._finder.create(OFFSETS_TOPIC, lambda: ended(ErrorCode.COORDINATOR_NOT_AVAILABLE))
             return
         place = (OFFSETS_TOPIC, partition_of(message["group_id"], len(topic.partitions)))
         self._extend(message, frozenset((place,)), 0, ended)
