@@ -13,7 +13,7 @@ from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.retention import delete_old_segments
 from quorate.kafka.log.salvage import salvage
 from quorate.kafka.log.volume import Steps
-from quorate.kafka.protocol.batches import CONTROL, HEADER_SIZE, TRANSACTIONAL, Record, batches, build
+from quorate.kafka.protocol.batches import CONTROL, HEADER_SIZE, TRANSACTIONAL, Record, batches, build, place
 from quorate.storage.disk import Rename, Truncate, Write
 
 BATCHES = 24
@@ -703,6 +703,26 @@ def test_a_gap_before_a_former_truncation_is_damage() -> None:
     bench.files.carry_out(Write(path, at, [data[at + lost.size :]]))
     bench.start()
     assert bench.log().damaged
+
+
+def test_a_second_truncation_behind_a_gap_leaves_no_damage() -> None:
+    """The log must end after its last batch. If it ended after the gap, the next segment would not continue it."""
+    bench = LogBench(segment_bytes=1000, index_interval_bytes=0, cleanup_policy="compact")
+    log = bench.log()
+
+    def follow(offset: int, size: int) -> None:
+        data = bytearray(batch(1, size=size, keys=[b"%d" % offset]))
+        place(data, 0, offset, 0)
+        log.append_as_follower(bytes(data), 0)
+        bench.settle()
+
+    for offset, size in ((0, 50), (5, 50), (6, 50), (7, 900)):
+        follow(offset, size)
+    bench.truncate(log, 6)
+    bench.truncate(log, 5)
+    follow(5, 900)
+    assert [each.base_offset for each in bench.all_batches(log)] == [0, 5]
+    assert not log.damaged
 
 
 def test_a_segment_whose_name_has_a_lower_offset_leaves_no_silent_gap() -> None:

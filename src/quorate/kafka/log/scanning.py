@@ -371,6 +371,8 @@ def reopen(volume: Volume, segment: Segment, size: int, start: int = 0) -> Steps
     while scan.batch is not None:
         index_batch(segment, scan.position, scan.batch)
         yield from scan.next_from(start)
+    if saved and segment.lasts:
+        segment.condense(1)  # a gap may precede the indexed batch, so ``recent_from`` is exact only behind it
     segment.first_time = yield from first_time(volume, segment)
 
 
