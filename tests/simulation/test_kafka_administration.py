@@ -342,7 +342,11 @@ def walk(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> C
     return run
 
 
-@pytest.mark.parametrize("seed", range(20))
+FOUND = (6007,)
+"""Seeds that once found a bug."""
+
+
+@pytest.mark.parametrize("seed", [*range(20), *FOUND])
 def test_fixed_seeds(seed: int, walk: Callable[[int], None]) -> None:
     walk(seed)
 

@@ -167,8 +167,9 @@ def _start_offset(
     if not bases:
         return manifest.start_offset
     start = max(manifest.start_offset, known.start_offset if known.start_offset <= bases[0] else 0)
-    listed = [summary.base for summary in manifest.segments]
-    first = max([base for base in listed if base <= start], default=min(listed, default=_NOWHERE))
+    # a manifest from before the first roll lists no segment
+    listed = [summary.base for summary in manifest.segments] or [manifest.written_from]
+    first = max([base for base in listed if base <= start], default=min(listed))
     # retention had passed the start offset, and the crash came before the manifest was saved
     deleted = any(first <= base < bases[0] for base in _bases(names, LOG + DELETED))
     if max(start, first) < bases[0] and not deleted:
