@@ -342,8 +342,8 @@ def walk(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> C
     return run
 
 
-FOUND = (6007,)
-"""Seeds that once found a bug."""
+FOUND = (39, 6007)
+"""Seeds that fail without the fix of a known bug."""
 
 
 @pytest.mark.parametrize("seed", [*range(20), *FOUND])
