@@ -211,6 +211,24 @@ def test_a_producer_goes_on_in_a_copy_that_lacks_its_compacted_batches(bench: Lo
     assert append(bench.log(), from_producer(1)) == 3
 
 
+@pytest.mark.parametrize("epoch", [0, 1])
+def test_an_expired_producer_goes_on_in_a_copy_that_has_only_its_older_batches(bench: LogBench, epoch: int) -> None:
+    """The leader has compacted away sequence number 1 of the expired producer 7. Producers 8 and 9 have not expired."""
+    old = START_MS - 25 * HOUR
+    for offset, producer, time in ((0, 7, old), (1, 8, START_MS), (3, 9, old)):
+        data = batch(producer_id=producer, producer_epoch=0, base_sequence=0, time=time)
+        bench.log().append_as_follower(placed(data, offset, 0), 0)
+    bench.stop()
+    bench.start()
+    log = bench.log()
+    assert append(log, batch(producer_id=7, producer_epoch=0, base_sequence=0)) == 0  # still a duplicate
+    assert append(log, batch(producer_id=7, producer_epoch=epoch, base_sequence=2)) == 4
+    for producer, its_epoch, sequence in ((7, epoch, 1), (7, epoch, 4), (8, 0, 2), (9, 0, 2)):
+        with pytest.raises(KafkaError) as refused:
+            append(log, batch(producer_id=producer, producer_epoch=its_epoch, base_sequence=sequence))
+        assert refused.value.code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+
+
 def placed(data: bytes, offset: int, epoch: int) -> bytes:
     copy = bytearray(data)
     place(copy, 0, offset, epoch)

@@ -136,7 +136,12 @@ class PartitionLog(LogFiles):
             state = self.producers.states.get(producer)
             if state is None or state.next_sequence != sequence or state.epoch != producer_epoch:
                 last_sequence = (sequence + delta) & 0x7FFFFFFF
-                known = self.producers.check(producer, producer_epoch, sequence, last_sequence, self.start_offset)
+                outdated = state is not None and state.may_be_outdated(
+                    max(self.gaps_end, self.cleaned_offset), now_ms - self.volume.producer_expiration_ms
+                )
+                known = self.producers.check(
+                    producer, producer_epoch, sequence, last_sequence, self.start_offset, outdated=outdated
+                )
                 if known is not None:
                     return Appended(known[2], known[3], known[4], self.start_offset, True)
             if state is not None and state.transaction >= 0 and not attributes & TRANSACTIONAL:

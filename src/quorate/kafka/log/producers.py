@@ -95,6 +95,14 @@ class Producer:
         """The offset of its last marker; -1 if this process has seen none."""
         self.transaction = -1
 
+    def may_be_outdated(self, gaps_end: int, expired_ms: int) -> bool:
+        """Whether compaction may have removed its later batches, which it does once the producer has expired.
+
+        The log has no gaps from the offset ``gaps_end`` on. Timestamps up to ``expired_ms`` count as expired.
+        """
+        last_offset = self.batches[-1][3] if self.batches else self.marker
+        return last_offset < gaps_end and self.timestamp <= expired_ms and self.transaction < 0
+
     def renew(self, epoch: int) -> None:
         if epoch != self.epoch:
             self.epoch = epoch
@@ -120,11 +128,14 @@ class ProducerStates:
 
     # ---- appending
 
-    def check(self, producer_id: int, epoch: int, first: int, last: int, log_start: int) -> Appendage | None:
+    def check(
+        self, producer_id: int, epoch: int, first: int, last: int, log_start: int, *, outdated: bool = False
+    ) -> Appendage | None:
         """A client sends a batch with sequence numbers ``first`` to ``last``: the batch of the log that it repeats, None if it is new.
 
         A producer that is not known may begin anywhere if it can have been forgotten, with its records or for its silence. Else its first batch is missing, which was
         refused or is still on its way. Kafka takes the second batch all the same, and then never the first.
+        A known producer may skip sequence numbers only if its state may be ``outdated``.
 
         A batch older than those that are known is in the log all the same: after a restart only the last one is known. DUPLICATE_SEQUENCE_NUMBER tells that to clients, who take it for
         success. Kafka answers OUT_OF_ORDER_SEQUENCE_NUMBER, after which they write the batch a second time under another epoch.
@@ -139,7 +150,8 @@ class ProducerStates:
             for batch in state.batches:
                 if batch[0] == first and batch[1] == last:
                     return batch
-            if first != state.next_sequence:
+            skipped = (first - state.next_sequence) & 0x7FFFFFFF
+            if skipped and not (outdated and skipped < _HALF):
                 passed = (state.next_sequence - 1 - last) & 0x7FFFFFFF < _HALF and not (
                     state.begun and (state.begun - 1 - last) & 0x7FFFFFFF < _HALF
                 )
@@ -148,7 +160,7 @@ class ProducerStates:
                 )
         elif epoch < state.epoch:
             raise KafkaError(ErrorCode.INVALID_PRODUCER_EPOCH)
-        elif first != 0:
+        elif first != 0 and not outdated:
             raise KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
         return None
 
