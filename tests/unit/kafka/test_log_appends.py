@@ -9,7 +9,7 @@ from tests.support.logs import START_MS, LogBench, all_records, batch, whole_bat
 from quorate.kafka.log import LogSettings, PartitionLog
 from quorate.kafka.log.validation import RefusedRecords
 from quorate.kafka.protocol import ErrorCode, KafkaError
-from quorate.kafka.protocol.batches import CONTROL, CRC_FROM, LOG_APPEND_TIME, build, place
+from quorate.kafka.protocol.batches import CONTROL, CRC_FROM, LOG_APPEND_TIME, TRANSACTIONAL, Record, build, place
 
 HOUR = 3_600_000
 
@@ -227,6 +227,20 @@ def test_an_expired_producer_goes_on_in_a_copy_that_has_only_its_older_batches(b
         with pytest.raises(KafkaError) as refused:
             append(log, batch(producer_id=producer, producer_epoch=its_epoch, base_sequence=sequence))
         assert refused.value.code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+
+
+@pytest.mark.parametrize("sequence", [1, (1 << 30) + 1])
+def test_a_copy_has_only_the_marker_of_a_producer(bench: LogBench, sequence: int) -> None:
+    """The expired producer 7 may continue. Producer 8 is refused, but not as a duplicate, which would mean success."""
+    log = bench.log()
+    for offset, producer, time in ((0, 8, START_MS), (2, 7, START_MS - 25 * HOUR)):
+        commit = Record(b"\0\0\0\1", bytes(6), time)
+        data = build([commit], attributes=TRANSACTIONAL | CONTROL, producer_id=producer, producer_epoch=0)
+        log.append_as_follower(placed(data, offset, 0), 0)
+    with pytest.raises(KafkaError) as refused:
+        append(log, batch(producer_id=8, producer_epoch=0, base_sequence=sequence))
+    assert refused.value.code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+    assert append(log, batch(producer_id=7, producer_epoch=0, base_sequence=sequence)) == 3
 
 
 def placed(data: bytes, offset: int, epoch: int) -> bytes:

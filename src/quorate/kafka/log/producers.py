@@ -100,7 +100,7 @@ class Producer:
 
         The log has no gaps from the offset ``gaps_end`` on. Timestamps up to ``expired_ms`` count as expired.
         """
-        last_offset = self.batches[-1][3] if self.batches else self.marker
+        last_offset = self.batches[-1][3] if self.batches else -1
         return last_offset < gaps_end and self.timestamp <= expired_ms and self.transaction < 0
 
     def renew(self, epoch: int) -> None:
@@ -146,7 +146,7 @@ class ProducerStates:
             if first and not log_start and not self.forgotten:
                 raise KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER)
             return None
-        if epoch == state.epoch:
+        if epoch == state.epoch and state.batches:
             for batch in state.batches:
                 if batch[0] == first and batch[1] == last:
                     return batch
