@@ -13,7 +13,14 @@ from py_eureka_client.eureka_client import EurekaClient
 PAUSE = 0.05
 
 
+async def keep_awake() -> None:
+    """The client shares an asyncio.Lock with its heartbeat thread, whose release of it does not wake this loop."""
+    while True:  # noqa: ASYNC110
+        await asyncio.sleep(PAUSE)
+
+
 async def register(client: EurekaClient) -> None:
+    awake = asyncio.create_task(keep_awake())
     await client.start()
     print("registered", flush=True)  # noqa: T201
     while line := await asyncio.to_thread(sys.stdin.readline):
@@ -22,6 +29,7 @@ async def register(client: EurekaClient) -> None:
         else:
             await client.delete_status_override()
     await client.stop()
+    awake.cancel()
 
 
 async def look(client: EurekaClient, name: str) -> None:

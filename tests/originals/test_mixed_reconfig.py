@@ -163,8 +163,9 @@ def test_a_rolling_restart_adds_one_voter_at_a_time(ours: Ensemble) -> None:
         restart(member, 3)
     for count in (4, 5):
         restart(ours.members[count - 1], count)
+        ours.members[0].wait_serving()
+        # if the new voter becomes the leader, a member with the old list serves only after its own restart
         for member in ours.members[: count - 1]:
-            member.wait_serving()
             restart(member, count)
             member.wait_serving()
         write(ours.members[0], f"/with-{count}", 1)

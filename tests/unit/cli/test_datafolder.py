@@ -157,8 +157,9 @@ def test_a_damaged_marker_is_refused(tmp_path: Path, text: str) -> None:
 
 
 def test_earlier_layouts_are_taken_over(tmp_path: Path) -> None:
-    first = {"client": 20_001, "quorum": 20_011, "election": 20_021, "admin": 20_031}
-    second = {**first, "kv": 20_041, "peer": 20_051, "registry": 20_061}
+    base = free_row(7)
+    first = {"client": base, "quorum": base + 1, "election": base + 2, "admin": base + 3}
+    second = {**first, "kv": base + 4, "peer": base + 5, "registry": base + 6}
     for number, marker in enumerate([{"layout": 1, "zookeeper": [first]}, {"layout": 2, "members": [second]}]):
         path = tmp_path / str(number)
         path.mkdir()
@@ -168,7 +169,7 @@ def test_earlier_layouts_are_taken_over(tmp_path: Path) -> None:
         assert ports["kv"][0].keys() == {"client", "peer", "http"}
         assert len(set(all_of(ports))) == 12
         assert json.loads((path / MARKER).read_text())["ports"] == ports
-    assert ports["kv"] == [{"client": 20_041, "peer": 20_051, "http": 20_061}]
+    assert ports["kv"] == [{"client": base + 4, "peer": base + 5, "http": base + 6}]
 
 
 def test_services_that_were_not_started_have_no_members_to_ask(tmp_path: Path) -> None:
