@@ -48,8 +48,8 @@ class HistoryWatermark:
     """Follows what the store has made durable, and checks a recovered history against it.
 
     ``incomplete`` is true from a start that found a loss until the member has taken a leader's history. A server
-    that is no ``voter`` reports the loss and goes on with the epochs in its files: a standalone server has no leader to
-    repair it, and no quorum relies on an observer.
+    that is not a ``voter`` reports the loss and goes on with the epochs in its files: a standalone server has no leader
+    to repair it, and no quorum relies on an observer.
     """
 
     def __init__(self, file: Watermark, voter: bool) -> None:

@@ -255,7 +255,7 @@ class Move:
         self._detached = False
         self._over = False
         self._steps = iter((self._harden, self._detach, self._harden, self._switch))
-        """What is done each time that the copy has caught up."""
+        """The remaining steps. The next one runs each time that the copy has caught up."""
         self._goal: int | None = None
         """Where the source ended at the last read. Producers may never pause, so reaching it counts as catching up."""
         self._later(self._go_on, 0)

@@ -152,7 +152,7 @@ def _elect(old: PartitionState, target: _Target, rules: Rules) -> tuple[int, boo
 
 
 def _last_leader(old: PartitionState, leader: int, target: _Target, rules: Rules) -> tuple[int, ...]:
-    """Who led last, while nobody does. If that replica is unknown or was removed, another complete one stands in."""
+    """The last known leader of a leaderless partition, or another complete replica if it is unknown or removed."""
     if leader != NO_LEADER or not rules.elr:
         return ()
     if target.isr:

@@ -110,7 +110,7 @@ class PartitionLog(LogFiles):
 
     @property
     def last_stable_offset(self) -> int:
-        """What consumers with isolation level read_committed may read up to; never below the log start, as in Kafka."""
+        """The offset up to which read_committed consumers may read. As in Kafka, it is never below the log start."""
         return max(self.start_offset, self.producers.last_stable_offset(self.high_watermark))
 
     # ---- appending
