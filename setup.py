@@ -21,7 +21,7 @@ from setuptools import Extension, setup
 # The simulation replaces calls of kv and consensus/paxos for its deliberate bugs alone, which are for plain Python.
 COMPILED = {
     "zookeeper": """
-        binary
+        common/jute
         consensus/batching
         consensus/contract
         consensus/driver
@@ -35,9 +35,9 @@ COMPILED = {
         consensus/zab/replica
         consensus/zab/standalone
         consensus/zab/wire
-        runtime/fileops
-        runtime/files
-        storage/disk
+        runtime/disk/file_operations
+        runtime/disk/file_disk
+        common/disk
         zookeeper/acl
         zookeeper/auth
         zookeeper/bodies

@@ -26,7 +26,7 @@ from tests.support.processes import ServerProcess, free_ports, wait_until
 from tests.support.raw import create_body, path_watch_body, set_body
 
 from benchmarks import report
-from quorate.binary import pack_buffer
+from quorate.common.jute import pack_buffer
 from quorate.kafka.protocol import Api, encode_request
 from quorate.kv import commands, wire
 from quorate.sentinel.resp import command

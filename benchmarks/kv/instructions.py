@@ -16,6 +16,8 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+from quorate.common.disk import Done, Operation
+from quorate.common.environment import Environment, Handler
 from quorate.consensus.paxos.host import Host, HostSettings
 from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.consensus.replicated import LogReplica
@@ -23,8 +25,6 @@ from quorate.kv import commands, wire
 from quorate.kv.commands import PUT, Write
 from quorate.kv.front import Front
 from quorate.kv.service import KvService
-from quorate.runtime.environment import Environment, Handler
-from quorate.storage.disk import Done, Operation
 
 ROOT = Path(__file__).resolve().parents[2]
 CONNECTIONS = 4

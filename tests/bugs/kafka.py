@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from tests.bugs import Bug, Catalogue, Patch
 
+from quorate.common.environment import MILLISECOND
 from quorate.kafka.broker import fetchers
 from quorate.kafka.broker.directories import Directories
 from quorate.kafka.broker.replica import PartitionReplica
@@ -26,7 +27,6 @@ from quorate.kafka.replication.progress import Progress
 from quorate.kafka.replication.recovery import Recovery
 from quorate.kafka.replication.state import PartitionState
 from quorate.kafka.transactions.producerids import ProducerIds
-from quorate.runtime.environment import MILLISECOND
 from quorate.simulation.kafka.run import SIMULATION
 from quorate.simulation.scheduler import SECOND
 

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from tests.bugs import Bug, Catalogue, Patch
 
+from quorate.common.disk import Disk, Done, Sync
 from quorate.consensus.contract import Outbox
 from quorate.consensus.paxos import claims, snapshots
 from quorate.consensus.paxos import journal as journals
@@ -41,7 +42,6 @@ from quorate.kv.service import KvService
 from quorate.kv.snapshot import snapshot
 from quorate.simulation.paxos.run import SIMULATION
 from quorate.simulation.scheduler import MILLISECOND
-from quorate.storage.disk import Disk, Done, Sync
 
 _LEASED: Final = {"heartbeat": 20 * MILLISECOND, "election_timeout": 160 * MILLISECOND, "lease": 160 * MILLISECOND}
 _UNLEASED: Final = {"lease": 0}

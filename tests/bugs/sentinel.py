@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from tests.bugs import Bug, Catalogue, Patch
 
-from quorate.runtime.environment import MILLISECOND
+from quorate.common.environment import MILLISECOND
 from quorate.sentinel import durability, histories
 from quorate.sentinel.durability import State
 from quorate.sentinel.elections import Elections

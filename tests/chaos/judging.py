@@ -6,8 +6,8 @@ from pathlib import Path
 from tests.support.ensembles import Ensemble
 from tests.support.trees import Tree
 
+from quorate.common.disk import Done, File, Operation
 from quorate.simulation.zookeeper.requests import described
-from quorate.storage.disk import Done, File, Operation
 from quorate.verification import zookeeper
 from quorate.verification.history import History
 from quorate.zookeeper.client.requests import unpack_stat

@@ -38,7 +38,7 @@ from tests.support.processes import wait_until
 from tests.support.raw import RawClient, create_body, path_watch_body
 from tests.support.trees import assert_equal_trees, metrics
 
-from quorate.binary import Reader, pack_string
+from quorate.common.jute import Reader, pack_string
 from quorate.zookeeper.constants import Op
 
 ROUNDS = int(os.environ.get("QUORATE_CHAOS_ROUNDS", "10"))

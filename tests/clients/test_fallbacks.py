@@ -20,7 +20,7 @@ from tests.unit.cli.test_up import Up
 
 from quorate.errors import UsageError
 from quorate.kv.client.sync import Client
-from quorate.runtime import syscalls, system
+from quorate.runtime.process import platform_check, syscalls
 
 OLD_PYTHON = """
 import os
@@ -141,11 +141,11 @@ def test_a_c_library_without_mallopt_and_prctl(monkeypatch: pytest.MonkeyPatch) 
     assert syscalls.missing()[-2:] == ["mallopt", "prctl"]
 
 
-@pytest.mark.parametrize("name", system.REQUIRED)
+@pytest.mark.parametrize("name", platform_check.REQUIRED)
 def test_a_python_without_a_required_call_is_refused(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(os, name)
     with pytest.raises(UsageError, match=f"was built without os.{name}"):
-        system.require_linux()
+        platform_check.require_linux()
 
 
 def test_only_one_module_names_optional_calls() -> None:

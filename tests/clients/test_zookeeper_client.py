@@ -8,7 +8,7 @@ import pytest
 from tests.support import snippets
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
 
-from quorate.runtime.network import AsyncioEnvironment
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.zookeeper.acl import AclEntry
 from quorate.zookeeper.client import Client, Reply, Request, WatchedEvent, requests
 from quorate.zookeeper.constants import ALL, Code, Event, KeeperState

@@ -17,10 +17,10 @@ from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.javacli import command_line
 from tests.support.raw import Closed, RawClient, create_body, path_watch_body
 
-from quorate.binary import Reader, pack_buffer, pack_string
 from quorate.cli.main import main
+from quorate.common.jute import Reader, pack_buffer, pack_string
 from quorate.registry.ensemble import Ensemble as Registry
-from quorate.runtime.network import AsyncioEnvironment
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.transactions.drivers.ensemble import create
 from quorate.transactions.drivers.zookeeper import Address
 from quorate.zookeeper.client import Client, Reply, WatchedEvent, requests

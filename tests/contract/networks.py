@@ -14,15 +14,15 @@ from tests.support.processes import free_ports
 from tests.unit.runtime.test_sending import contexts
 from tests.unit.simulation.worlds import TwoMachines
 
+from quorate.common.disk import File
+from quorate.common.environment import Connection, Environment, Listener
 from quorate.errors import RemoteProtocolError
-from quorate.runtime.environment import Connection, Environment, Listener
-from quorate.runtime.files import FileDisk
-from quorate.runtime.network import AsyncioEnvironment
+from quorate.runtime.disk.file_disk import FileDisk
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.simulation.disk.device import VirtualDisk
 from quorate.simulation.disk.files import VirtualFiles
 from quorate.simulation.network import _FIN, End
 from quorate.simulation.scheduler import MILLISECOND, Stream
-from quorate.storage.disk import File
 
 FLOOD = 3 << 20
 """More bytes than the socket buffers and the high-water mark together."""

@@ -1,4 +1,4 @@
-"""The real and the simulated disk give the same results and errors for the same operations (``storage.disk``)."""
+"""The real and the simulated disk give the same results and errors for the same operations (``common.disk``)."""
 
 import contextlib
 import copy
@@ -14,12 +14,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 from tests.contract.runner import check, run_until
 
-from quorate.errors import StorageError
-from quorate.runtime.files import FileDisk
-from quorate.simulation.disk.device import VirtualDisk
-from quorate.simulation.disk.files import VirtualFiles
-from quorate.simulation.scheduler import MILLISECOND, Scheduler, Stream
-from quorate.storage.disk import (
+from quorate.common.disk import (
     Allocate,
     File,
     LogDisk,
@@ -31,6 +26,11 @@ from quorate.storage.disk import (
     Truncate,
     Write,
 )
+from quorate.errors import StorageError
+from quorate.runtime.disk.file_disk import FileDisk
+from quorate.simulation.disk.device import VirtualDisk
+from quorate.simulation.disk.files import VirtualFiles
+from quorate.simulation.scheduler import MILLISECOND, Scheduler, Stream
 
 MODES: dict[str, dict[str, Any]] = {"kernel": {}, "thread": {"asynchronous": False}, "unsynced": {"sync": False}}
 """The ways in which ``FileDisk`` carries out a batch."""

@@ -1,4 +1,4 @@
-"""The real and the simulated network report the same events for the same calls (``runtime.environment``).
+"""The real and the simulated network report the same events for the same calls (``common.environment``).
 
 After each step the simulation runs until nothing happens any more. The real network must then reach the same state.
 TCP leaves two things open, and the comparison allows exactly these:
@@ -20,9 +20,9 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from tests.contract.networks import CONTENT, FILE, FLOOD, Network, RealNetwork, SimulatedNetwork
 from tests.contract.runner import check, run_until
 
+from quorate.common.environment import MILLISECOND, Timer
 from quorate.errors import UsageError
-from quorate.runtime import streams
-from quorate.runtime.environment import MILLISECOND, Timer
+from quorate.runtime.net import stream
 
 Action = tuple[Any, ...]
 """The name of a method of ``Connection`` or of a special case in ``Networks.act``, and its arguments."""
@@ -342,8 +342,8 @@ def test_writing_is_paused_within_the_write_that_passes_the_mark(folder: Path, t
 def test_close_gives_up_on_a_peer_that_never_reads(
     folder: Path, tls: bool, action: Action, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    usual_ms = int(streams.SHUTDOWN_SECONDS * 1000)
-    monkeypatch.setattr(streams, "SHUTDOWN_SECONDS", 0.01)
+    usual_ms = int(stream.SHUTDOWN_SECONDS * 1000)
+    monkeypatch.setattr(stream, "SHUTDOWN_SECONDS", 0.01)
     with connected(folder, tls) as networks:
         networks.act(SERVER, ("pause_reading",))
         networks.act(CLIENT, action)

@@ -11,7 +11,7 @@ from tests.support.ensembles import OURS, Ensemble, Member
 from tests.support.processes import wait_until
 from tests.support.raw import Closed, RawClient, create_body, path_watch_body
 
-from quorate.binary import Reader
+from quorate.common.jute import Reader
 from quorate.zookeeper.constants import Op
 
 LOG_HEADER = b"ZKLG\0\0\0\2" + bytes(8)

@@ -17,7 +17,7 @@ from tests.support.processes import ServerProcess, free_ports, wait_until
 from tests.support.raw import RawClient, create_body
 
 from quorate.kafka.protocol import Api, encode_request
-from quorate.runtime.private import make_key
+from quorate.runtime.disk.secret_files import make_key
 from quorate.zookeeper.constants import Op
 
 HOST = "127.0.0.1"

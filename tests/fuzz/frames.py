@@ -14,7 +14,7 @@ from tests.support.raw import (
     strings_body,
 )
 
-from quorate.binary import pack_buffer, pack_string
+from quorate.common.jute import pack_buffer, pack_string
 from quorate.consensus.zab.messages import (
     REQUEST,
     REVALIDATE,

@@ -10,7 +10,7 @@ from tests.support.ensembles import OURS, Ensemble, Member
 from tests.support.processes import wait_until
 from tests.support.raw import Closed, RawClient, create_body
 
-from quorate.binary import pack_buffer, pack_string
+from quorate.common.jute import pack_buffer, pack_string
 from quorate.consensus.zab.wire import greeting
 from quorate.zookeeper.constants import AUTH_XID, Op
 

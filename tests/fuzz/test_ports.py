@@ -32,7 +32,7 @@ from tests.support.raw import RawClient, create_body, path_version_body
 
 from quorate.kafka.protocol import Api, encode_request
 from quorate.kv.admin import SOCKET
-from quorate.runtime import localsocket
+from quorate.runtime.net import unix_socket
 from quorate.sentinel.resp import command as resp
 from quorate.testing import Cluster
 from quorate.zookeeper.constants import Op
@@ -225,7 +225,7 @@ def test_answers_that_nobody_reads(cluster: Cluster, name: str) -> None:
 )
 def test_what_it_found_in_the_administration(cluster: Cluster, method: str, path: str, body: str) -> None:
     with contextlib.closing(http.client.HTTPConnection("localhost")) as connection:
-        connection.sock = localsocket.connect(
+        connection.sock = unix_socket.connect(
             f"{cluster.data_dir}/{cluster.kv.followers[0].name}/data/{SOCKET}", PATIENCE
         )
         connection.request(method, f"/quorate/v1/groups/1/{path}", body)

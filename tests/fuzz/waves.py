@@ -16,7 +16,7 @@ from typing import NamedTuple
 from tests.fuzz.frames import mutated
 from tests.fuzz.recording import PATIENCE
 
-from quorate.runtime import localsocket
+from quorate.runtime.net import unix_socket
 
 WAVE = 24
 """Inputs. Kafka's port for metrics takes 32 connections."""
@@ -99,7 +99,7 @@ class Target(NamedTuple):
 
     def connect(self, number: int) -> socket.socket:
         if isinstance(self.address, str):
-            return localsocket.connect(self.address, PATIENCE)
+            return unix_socket.connect(self.address, PATIENCE)
         sock = socket.socket(socket.AF_INET, self.kind)
         try:
             sock.settimeout(PATIENCE)

@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 OPERATIONS = ("Remove", "Truncate", "Rename")
-"""The destructive operations of ``quorate.storage.disk``."""
+"""The destructive operations of ``quorate.common.disk``."""
 _FUNCTIONS = {
-    *[f"quorate.storage.disk.{name}" for name in OPERATIONS],
+    *[f"quorate.common.disk.{name}" for name in OPERATIONS],
     *[f"os.{name}" for name in ("unlink", "remove", "rmdir", "removedirs", "rename", "renames", "replace")],
     *["os.truncate", "os.ftruncate", "shutil.rmtree", "shutil.move"],
 }

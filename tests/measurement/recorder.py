@@ -53,10 +53,10 @@ class Recorder:
         self._written: set[object] = set()
         self._saved: dict[str, set[int]] = {}
         self._hooks: dict[str, dict[str, Callable[..., None]]] = {
-            "quorate.storage.disk": {f"{name}.__init__": self._operation for name in OPERATIONS},
-            "quorate.runtime.files": {"FileDisk.discard": self._operation},
-            "quorate.properties": {"parse": self._properties},
-            "quorate.toml": {"Table.__init__": self._table},
+            "quorate.common.disk": {f"{name}.__init__": self._operation for name in OPERATIONS},
+            "quorate.runtime.disk.file_disk": {"FileDisk.discard": self._operation},
+            "quorate.common.properties": {"parse": self._properties},
+            "quorate.common.toml": {"Table.__init__": self._table},
             "quorate.sentinel.conffile": {"_Line.__new__": self._directive},
             "quorate.kafka.config.definitions": {"check_topic": self._topic},
             "quorate.cli.main": {"_say": self._error},

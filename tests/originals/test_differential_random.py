@@ -17,7 +17,7 @@ from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.raw import OPEN, RawClient, create_body
 from tests.support.scripts import Run, Script, Step
 
-from quorate.binary import pack_string
+from quorate.common.jute import pack_string
 from quorate.zookeeper.constants import Op
 
 Server = tuple[str, int]

@@ -22,7 +22,7 @@ from tests.support.fields import fields_of
 from tests.support.processes import QUICK_JAVA
 from tests.support.trees import STAT
 
-from quorate.binary import INT, LONG, pack_buffer, pack_string
+from quorate.common.jute import INT, LONG, pack_buffer, pack_string
 from quorate.zookeeper.acl import PACKED_OPEN_ACL
 from quorate.zookeeper.constants import Op
 from quorate.zookeeper.node import Node

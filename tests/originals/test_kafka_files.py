@@ -19,8 +19,8 @@ from tests.support.logs import all_records, whole_batches
 from quorate.kafka.log import Identity, LogDirectory, LogSettings, PartitionLog, read_identity
 from quorate.kafka.log.identity import read_clean_shutdown
 from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
-from quorate.runtime.files import FileDisk
-from quorate.runtime.network import AsyncioEnvironment
+from quorate.runtime.disk.file_disk import FileDisk
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
 

@@ -11,7 +11,7 @@ from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
 from tests.support.processes import free_ports, wait_until
 from tests.support.raw import RawClient, path_watch_body
 
-from quorate.binary import LONG, Reader, pack_buffer
+from quorate.common.jute import LONG, Reader, pack_buffer
 from quorate.zookeeper.constants import CONFIG_NODE, Op
 from quorate.zookeeper.txnlog import FOLDER
 

@@ -11,7 +11,7 @@ from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
 from tests.support.processes import four_letter_word
 from tests.support.raw import RawClient, create_body, multi_body, path_version_body
 
-from quorate.binary import Reader
+from quorate.common.jute import Reader
 from quorate.zookeeper.constants import Op
 
 _DIGEST = "admin:" + b64encode(sha1(b"admin:secret").digest()).decode()

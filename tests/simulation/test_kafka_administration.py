@@ -20,11 +20,11 @@ from tests.unit.kafka.asking import create, fetch, produced
 from tests.unit.kafka.test_administration import set_elr
 from tests.unit.kafka.test_deletion_evidence import QUICK, alter, delete_topic, fail, isolate, log_of, state
 
+from quorate.common.disk import Truncate
 from quorate.kafka.controller.image import BROKER, TOPIC
 from quorate.kafka.protocol import Api, Message
 from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, batches, build, records
 from quorate.simulation.scheduler import SECOND
-from quorate.storage.disk import Truncate
 
 log = logging.getLogger(__name__)
 

@@ -4,7 +4,7 @@ import heapq
 from collections.abc import Callable
 from random import Random
 
-from quorate.runtime.environment import MILLISECOND, Handler, Listener
+from quorate.common.environment import MILLISECOND, Handler, Listener
 
 
 class Alarm:

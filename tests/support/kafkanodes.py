@@ -5,18 +5,18 @@ from functools import partial
 from random import Random
 from typing import Any
 
+from quorate.common.disk import LogDisk
+from quorate.common.environment import Connection
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.node import KafkaNode
 from quorate.kafka.protocol import Api, Message, decode_response, encode_request
 from quorate.kafka.protocol.frames import Frames
-from quorate.runtime.environment import Connection
 from quorate.simulation.disk.device import VirtualDisk
 from quorate.simulation.disk.files import VirtualFiles
 from quorate.simulation.machine import Machine, SimulatedEnvironment
 from quorate.simulation.network import Conditions, Network
 from quorate.simulation.scheduler import MILLISECOND, SECOND, Scheduler, Stream
 from quorate.simulation.trace import Trace
-from quorate.storage.disk import LogDisk
 
 PORT = 9092
 CONTROLLER_PORT = 9093

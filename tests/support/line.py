@@ -2,9 +2,9 @@
 
 from tests.support.clock import Clock
 
-from quorate.runtime.environment import Handler
-from quorate.runtime.streams import WRITE_HIGH_WATER
-from quorate.storage.disk import File
+from quorate.common.disk import File
+from quorate.common.environment import Handler
+from quorate.runtime.net.stream import WRITE_HIGH_WATER
 
 
 class Line:

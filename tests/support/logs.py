@@ -5,12 +5,12 @@ from itertools import pairwise
 from random import Random
 from typing import Any
 
+from quorate.common.environment import Handler, Listener
 from quorate.errors import StorageError
 from quorate.kafka.log import Identity, LogDirectory, LogSettings, PartitionLog, Slice
 from quorate.kafka.log.schedule import Schedule
 from quorate.kafka.protocol import KafkaError
 from quorate.kafka.protocol.batches import Batch, Record, batches, build, check_crc, records
-from quorate.runtime.environment import Handler, Listener
 from quorate.simulation.disk.device import VirtualDisk
 from quorate.simulation.disk.files import VirtualFiles
 from quorate.simulation.scheduler import MILLISECOND, Scheduler, Stream

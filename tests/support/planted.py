@@ -29,12 +29,12 @@ def planted(real: Callable[..., Any], text: Callable[..., object], lost: Any = N
 
 
 def plant(command: str) -> None:
-    from quorate.runtime import internalerrors
+    from quorate.common import internal_errors
 
     def patch(owner: Any, name: str, text: Callable[..., object], lost: Any = None) -> None:
         setattr(owner, name, planted(getattr(owner, name), text, lost))
 
-    vars(internalerrors)["GRACE"] //= 10
+    vars(internal_errors)["GRACE"] //= 10
     if command == "kafka":
         from quorate.kafka.broker.dispatch import Dispatcher
 
@@ -51,7 +51,7 @@ def plant(command: str) -> None:
     else:
         from quorate.consul.router import Router
         from quorate.kv import front
-        from quorate.runtime.http import Pending
+        from quorate.net.http.message import Pending
 
         patch(Router, "__call__", lambda _, request: request.path, Pending)
         patch(front.Shards, "of_key", lambda _, key: key)

@@ -7,7 +7,7 @@ import struct
 import time
 from typing import NamedTuple
 
-from quorate.binary import Reader, pack_buffer, pack_string
+from quorate.common.jute import Reader, pack_buffer, pack_string
 from quorate.zookeeper.constants import NOTIFICATION_XID, PING_XID, Op
 
 NO_PASSWORD = bytes(16)

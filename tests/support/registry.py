@@ -9,9 +9,9 @@ from typing import Any
 from tests.support.ensembles import Ensemble
 from tests.support.processes import free_ports
 
+from quorate.net.http.server import HttpServer
 from quorate.registry.registry import Registry
-from quorate.runtime.httpserver import HttpServer
-from quorate.runtime.network import AsyncioEnvironment
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.zookeeper.client.requests import Request
 from quorate.zookeeper.client.session import Done
 

@@ -17,7 +17,7 @@ from tests.support.raw import (
     is_event,
 )
 
-from quorate.binary import Reader
+from quorate.common.jute import Reader
 from quorate.errors import RemoteProtocolError
 from quorate.zookeeper.constants import Event, KeeperState, Op
 

@@ -4,7 +4,7 @@ import time
 from pathlib import Path
 from zlib import adler32
 
-from quorate.binary import pack_buffer, pack_string
+from quorate.common.jute import pack_buffer, pack_string
 from quorate.zookeeper.acl import PACKED_OPEN_ACL
 from quorate.zookeeper.constants import Op
 from quorate.zookeeper.txnlog import END, FORMAT_VERSION, HEADER, MAGIC, RECORD, log_name

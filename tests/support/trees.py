@@ -7,7 +7,7 @@ from tests.support.ensembles import Ensemble, Member
 from tests.support.processes import four_letter_word
 from tests.support.raw import RawClient, path_watch_body
 
-from quorate.binary import Reader, pack_string
+from quorate.common.jute import Reader, pack_string
 from quorate.zookeeper.constants import Code, Op
 
 STAT = Struct(">qqqqiiiqiiq")

@@ -6,6 +6,7 @@ from types import TracebackType
 from typing import Any
 from urllib.parse import parse_qsl
 
+from quorate.common.environment import Environment
 from quorate.consul.router import Endpoint, Router
 from quorate.kv.consul.backend import Backend
 from quorate.kv.consul.endpoints import endpoints
@@ -13,8 +14,7 @@ from quorate.kv.consul.settings import ConsulSettings
 from quorate.kv.forward import Forwarder
 from quorate.kv.front import Front
 from quorate.kv.service import KvService
-from quorate.runtime.environment import Environment
-from quorate.runtime.http import Pending, Request, Response
+from quorate.net.http.message import Pending, Request, Response
 from quorate.simulation.paxos.options import complete
 from quorate.simulation.paxos.world import World
 from quorate.simulation.scheduler import MILLISECOND, SECOND

@@ -16,9 +16,9 @@ from tests.support.registry import run
 from tests.support.virtualconsul import MEMBERS, VirtualConsul
 from tests.unit.registry.test_consul_hosts import WEB, Member
 
+from quorate.net.backlog import Backlog
 from quorate.registry.registry import Registry
-from quorate.runtime.backlog import Backlog
-from quorate.runtime.network import AsyncioEnvironment
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 
 @contextlib.contextmanager

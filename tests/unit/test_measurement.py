@@ -11,7 +11,7 @@ from tests.support.processes import wait_until
 SOURCE = """
 import os
 from shutil import rmtree as clear
-from quorate.storage import disk
+from quorate.common import disk
 from quorate.consensus.zab.replica import Truncate
 
 def clean(paths, volume, names):

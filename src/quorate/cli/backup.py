@@ -18,14 +18,14 @@ from typing import Final
 
 from quorate.cli.member import Cluster, Connection, sockets
 from quorate.cli.visiting import ask, session
+from quorate.common.disk import Done, Operation
 from quorate.consensus.paxos import snapshots
 from quorate.consensus.paxos.transfer import CHUNK
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.admin import PREFIX, SNAPSHOT
-from quorate.runtime.files import FileDisk
-from quorate.runtime.network import AsyncioEnvironment
-from quorate.runtime.private import keep_private, unusable
-from quorate.storage.disk import Done, Operation
+from quorate.runtime.disk.file_disk import FileDisk
+from quorate.runtime.disk.secret_files import keep_private, unusable
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.zookeeper import zoocfg
 from quorate.zookeeper.backup import Files
 from quorate.zookeeper.client import requests

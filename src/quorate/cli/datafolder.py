@@ -26,7 +26,7 @@ from typing import Any
 from quorate import __version__
 from quorate.errors import UnavailableError, UsageError
 from quorate.node.services import HOST, SERVICES, Place
-from quorate.runtime.private import make_key, unusable
+from quorate.runtime.disk.secret_files import make_key, unusable
 
 LAYOUT = 3
 MARKER = "quorate.json"

@@ -9,7 +9,7 @@ import sys
 from quorate.cli import logs
 from quorate.errors import UsageError
 from quorate.kafka.config import serverfile
-from quorate.runtime.private import serve_privately
+from quorate.runtime.disk.secret_files import serve_privately
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

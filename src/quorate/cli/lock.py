@@ -13,13 +13,14 @@ import subprocess
 import sys
 from typing import Final
 
-from quorate.cli import duration, orphans
+from quorate.cli import duration
 from quorate.cli.registry import address_of, connection_arguments, token_of
 from quorate.cli.tls import context
 from quorate.errors import QuorateError, UsageError
 from quorate.registry.client.aio import Client
 from quorate.registry.client.errors import RegistryError
 from quorate.registry.client.locks import Lock
+from quorate.runtime.process import pdeathsig
 
 GRACE_SECONDS: Final = 5.0
 """For a command that is told to end because its lock is lost. The store keeps a lost lock closed for longer."""
@@ -128,7 +129,7 @@ class _Run:
 
     def _start(self, token: int) -> subprocess.Popen[bytes]:
         # without this program nobody would notice that the lock is lost
-        dying = orphans.none_left(signal.SIGTERM)
+        dying = pdeathsig.none_left(signal.SIGTERM)
         told = {_TOKEN: str(token)} if token else {}
         return subprocess.Popen(self._words, env={**os.environ, **_HELD, **told}, preexec_fn=dying)
 

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from quorate.cli import interrupts
 from quorate.errors import QuorateError, UnavailableError, UsageError
-from quorate.runtime.system import require_linux
+from quorate.runtime.process.platform_check import require_linux
 
 
 def main(argv: Sequence[str] | None = None) -> int:

@@ -16,12 +16,12 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from quorate import toml
 from quorate.cli.table import table
+from quorate.common import toml
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.coordinators import coordinators_key
-from quorate.runtime import localsocket
-from quorate.runtime.private import make_key, read_keys
+from quorate.runtime.disk.secret_files import make_key, read_keys
+from quorate.runtime.net import unix_socket
 
 _SOCKET = "admin.sock"
 _PREFIX = "/quorate/v1/"
@@ -241,4 +241,4 @@ class Connection(http.client.HTTPConnection):
         self._seconds = seconds
 
     def connect(self) -> None:
-        self.sock = localsocket.connect(self._path, self._seconds)
+        self.sock = unix_socket.connect(self._path, self._seconds)

@@ -18,7 +18,7 @@ from quorate.errors import QuorateError, UsageError
 from quorate.registry.client import aio
 from quorate.registry.client.records import ServiceInstance
 from quorate.registry.client.sync import Client
-from quorate.runtime.private import hide_arguments, unusable
+from quorate.runtime.disk.secret_files import hide_arguments, unusable
 
 ENVIRONMENT, TOKEN = "QUORATE_HTTP", "CONSUL_HTTP_TOKEN"
 TOKEN_FILE = "CONSUL_HTTP_TOKEN_FILE"

@@ -25,9 +25,9 @@ from quorate.kv.config import KvConfig
 from quorate.kv.machine import Machine
 from quorate.kv.snapshot import Restorer, snapshot
 from quorate.node import config as nodeconfig
-from quorate.runtime.files import LOCK_FILE, FileDisk
-from quorate.runtime.network import AsyncioEnvironment
-from quorate.runtime.private import act_for_owner, keep_private
+from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
+from quorate.runtime.disk.secret_files import act_for_owner, keep_private
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.zookeeper import zoocfg
 from quorate.zookeeper.backup import Files
 from quorate.zookeeper.txnlog import FOLDER

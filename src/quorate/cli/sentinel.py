@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from quorate.cli import logs, redislogs
 from quorate.errors import QuorateError, UsageError
-from quorate.runtime.private import hide_arguments, serve_privately
+from quorate.runtime.disk.secret_files import hide_arguments, serve_privately
 from quorate.sentinel import conffile
 from quorate.sentinel.config import SentinelConfig
 from quorate.sentinel.quoting import quoted

@@ -4,7 +4,7 @@ import argparse
 
 from quorate.cli import logs
 from quorate.node import config as node_config
-from quorate.runtime.private import serve_privately
+from quorate.runtime.disk.secret_files import serve_privately
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -1,9 +1,9 @@
 """The supervisor of ``quorate up``: it starts one process for each member of a platform, its children, and ends them together.
 
 The supervisor starts a child again when it dies. It waits on one selector for signals (SIGCHLD as well) and for what the
-children report. Our own programs report their role on a socket (``runtime.notify``); the supervisor asks other programs.
+children report. Our own programs report their role on a socket (``runtime.process.sd_notify``); the supervisor asks other programs.
 
-Children cannot outlive the supervisor: on Linux the kernel kills them with it (``orphans``). Their storage survives
+Children cannot outlive the supervisor: on Linux the kernel kills them with it (``runtime.process.pdeathsig``). Their storage survives
 that like any other crash.
 """
 
@@ -21,13 +21,13 @@ from contextlib import nullcontext
 from types import MappingProxyType
 from typing import NamedTuple
 
-from quorate.cli import orphans
 from quorate.cli.asking import Asker
 from quorate.cli.control import Control
 from quorate.cli.table import table
 from quorate.errors import QuorateError
 from quorate.node.services import Question
-from quorate.runtime.notify import ELECTING, FAULTS, SOCKET, WATCHDOG
+from quorate.runtime.process import pdeathsig
+from quorate.runtime.process.sd_notify import ELECTING, FAULTS, SOCKET, WATCHDOG
 
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 STOP_SECONDS = 10.0
@@ -105,7 +105,7 @@ class Child:
         self.off = False
         """It was ended on purpose, and stays so."""
         self.line: socket.socket | None = None
-        """On which its process hears of faults (``runtime.faults``)."""
+        """On which its process hears of faults (``runtime.net.faults``)."""
         self.process: subprocess.Popen[bytes] | None = None
         self.role = DOWN
         self.told = STARTING
@@ -164,7 +164,7 @@ class Supervisor:
         self._stopping = False
         self._show_at: float | None = None
         self._started_at = time.monotonic()
-        self._orphans = orphans.none_left()
+        self._orphans = pdeathsig.none_left()
 
     def run(self) -> int:
         """Returns the exit status: 0 after a signal to stop. Raises QuorateError if the children cannot be started."""

@@ -30,6 +30,6 @@ def context(arguments: argparse.Namespace) -> "ssl.SSLContext | None":
         if arguments.cert:
             raise UsageError("--cert is for TLS: name the members' authority with --cacert")
         return None
-    from quorate.runtime.tls import client_context
+    from quorate.runtime.tls.context import client_context
 
     return client_context(arguments.cacert, arguments.cert, arguments.cert_key)

@@ -1,6 +1,6 @@
 """``quorate unit``: a systemd unit for one of our servers.
 
-The members speak systemd's protocol (``runtime.notify``). A configuration that cannot work is not tried again; anything else is, for as long as it takes:
+The members speak systemd's protocol (``runtime.process.sd_notify``). A configuration that cannot work is not tried again; anything else is, for as long as it takes:
 a full disk, or names that the network does not know yet.
 """
 

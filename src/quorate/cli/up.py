@@ -14,7 +14,7 @@ from quorate.cli.datafolder import CONTROL, PORTS_SPANNED, USUAL_BASE, DataFolde
 from quorate.cli.supervisor import Asked, Child, Supervisor
 from quorate.errors import UsageError
 from quorate.node.services import HOST, SERVICES, Service
-from quorate.runtime.private import keep_private
+from quorate.runtime.disk.secret_files import keep_private
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
 from quorate.errors import QuorateError
-from quorate.runtime.network import AsyncioEnvironment
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.zookeeper.client import Client, Reply, WatchedEvent, requests
 from quorate.zookeeper.constants import Event, KeeperState
 

@@ -4,7 +4,7 @@ import argparse
 import logging
 
 from quorate.cli import logs
-from quorate.runtime.private import serve_privately
+from quorate.runtime.disk.secret_files import serve_privately
 from quorate.zookeeper import zoocfg
 
 

@@ -9,8 +9,8 @@ Sources: PostgreSQL's ``commit_delay`` and ``commit_siblings``; docs/decisions/0
 
 from typing import Final
 
+from quorate.common.environment import MILLISECOND
 from quorate.consensus.contract import NEVER
-from quorate.runtime.environment import MILLISECOND
 
 SIBLINGS: Final = 4
 """With fewer open writes, none is held."""

@@ -7,11 +7,11 @@ what the cores want done.
 import logging
 from collections.abc import Callable, Iterable
 
-from quorate.compiling import mypyc_attr
+from quorate.common.disk import Done
+from quorate.common.environment import Environment, Timer
+from quorate.common.mypyc import mypyc_attr
 from quorate.consensus.contract import NEVER
 from quorate.errors import StorageError
-from quorate.runtime.environment import Environment, Timer
-from quorate.storage.disk import Done
 
 log = logging.getLogger(__name__)
 

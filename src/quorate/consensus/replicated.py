@@ -10,7 +10,7 @@ last calls ``flush`` once. The service keeps its replies until ``flush``, so tha
 from collections.abc import Hashable, Iterator
 from typing import Protocol
 
-from quorate.runtime.environment import Environment
+from quorate.common.environment import Environment
 
 
 class LogReplica(Protocol):

@@ -15,9 +15,9 @@ from struct import Struct
 from typing import Final
 from zlib import crc32
 
+from quorate.common.disk import Disk, Done, Sync, Write
+from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.errors import CorruptionError
-from quorate.runtime.environment import MILLISECOND, Environment, Timer
-from quorate.storage.disk import Disk, Done, Sync, Write
 
 log = logging.getLogger(__name__)
 

@@ -22,11 +22,11 @@ from hashlib import blake2b
 from typing import Final
 from uuid import UUID
 
+from quorate.common.toml import Table
 from quorate.consul.answers import Refusal
 from quorate.consul.rules import WRITE, Rules, parse
 from quorate.errors import ConfigError
-from quorate.runtime.http import Pending, Request, Response, Router
-from quorate.toml import Table
+from quorate.net.http.message import Pending, Request, Response, Router
 
 HEADER: Final = "X-Consul-Token"
 MANAGEMENT: Final = "initial_management"

@@ -10,7 +10,7 @@ from typing import Any, Final
 from quorate.consul.access import MANAGEMENT, Access, Rights, denied
 from quorate.consul.answers import Refusal, answer
 from quorate.consul.router import Endpoint
-from quorate.runtime.http import Request, Response
+from quorate.net.http.message import Request, Response
 
 _NEVER: Final = "0001-01-01T00:00:00Z"
 _REPLICATION: Final = {

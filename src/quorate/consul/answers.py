@@ -5,7 +5,7 @@ import logging
 from collections.abc import Callable
 from typing import TypeVar
 
-from quorate.runtime.http import Pending, Response, error_response
+from quorate.net.http.message import Pending, Response, error_response
 
 log = logging.getLogger(__name__)
 

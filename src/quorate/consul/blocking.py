@@ -3,11 +3,11 @@
 import logging
 from collections.abc import Callable
 
+from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.consul.answers import NO_LEADER, Refusal
 from quorate.consul.parameters import STALE, blocking, staleness
-from quorate.runtime.backlog import Backlog
-from quorate.runtime.environment import MILLISECOND, Environment, Timer
-from quorate.runtime.http import Pending, Request, Response, error_response
+from quorate.net.backlog import Backlog
+from quorate.net.http.message import Pending, Request, Response, error_response
 
 log = logging.getLogger(__name__)
 

@@ -5,7 +5,7 @@ from typing import Any, TypeVar
 
 from quorate.consul.answers import Refusal
 from quorate.consul.parameters import duration
-from quorate.runtime import jsonbodies
+from quorate.net.http import json_body
 
 Value = TypeVar("Value")
 _KINDS = {str: "string", bool: "bool", int: "number", float: "number", list: "array", dict: "object"}
@@ -125,7 +125,7 @@ def decode(body: bytes, wrong: str, kind: type[Value]) -> Value:
     if not body.strip():
         raise Refusal(400, f"{wrong}: EOF")
     try:
-        value = jsonbodies.loads(body)
+        value = json_body.loads(body)
     except (ValueError, RecursionError) as error:
         raise Refusal(400, f"{wrong}: {error}") from None
     return kind() if value is None else of_kind(value, wrong, kind)

@@ -3,7 +3,7 @@
 import re
 
 from quorate.consul.answers import DATACENTER, Refusal
-from quorate.runtime.http import Request
+from quorate.net.http.message import Request
 
 _UNITS = {"ns": 1, "us": 1_000, "µs": 1_000, "ms": 1_000_000, "s": 10**9, "m": 60 * 10**9, "h": 3600 * 10**9}
 _PART = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(ns|us|µs|ms|s|m|h)")

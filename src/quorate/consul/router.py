@@ -9,7 +9,7 @@ from urllib.parse import quote, urlencode
 from quorate.consul.access import OPEN, Access
 from quorate.consul.answers import JSON, Refusal
 from quorate.consul.parameters import has, only_here
-from quorate.runtime.http import Pending, Request, Response
+from quorate.net.http.message import Pending, Request, Response
 
 _BODY_MAX = 512 << 10
 _FOUND_MAX = 4096

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+from quorate.common.environment import Environment
 from quorate.kafka.broker.creating import Creator
 from quorate.kafka.broker.replicas import Replicas
 from quorate.kafka.broker.request import Handler
@@ -19,7 +20,6 @@ from quorate.kafka.transactions.markers import Markers
 from quorate.kafka.transactions.marking import Marking
 from quorate.kafka.transactions.producerids import ProducerIds
 from quorate.kafka.transactions.settings import TransactionSettings
-from quorate.runtime.environment import Environment
 
 
 class Coordinators:

@@ -8,12 +8,12 @@ from collections.abc import Callable, Mapping
 from hashlib import blake2b
 from typing import TYPE_CHECKING, NamedTuple
 
+from quorate.common.disk import Disk, LogDisk, Remove, Rename, Sync, Write
+from quorate.common.environment import Environment
 from quorate.errors import StorageError, UsageError
 from quorate.kafka.controller import legacy, member
 from quorate.kafka.log.identity import PROPERTIES, Identity, id_from, id_text, pack_identity, read_identity
 from quorate.kafka.log.names import TEMPORARY, parse_folder
-from quorate.runtime.environment import Environment
-from quorate.storage.disk import Disk, LogDisk, Remove, Rename, Sync, Write
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig

@@ -8,6 +8,7 @@ from functools import partial
 from logging import getLogger
 from typing import TYPE_CHECKING
 
+from quorate.common.environment import MILLISECOND, Environment, Listener
 from quorate.errors import QuorateError, StorageError
 from quorate.kafka.admin.access import AccessApis
 from quorate.kafka.admin.altering import AlteringApis
@@ -39,7 +40,6 @@ from quorate.kafka.folders import Disks, Folder, Folders
 from quorate.kafka.log import LogDirectory
 from quorate.kafka.log.schedule import schedule_of
 from quorate.kafka.worlds import Worlds
-from quorate.runtime.environment import MILLISECOND, Environment, Listener
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig

@@ -1,8 +1,8 @@
 """Through which environments a node is reached, and reaches others: with TLS and logins where its listeners say so."""
 
+from quorate.common.environment import Environment
 from quorate.kafka.client.login import LoggingIn
 from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.runtime.environment import Environment
 
 
 class Worlds:

@@ -18,15 +18,17 @@ Who may open the socket may do all this: the member's own user. On the port for 
 import struct
 from collections.abc import Callable
 
+from quorate.common import internal_errors
+from quorate.common.environment import MILLISECOND
+from quorate.common.toml import is_address
 from quorate.consensus.paxos.host import Host
 from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.consensus.paxos.transfer import REQUEST
 from quorate.errors import LocalProtocolError, QuorateError, RemoteProtocolError, UsageError
 from quorate.kv.config import ADDRESSES
 from quorate.kv.service import KvService
-from quorate.runtime import internalerrors, jsonbodies
-from quorate.runtime.environment import MILLISECOND
-from quorate.runtime.http import (
+from quorate.net.http import json_body
+from quorate.net.http.message import (
     Pending,
     Request,
     Response,
@@ -35,7 +37,6 @@ from quorate.runtime.http import (
     method_not_allowed,
     not_found,
 )
-from quorate.toml import is_address
 
 SOCKET = "admin.sock"
 """In the data folder."""
@@ -94,7 +95,7 @@ class Administration:
                     "members": [{"id": member.sid, **member.addresses} for member in log.members],
                 }
             )
-        return {"id": host.settings.sid, "groups": groups, "internal_errors": internalerrors.repeated()}
+        return {"id": host.settings.sid, "groups": groups, "internal_errors": internal_errors.repeated()}
 
     def _snapshot(self, request: Request, number: int) -> Response | Pending:
         group = self._host.groups.get(number)
@@ -135,7 +136,7 @@ class Administration:
         if request.method != "PUT":
             return method_not_allowed("DELETE, PUT")
         try:
-            addresses = jsonbodies.loads(request.body)
+            addresses = json_body.loads(request.body)
             fits = isinstance(addresses, dict) and PEER in addresses and set(addresses) <= set(ADDRESSES)
         except (ValueError, RecursionError):
             fits = False

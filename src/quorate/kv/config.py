@@ -35,12 +35,12 @@ import os
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from quorate import toml
+from quorate.common import toml
+from quorate.common.toml import Table
 from quorate.consensus.paxos.members import Members, PaxosMember
 from quorate.errors import ConfigError
 from quorate.kv.commands import RESERVED
 from quorate.kv.consul import settings as consul_settings
-from quorate.toml import Table
 
 CLIENT_CERTIFICATES = ("none", "optional", "required")
 ADDRESSES = ("peer", "client", "http")

@@ -13,11 +13,11 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
 from quorate.errors import RemoteProtocolError
 from quorate.kv import wire
-from quorate.runtime.arrivals import Arrivals
-from quorate.runtime.backlog import Backlog
-from quorate.runtime.environment import MILLISECOND, Connection, Environment, Timer
+from quorate.net.backlog import Backlog
+from quorate.net.time_slicing import Arrivals
 
 log = logging.getLogger(__name__)
 

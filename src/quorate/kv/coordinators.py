@@ -13,7 +13,7 @@ import hmac
 from collections.abc import Sequence
 
 from quorate.errors import UsageError
-from quorate.runtime.private import read_keys
+from quorate.runtime.disk.secret_files import read_keys
 
 CHALLENGE_SIZE = 32
 _PREFIX = b"coordinators:"

@@ -10,13 +10,13 @@ import json
 from collections.abc import Callable
 from typing import Any
 
+from quorate.common.callbacks import recursive
+from quorate.common.environment import MILLISECOND, Connection, Environment
 from quorate.consensus.paxos.greeting import Keys, no_key
 from quorate.consul.blocking import HOLD, PAUSE
 from quorate.kv import coordinators, wire
 from quorate.kv.config import split
 from quorate.kv.service import KvService
-from quorate.runtime.callbacks import recursive
-from quorate.runtime.environment import MILLISECOND, Connection, Environment
 
 TIMEOUT = 10_000 * MILLISECOND
 _SWEEP = 250 * MILLISECOND

@@ -7,6 +7,9 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
+from quorate.common import internal_errors
+from quorate.common.address import is_loopback
+from quorate.common.environment import Environment
 from quorate.consensus.paxos.greeting import Keys, no_key
 from quorate.errors import RemoteProtocolError
 from quorate.kv import checks, commands, coordinators, items, results, wire
@@ -17,10 +20,7 @@ from quorate.kv.intents import Intent
 from quorate.kv.items import StoredItem
 from quorate.kv.service import KvService
 from quorate.kv.watches import Watch
-from quorate.runtime import internalerrors
-from quorate.runtime.addresses import is_loopback
-from quorate.runtime.backlog import Backlog
-from quorate.runtime.environment import Environment
+from quorate.net.backlog import Backlog
 
 WATCHES_MAX = 10_000
 _OLD = (
@@ -114,7 +114,7 @@ class Front(Connections):
             **self.describe(),
             "connections": len(self._connections),
             "shards": shards,
-            "internal_errors": internalerrors.repeated(),
+            "internal_errors": internal_errors.repeated(),
         }
 
 

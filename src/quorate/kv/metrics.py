@@ -6,11 +6,11 @@ Names follow Prometheus' conventions (base units, ``_total`` for counters); ``gr
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Protocol
 
+from quorate.common import internal_errors
 from quorate.consensus.paxos.host import Host
 from quorate.kv.front import Front
 from quorate.kv.service import KvService
-from quorate.runtime import internalerrors
-from quorate.runtime.http import Request, Response, method_not_allowed
+from quorate.net.http.message import Request, Response, method_not_allowed
 
 if TYPE_CHECKING:
     from prometheus_client import Metric
@@ -20,7 +20,7 @@ CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
 
 class Syncs(Protocol):
-    """How long the journal's syncs took: ``runtime.files.SyncStatistics``."""
+    """How long the journal's syncs took: ``runtime.disk.file_disk.SyncStatistics``."""
 
     count: int
     total_ms: float
@@ -54,7 +54,7 @@ class Metrics:
         yield from self._groups()
         yield from self._store(services)
         yield _family("quorate_kv_connections", "Clients connected", "gauge", [({}, self._front.connections)])
-        yield internalerrors.metric()
+        yield internal_errors.metric()
         syncs = self._syncs
         yield _family("quorate_journal_segments", "Files of the journal", "gauge", [({}, self._host.journal.segments)])
         yield _family("quorate_journal_syncs", "Syncs of the journal's disk", "counter", [({}, syncs.count)])

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from typing import Final
 
+from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.consensus.batching import Batching
 from quorate.consensus.replicated import LogReplica
 from quorate.consensus.replicated import Restorer as AnyRestorer
@@ -20,7 +21,6 @@ from quorate.kv.machine import Machine
 from quorate.kv.snapshot import Restorer, snapshot
 from quorate.kv.turns import Turns
 from quorate.kv.watches import Watch, Watches
-from quorate.runtime.environment import MILLISECOND, Environment, Timer
 
 log = logging.getLogger(__name__)
 

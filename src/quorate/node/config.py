@@ -3,7 +3,8 @@
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from quorate import toml
+from quorate.common import toml
+from quorate.common.toml import Table
 from quorate.consul.access import OPEN, Access
 from quorate.consul.access import load as load_access
 from quorate.errors import ConfigError
@@ -12,7 +13,6 @@ from quorate.kv.config import KvConfig, TlsConfig
 from quorate.node.services import SERVICES
 from quorate.registry import config as registry_config
 from quorate.registry.config import RegistryConfig, addresses
-from quorate.toml import Table
 
 
 class NodeConfig(NamedTuple):

@@ -4,7 +4,7 @@ import logging
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from quorate.runtime.addresses import is_loopback
+from quorate.common.address import is_loopback
 
 log = logging.getLogger(__name__)
 

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Iterator
 from functools import partial
 
+from quorate.common.environment import Listener
 from quorate.errors import UnavailableError, UsageError
 from quorate.kafka.access.tokens import KeySource
 from quorate.kafka.config.server import ServerConfig
@@ -16,12 +17,12 @@ from quorate.kafka.node import KafkaNode
 from quorate.kafka.worlds import Worlds
 from quorate.node import exposure, kafkaoffers
 from quorate.node.exposure import OpenPort
-from quorate.runtime import allocator, loop
-from quorate.runtime.environment import Listener
-from quorate.runtime.files import FileDisk
-from quorate.runtime.network import AsyncioEnvironment
-from quorate.runtime.notify import ELECTING
-from quorate.runtime.private import unusable
+from quorate.runtime import loop
+from quorate.runtime.disk.file_disk import FileDisk
+from quorate.runtime.disk.secret_files import unusable
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.process import allocator
+from quorate.runtime.process.sd_notify import ELECTING
 
 log = logging.getLogger(__name__)
 
@@ -102,7 +103,7 @@ class KafkaProcess:
     def _keys(self, url: str, refresh_ms: int) -> KeySource:
         """Of those who issue tokens. Raises UsageError."""
         # most nodes do without, and start sooner then
-        from quorate.runtime.fetching import Fetched
+        from quorate.runtime.net.url_cache import Fetched
 
         return Fetched(self._env, url, refresh_ms)
 
@@ -110,9 +111,9 @@ class KafkaProcess:
         """Raises UsageError if the port is unavailable."""
         # imported here because many nodes do without, and start sooner then
         from quorate.kafka.metrics.endpoint import Endpoint
-        from quorate.runtime.browsers import Browsers
-        from quorate.runtime.httpserver import HttpServer
-        from quorate.runtime.process import usage
+        from quorate.net.http.origin_check import Browsers
+        from quorate.net.http.server import HttpServer
+        from quorate.runtime.process.usage import usage
 
         router = Browsers([host]).monitored(host, Endpoint(self.node, usage, time.thread_time))
         server = HttpServer(self._env, router, max_connections=_SCRAPERS)

@@ -11,6 +11,7 @@ import os
 import time
 from collections.abc import Sequence
 
+from quorate.common.disk import Operation, Remove, Rename, Sync, Write
 from quorate.consensus import watermark
 from quorate.consensus.paxos import stopped
 from quorate.consensus.paxos.journal import GroupLog, Journal
@@ -27,9 +28,8 @@ from quorate.kafka.controller.snapshot import Restorer
 from quorate.kafka.log.identity import PROPERTIES, Identity, pack_identity, read_identity
 from quorate.node import kafkaoffers
 from quorate.node.kafka import lock
-from quorate.runtime.files import FileDisk
-from quorate.runtime.private import act_for_owner
-from quorate.storage.disk import Operation, Remove, Rename, Sync, Write
+from quorate.runtime.disk.file_disk import FileDisk
+from quorate.runtime.disk.secret_files import act_for_owner
 
 _OURS = FOLDER.removeprefix(f"{legacy.FOLDER}/")
 

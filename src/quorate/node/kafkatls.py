@@ -3,13 +3,13 @@
 import ssl
 from functools import partial
 
+from quorate.common.environment import Environment
 from quorate.errors import ConfigError
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.worlds import Worlds
-from quorate.runtime.environment import Environment
-from quorate.runtime.javatls import JKS, PEM, PKCS12, PROTOCOLS, StoreFile, Stores, restricted
-from quorate.runtime.network import AsyncioEnvironment
-from quorate.runtime.tls import NONE, OPTIONAL, REQUIRED, Tls, accepting, connecting
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.tls.context import NONE, OPTIONAL, REQUIRED, Tls, accepting, connecting
+from quorate.runtime.tls.keystore import JKS, PEM, PKCS12, PROTOCOLS, StoreFile, Stores, restricted
 
 _CLIENTS = {"none": NONE, "requested": OPTIONAL, "required": REQUIRED}
 _SECURE = ("SSL", "SASL_SSL")

@@ -5,6 +5,7 @@ import os
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from quorate.common.environment import MILLISECOND, Environment, Listener
 from quorate.consensus.paxos.greeting import Keys, no_key
 from quorate.consensus.paxos.group import Limits
 from quorate.consensus.paxos.host import Host, HostSettings
@@ -21,6 +22,10 @@ from quorate.kv.forward import Forwarder
 from quorate.kv.front import Front
 from quorate.kv.metrics import PATH, Metrics
 from quorate.kv.service import KvService
+from quorate.net.backlog import Backlog
+from quorate.net.http.message import Pending, Request, Response, not_found
+from quorate.net.http.origin_check import Browsers
+from quorate.net.http.server import HttpServer
 from quorate.node import exposure
 from quorate.node.exposure import OpenPort
 from quorate.node.registry import HOSTS_SETTING, HTTP_CONNECTIONS, HTTP_IDLE_MS, RegistryPart, open_http
@@ -31,16 +36,11 @@ from quorate.registry.config import RegistryConfig
 from quorate.registry.consul.endpoints import beside
 from quorate.registry.records import OWN_NODE
 from quorate.runtime import loop
-from quorate.runtime.backlog import Backlog
-from quorate.runtime.browsers import Browsers
-from quorate.runtime.environment import MILLISECOND, Environment, Listener
-from quorate.runtime.files import FileDisk
-from quorate.runtime.http import Pending, Request, Response, not_found
-from quorate.runtime.httpserver import HttpServer
-from quorate.runtime.network import AsyncioEnvironment
-from quorate.runtime.notify import ELECTING
-from quorate.runtime.private import KeyFile, unusable
-from quorate.runtime.tls import REQUIRED
+from quorate.runtime.disk.file_disk import FileDisk
+from quorate.runtime.disk.secret_files import KeyFile, unusable
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.process.sd_notify import ELECTING
+from quorate.runtime.tls.context import REQUIRED
 
 log = logging.getLogger(__name__)
 

@@ -5,8 +5,8 @@ from quorate.errors import UsageError
 from quorate.registry.consul.backend import Backend
 from quorate.registry.consul.nameconnection import NameConnections
 from quorate.registry.consul.queries import QueryFamily
-from quorate.runtime.datagrams import DatagramListener
-from quorate.runtime.network import AsyncioEnvironment
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.net.udp import DatagramListener
 
 
 class Names:

@@ -5,7 +5,7 @@ import ssl
 from collections.abc import Sequence
 
 from quorate.errors import ConfigError, UsageError
-from quorate.runtime.tls import NONE, OPTIONAL, REQUIRED, Tls, accepting, connecting, mistake
+from quorate.runtime.tls.context import NONE, OPTIONAL, REQUIRED, Tls, accepting, connecting, mistake
 from quorate.sentinel.config import SentinelConfig, TlsConfig
 
 _CLIENTS = {"yes": REQUIRED, "no": NONE, "optional": OPTIONAL}

@@ -4,11 +4,16 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
+from quorate.common.environment import Listener
 from quorate.consul import acl
 from quorate.consul.access import OPEN, Access, Rights
 from quorate.consul.router import Endpoint, Router
 from quorate.errors import UsageError
 from quorate.kv.config import TlsConfig
+from quorate.net.backlog import Backlog
+from quorate.net.http.message import Pending, Request, Response, not_found
+from quorate.net.http.origin_check import Browsers
+from quorate.net.http.server import HttpServer
 from quorate.node import exposure
 from quorate.node.exposure import OpenPort
 from quorate.node.names import Names
@@ -25,14 +30,9 @@ from quorate.registry.eureka.service import Eureka
 from quorate.registry.registry import Registry
 from quorate.registry.witnesses import PATHS
 from quorate.runtime import loop
-from quorate.runtime.backlog import Backlog
-from quorate.runtime.browsers import Browsers
-from quorate.runtime.environment import Listener
-from quorate.runtime.http import Pending, Request, Response, not_found
-from quorate.runtime.httpserver import HttpServer
-from quorate.runtime.network import AsyncioEnvironment
-from quorate.runtime.scripts import Script
-from quorate.runtime.tls import REQUIRED
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.process.scripts import Script
+from quorate.runtime.tls.context import REQUIRED
 
 log = logging.getLogger(__name__)
 

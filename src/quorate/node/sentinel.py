@@ -9,18 +9,19 @@ import resource
 import sys
 from collections.abc import Callable, Iterator, Sequence
 
+from quorate.common.address import is_loopback
+from quorate.common.environment import Listener
 from quorate.errors import UsageError
 from quorate.node import exposure
 from quorate.node.exposure import OpenPort
 from quorate.node.redistls import RedisTls
 from quorate.node.sentinelstate import StateFile
-from quorate.runtime import loop, resolver
-from quorate.runtime.addresses import is_loopback
-from quorate.runtime.environment import Listener
-from quorate.runtime.network import AsyncioEnvironment
-from quorate.runtime.programs import Programs
-from quorate.runtime.replacing import replace
-from quorate.runtime.worker import Worker
+from quorate.runtime import loop
+from quorate.runtime.disk.atomic_write import replace
+from quorate.runtime.net import resolver
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.process.programs import Programs
+from quorate.runtime.process.worker import Worker
 from quorate.sentinel.clients import Clients, Process
 from quorate.sentinel.conffile import ConfigFile
 from quorate.sentinel.config import SentinelConfig
@@ -112,8 +113,8 @@ class SentinelProcess:
 
     def _serve_metrics(self, port: int) -> None:
         # imported here because most sentinels do without, and start sooner then
-        from quorate.runtime.browsers import Browsers
-        from quorate.runtime.httpserver import HttpServer
+        from quorate.net.http.origin_check import Browsers
+        from quorate.net.http.server import HttpServer
         from quorate.sentinel.metrics import Metrics
 
         metrics = Metrics(self._clients, self._state, self._events)
@@ -183,7 +184,7 @@ def _bound(addresses: Sequence[str], listen: Callable[[str], Listener]) -> list[
 
 
 class _Resolver:
-    """The monitor's ``Resolver``, over ``runtime.resolver``."""
+    """The monitor's ``Resolver``, over ``runtime.net.resolver``."""
 
     def __init__(self, loop_: asyncio.AbstractEventLoop) -> None:
         self._loop = loop_

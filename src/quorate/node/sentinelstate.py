@@ -7,8 +7,8 @@ import time
 from collections.abc import Callable
 
 from quorate.errors import ConfigError
-from quorate.runtime.replacing import replace
-from quorate.runtime.worker import Worker
+from quorate.runtime.disk.atomic_write import replace
+from quorate.runtime.process.worker import Worker
 from quorate.sentinel.conffile import ConfigFile
 
 _log = logging.getLogger(__name__)

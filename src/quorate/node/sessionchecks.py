@@ -7,13 +7,13 @@ then for sessions that were made while a check failed.
 import logging
 from typing import Final
 
+from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.kv import commands
 from quorate.kv.consul.backend import Backend as Store
 from quorate.kv.consul.sessions import CRITICAL, checks_of
 from quorate.kv.consul.shapes import session_meta
 from quorate.registry.consul.backend import Backend as Services
 from quorate.registry.records import Instance, Key
-from quorate.runtime.environment import MILLISECOND, Environment, Timer
 
 log = logging.getLogger(__name__)
 

@@ -8,12 +8,12 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
+from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.consul.answers import NO_LEADER, Refusal
 from quorate.kv.consul.backend import Backend as Store
 from quorate.kv.consul.shapes import known_lease_of, session_meta
 from quorate.registry.consul.queries import QueryFamily, Told
 from quorate.registry.registry import Registry
-from quorate.runtime.environment import MILLISECOND, Environment, Timer
 
 _EVERY: Final = 2_000 * MILLISECOND
 _TASK: Final = "queries of sessions"

@@ -6,8 +6,8 @@ from functools import lru_cache
 from typing import Any
 
 from quorate.kv.config import TlsConfig
-from quorate.runtime.network import AsyncioEnvironment
-from quorate.runtime.tls import REQUIRED, Files, Tls, accepting, connecting
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.tls.context import REQUIRED, Files, Tls, accepting, connecting
 
 
 class NodeTls:

@@ -12,14 +12,15 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
+from quorate.common import internal_errors
+from quorate.common.environment import Listener
 from quorate.errors import QuorateError
+from quorate.net.http.message import Request, Response, json_response, method_not_allowed, not_found
+from quorate.net.http.origin_check import Browsers
+from quorate.net.http.server import HttpServer
 from quorate.node import exposure
-from quorate.runtime import internalerrors, loop
-from quorate.runtime.browsers import Browsers
-from quorate.runtime.environment import Listener
-from quorate.runtime.http import Request, Response, json_response, method_not_allowed, not_found
-from quorate.runtime.httpserver import HttpServer
-from quorate.runtime.network import AsyncioEnvironment
+from quorate.runtime import loop
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.transactions.aio import Coordinator
 from quorate.transactions.config import Config
 
@@ -97,7 +98,7 @@ class Watchman:
         if request.method != "GET":
             return method_not_allowed("GET, HEAD")
         if request.path == METRICS:
-            return Response(200, self._coordinator.metrics.exposition() + internalerrors.exposition(), CONTENT_TYPE)
+            return Response(200, self._coordinator.metrics.exposition() + internal_errors.exposition(), CONTENT_TYPE)
         return self._health()
 
     def _health(self) -> Response:

@@ -9,21 +9,21 @@ import stat
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from quorate import properties
+from quorate.common import properties
+from quorate.common.environment import MILLISECOND, Listener
 from quorate.consensus.watermark import Watermark
 from quorate.errors import UsageError
+from quorate.net.http.message import Router
+from quorate.net.http.origin_check import Browsers
+from quorate.net.http.server import HttpServer
 from quorate.node import exposure
 from quorate.node.exposure import OpenPort
 from quorate.runtime import loop
-from quorate.runtime.browsers import Browsers
-from quorate.runtime.environment import MILLISECOND, Listener
-from quorate.runtime.files import FileDisk, SyncStatistics
-from quorate.runtime.http import Router
-from quorate.runtime.httpserver import HttpServer
-from quorate.runtime.javatls import Stores, restricted
-from quorate.runtime.network import AsyncioEnvironment
-from quorate.runtime.notify import ELECTING
-from quorate.runtime.tls import NONE, REQUIRED, Tls, accepting, connecting
+from quorate.runtime.disk.file_disk import FileDisk, SyncStatistics
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.process.sd_notify import ELECTING
+from quorate.runtime.tls.context import NONE, REQUIRED, Tls, accepting, connecting
+from quorate.runtime.tls.keystore import Stores, restricted
 from quorate.zookeeper.admin import AdminCommands
 from quorate.zookeeper.config import WILDCARD, MemberConfig
 from quorate.zookeeper.fourletter import answer

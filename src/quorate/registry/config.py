@@ -18,10 +18,10 @@ listen = "0.0.0.0:8500"                     # where it listens, if elsewhere
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
+from quorate.common.toml import Table, is_address
 from quorate.errors import ConfigError
 from quorate.registry.eureka import settings
 from quorate.registry.eureka.settings import EurekaSettings
-from quorate.toml import Table, is_address
 
 OFF: Final = "off"
 

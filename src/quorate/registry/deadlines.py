@@ -4,7 +4,7 @@ import heapq
 from collections.abc import Callable, Hashable
 from typing import Generic, TypeVar
 
-from quorate.runtime.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import MILLISECOND, Environment, Timer
 
 _PULSE = 250 * MILLISECOND
 """The timer is called so often while there are deadlines, to see whether this process runs."""

@@ -4,8 +4,8 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.registry.mirror import Found, Mirror
-from quorate.runtime.environment import MILLISECOND, Environment
 from quorate.zookeeper.acl import OPEN_ACL, AclEntry, intern_acl
 from quorate.zookeeper.client import Client, Reply, Unsent, WatchedEvent, requests
 from quorate.zookeeper.client.requests import Request

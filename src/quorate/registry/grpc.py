@@ -7,8 +7,8 @@ from collections.abc import Callable
 from struct import Struct
 from typing import Final
 
-from quorate.binary import INT
-from quorate.runtime.environment import MILLISECOND, Connection, Environment, Timer
+from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
+from quorate.common.jute import INT
 
 ALPN: Final = "h2"
 """gRPC servers close a TLS connection that does not negotiate HTTP/2 (RFC 9113, 3.2)."""

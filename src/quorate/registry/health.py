@@ -13,6 +13,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.registry.catalogue import Catalogue
 from quorate.registry.deadlines import Deadlines
 from quorate.registry.ensemble import Ensemble
@@ -23,7 +24,6 @@ from quorate.registry.probes import KINDS, Probes
 from quorate.registry.records import CRITICAL, TTL, Check, Instance, Key, Node
 from quorate.registry.witnesses import Witnesses
 from quorate.registry.writes import Done
-from quorate.runtime.environment import MILLISECOND, Environment
 
 log = logging.getLogger(__name__)
 

@@ -10,10 +10,10 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from quorate.registry.exchange import Exchange
+from quorate.common.environment import Environment
+from quorate.net.http import json_body
+from quorate.net.http.client import Exchange
 from quorate.registry.records import Key, encode_name
-from quorate.runtime import jsonbodies
-from quorate.runtime.environment import Environment
 
 log = logging.getLogger(__name__)
 
@@ -21,7 +21,7 @@ TIMEOUT_MS: Final = 1000
 MISDIRECTED: Final = 421
 """The status for a request that names another member."""
 _MOST: Final = 500
-"""Questions in one request. Their answers fit into ``exchange.BODY_MAX``."""
+"""Questions in one request. Their answers fit into ``net.http.client.BODY_MAX``."""
 _BYTES: Final = 64 << 10
 """Of a request with more than one question."""
 
@@ -42,7 +42,7 @@ def _pack(questions: list[Question]) -> bytes:
 
 def unpack_questions(body: bytes) -> list[Question]:
     """Raises ValueError, RecursionError."""
-    rows = jsonbodies.loads(body)
+    rows = json_body.loads(body)
     if not isinstance(rows, list) or not all(
         isinstance(row, list) and all(isinstance(part, str) for part in row) for row in rows
     ):
@@ -102,7 +102,7 @@ class Link:
         answers: Any = None
         if status == 200:
             with contextlib.suppress(ValueError, RecursionError):
-                answers = jsonbodies.loads(body)
+                answers = json_body.loads(body)
         broken = not isinstance(answers, list) or len(answers) != len(asked)
         if broken:
             if status == MISDIRECTED != self._status:

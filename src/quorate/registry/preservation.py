@@ -7,7 +7,7 @@ registry that has few of them ends none: Eureka does the same.
 from collections.abc import Hashable
 from typing import Final, Generic, TypeVar
 
-from quorate.runtime.environment import MILLISECOND, Environment
+from quorate.common.environment import MILLISECOND, Environment
 
 _PERCENT: Final = 15
 _MINUTE: Final = 60_000 * MILLISECOND

@@ -6,11 +6,11 @@ from http import HTTPStatus
 from typing import Any, Final, Protocol
 from urllib.parse import urljoin, urlsplit
 
+from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
 from quorate.consul.parameters import go_duration
-from quorate.registry.exchange import Exchange
+from quorate.net.http.client import Exchange
 from quorate.registry.grpc import ALPN, GrpcCheck
 from quorate.registry.records import CRITICAL, GRPC, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
-from quorate.runtime.environment import MILLISECOND, Connection, Environment, Timer
 
 KINDS: Final = (HTTP, TCP, GRPC, SCRIPT)
 _FIRST: Final = 1000 * MILLISECOND

@@ -13,6 +13,8 @@ empty text when the change is committed and in this member's catalogue, else wit
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
+from quorate.common.callbacks import recursive
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.registry.catalogue import Catalogue
 from quorate.registry.curator import CURATOR, Curator
 from quorate.registry.deadlines import Deadlines
@@ -36,8 +38,6 @@ from quorate.registry.records import (
     instance_name,
 )
 from quorate.registry.writes import UNAVAILABLE, UNKNOWN, Done, Refused, Writer
-from quorate.runtime.callbacks import recursive
-from quorate.runtime.environment import MILLISECOND, Environment
 
 __all__ = ["ROOT", "UNAVAILABLE", "UNKNOWN", "Done", "Edit", "EditNode", "Refused", "Registry"]
 

@@ -10,9 +10,10 @@ from typing import Any
 
 import uvloop
 
-from quorate.runtime import descriptors, internalerrors, syscalls
-from quorate.runtime.network import AsyncioEnvironment
-from quorate.runtime.notify import FAULTS, ServiceManager
+from quorate.common import internal_errors
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.process import file_limits, syscalls
+from quorate.runtime.process.sd_notify import FAULTS, ServiceManager
 
 _log = logging.getLogger(__name__)
 
@@ -34,7 +35,7 @@ def run(main: Callable[[AsyncioEnvironment], Stopper], stop_timeout_s: float = S
     ``main`` starts everything and returns how to stop it; what it raises comes out of here, after the loop is closed. A
     second signal, or a stop that takes longer than ``stop_timeout_s``, ends at once with status 1.
     """
-    descriptors.raise_limit()
+    file_limits.raise_limit()
     if missing := syscalls.missing():
         _log.info("this Python or this system lacks %s; fallbacks are in use", ", ".join(missing))
     gc.set_threshold(*_COLLECT)
@@ -101,7 +102,7 @@ def run(main: Callable[[AsyncioEnvironment], Stopper], stop_timeout_s: float = S
         finally:
             gc.enable()
         gc.freeze()
-        with internalerrors.counted(loop.call_soon_threadsafe):
+        with internal_errors.counted(loop.call_soon_threadsafe):
             loop.run_forever()
     finally:
         manager.close()
@@ -119,7 +120,7 @@ def run(main: Callable[[AsyncioEnvironment], Stopper], stop_timeout_s: float = S
 def _environment(loop: asyncio.AbstractEventLoop) -> AsyncioEnvironment:
     if FAULTS not in os.environ:
         return AsyncioEnvironment(loop)
-    from quorate.runtime.faults import FaultyEnvironment
+    from quorate.runtime.net.faults import FaultyEnvironment
 
     return FaultyEnvironment(loop)
 

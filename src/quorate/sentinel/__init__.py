@@ -1,6 +1,6 @@
 """Redis Sentinel, drop-in: watches Redis and Valkey masters, agrees with other sentinels on failures, and fails over.
 
-Everything here is without I/O: time, timers, random numbers and connections come from ``runtime.environment``, the state file and scripts through
+Everything here is without I/O: time, timers, random numbers and connections come from ``common.environment``, the state file and scripts through
 callables, so the same code runs in ``node.sentinel`` and in the simulation. It sits in one quorum with redis-sentinel and valkey-sentinel.
 
 How a failure becomes a new master:

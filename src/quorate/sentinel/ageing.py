@@ -7,7 +7,7 @@ has that, so that the others, who keep counting everybody, cannot elect a leader
 from logging import getLogger
 from typing import TYPE_CHECKING
 
-from quorate.runtime.environment import MILLISECOND, Timer
+from quorate.common.environment import MILLISECOND, Timer
 from quorate.sentinel.instances import NO_FAILOVER, S_DOWN, Master, RedisReplica
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ epoch. That is the vote it has given, as an original would answer it to a reques
 
 from typing import TYPE_CHECKING
 
-from quorate.runtime.environment import MILLISECOND
+from quorate.common.environment import MILLISECOND
 from quorate.sentinel.instances import MASTER_DOWN, S_DOWN, WAIT_START, Endpoint, Master, Sentinel
 from quorate.sentinel.resp import Value
 

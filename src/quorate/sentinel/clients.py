@@ -6,9 +6,9 @@ need of the process around them; as it is here it has nothing, which is enough f
 
 from collections.abc import Callable
 
-from quorate.runtime.arrivals import Arrivals
-from quorate.runtime.environment import MILLISECOND, Environment, Timer
-from quorate.runtime.internalerrors import Watchdog
+from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.internal_errors import Watchdog
+from quorate.net.time_slicing import Arrivals
 from quorate.sentinel.config import SentinelConfig
 from quorate.sentinel.connection import Client
 from quorate.sentinel.monitor import Monitor

@@ -10,7 +10,7 @@ from functools import partial
 from logging import getLogger
 from typing import TYPE_CHECKING
 
-from quorate.runtime.environment import MILLISECOND, Connection, Timer
+from quorate.common.environment import MILLISECOND, Connection, Timer
 from quorate.sentinel import commands
 from quorate.sentinel.acl import DEFAULT
 from quorate.sentinel.answers import INTERNAL_ERROR, REPLIES_ON, REPLIES_SKIP, Answer, Later, Several

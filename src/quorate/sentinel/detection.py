@@ -17,7 +17,7 @@ The original looks ten times a second; here a timer fires at the moment in which
 
 from typing import TYPE_CHECKING
 
-from quorate.runtime.environment import MILLISECOND
+from quorate.common.environment import MILLISECOND
 from quorate.sentinel.events import WARNING
 from quorate.sentinel.instances import (
     MASTER_DOWN,

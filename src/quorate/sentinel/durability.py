@@ -9,7 +9,7 @@ from collections.abc import Callable
 from logging import getLogger
 from typing import TYPE_CHECKING
 
-from quorate.runtime.environment import MILLISECOND, Timer
+from quorate.common.environment import MILLISECOND, Timer
 from quorate.sentinel import config
 from quorate.sentinel.instances import RECONF_SLAVES, UPDATE_CONFIG, Master
 

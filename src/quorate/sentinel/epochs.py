@@ -6,7 +6,7 @@ So the bound follows the clock, and grows faster than honest epochs do.
 
 from logging import getLogger
 
-from quorate.runtime.environment import MILLISECOND, Environment
+from quorate.common.environment import MILLISECOND, Environment
 
 log = getLogger(__name__)
 

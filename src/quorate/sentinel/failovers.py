@@ -13,7 +13,7 @@ After an attempt that failed (no good replica, no promotion) the next one comes 
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from quorate.runtime.environment import MILLISECOND
+from quorate.common.environment import MILLISECOND
 from quorate.sentinel import orders
 from quorate.sentinel.events import NOTICE, WARNING
 from quorate.sentinel.instances import (

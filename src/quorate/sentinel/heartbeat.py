@@ -10,7 +10,7 @@ it, so a hung server is noticed soon after it, and a server that is replaced is 
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from quorate.runtime.environment import MILLISECOND
+from quorate.common.environment import MILLISECOND
 from quorate.sentinel.events import DEBUG
 from quorate.sentinel.instances import (
     FAILOVER_IN_PROGRESS,

@@ -12,8 +12,8 @@ A hello may come from anybody who can publish at a Redis server or log in here. 
 
 from typing import TYPE_CHECKING
 
-from quorate.runtime.addresses import is_address
-from quorate.runtime.environment import MILLISECOND
+from quorate.common.address import is_address
+from quorate.common.environment import MILLISECOND
 from quorate.sentinel.events import NOTICE, WARNING, master_of
 from quorate.sentinel.instances import Instance, Master, Sentinel
 from quorate.sentinel.links import CHANNEL, LOST

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 import quorate
-from quorate.runtime import internalerrors
-from quorate.runtime.environment import MILLISECOND
+from quorate.common import internal_errors
+from quorate.common.environment import MILLISECOND
 from quorate.sentinel.instances import O_DOWN, S_DOWN
 
 if TYPE_CHECKING:
@@ -145,8 +145,8 @@ def _sentinel(clients: "Clients") -> Lines:
         "sentinel_scripts_queue_length": 0 if scripts is None else len(scripts),
         "sentinel_simulate_failure_flags": monitor.simulate_failure_flags,
     }
-    if errors := internalerrors.repeated():
-        lines[internalerrors.METRIC] = errors
+    if errors := internal_errors.repeated():
+        lines[internal_errors.METRIC] = errors
     for number, master in enumerate(monitor.masters.values()):
         status = "odown" if master.flags & O_DOWN else "sdown" if master.flags & S_DOWN else "ok"
         host = master.address.shown(clients.config.announce_hostnames)

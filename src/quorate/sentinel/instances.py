@@ -8,7 +8,7 @@ The maps of SENTINEL MASTERS, REPLICAS and SENTINELS show these fields; the orde
 
 from typing import TYPE_CHECKING
 
-from quorate.runtime.environment import MILLISECOND, Timer
+from quorate.common.environment import MILLISECOND, Timer
 from quorate.sentinel.config import MasterConfig
 
 if TYPE_CHECKING:

@@ -10,9 +10,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol
 
+from quorate.common.address import is_address
+from quorate.common.environment import MILLISECOND, Connection, Timer
 from quorate.errors import RemoteProtocolError
-from quorate.runtime.addresses import is_address
-from quorate.runtime.environment import MILLISECOND, Connection, Timer
 from quorate.sentinel.instances import SENTINEL, Endpoint, Instance, master_config
 from quorate.sentinel.resp import Replies, ReplyError, Value, command
 

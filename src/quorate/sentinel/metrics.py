@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Protocol
 
-from quorate.runtime import internalerrors
-from quorate.runtime.http import Request, Response, method_not_allowed, not_found
+from quorate.common import internal_errors
+from quorate.net.http.message import Request, Response, method_not_allowed, not_found
 from quorate.sentinel.clients import Clients
 from quorate.sentinel.instances import O_DOWN, S_DOWN, Master
 
@@ -76,7 +76,7 @@ class Metrics:
         )
         events = [({"event": name}, float(count)) for name, count in self._events.items()]
         yield _family("events", "Events published", "counter", events)
-        yield internalerrors.metric()
+        yield internal_errors.metric()
         traffic = self._clients.traffic
         yield _one("clients", "Clients connected", "gauge", len(self._clients.connected))
         yield _one("connections", "Connections accepted", "counter", traffic.connections)

@@ -9,7 +9,7 @@ It reads and writes a ``config.SentinelConfig``: settings, and the state that th
 from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol
 
-from quorate.runtime.environment import MILLISECOND, Environment
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.sentinel.ageing import Ageing
 from quorate.sentinel.agreement import Agreement
 from quorate.sentinel.config import MasterConfig, SentinelConfig

@@ -7,7 +7,7 @@ whenever it reconnects, because a server may come back with another address (``l
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from quorate.runtime.addresses import is_address
+from quorate.common.address import is_address
 from quorate.sentinel.instances import Endpoint
 
 if TYPE_CHECKING:

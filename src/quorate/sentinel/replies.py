@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from quorate.runtime.environment import MILLISECOND
+from quorate.common.environment import MILLISECOND
 from quorate.sentinel.config import SentinelConfig
 from quorate.sentinel.instances import FAILOVER_STATES, Endpoint, Instance, Master, RedisReplica, Sentinel, age_ms
 from quorate.sentinel.resp import Value

@@ -10,7 +10,7 @@ the new master is well, and a majority of the sentinels has confirmed the config
 from logging import getLogger
 from typing import TYPE_CHECKING
 
-from quorate.runtime.environment import MILLISECOND
+from quorate.common.environment import MILLISECOND
 from quorate.sentinel import histories, orders
 from quorate.sentinel.events import NOTICE, VERBOSE
 from quorate.sentinel.info import Report

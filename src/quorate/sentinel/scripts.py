@@ -8,7 +8,7 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
-from quorate.runtime.environment import MILLISECOND, Environment, Timer
+from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.sentinel.parameters import Parameters
 
 RUNNING_MOST = 16

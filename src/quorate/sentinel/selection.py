@@ -12,7 +12,7 @@ Of the rest, those come last that have never been seen with the master's data, f
 
 from typing import TYPE_CHECKING
 
-from quorate.runtime.environment import MILLISECOND
+from quorate.common.environment import MILLISECOND
 from quorate.sentinel.instances import O_DOWN, S_DOWN, Master, RedisReplica
 
 if TYPE_CHECKING:

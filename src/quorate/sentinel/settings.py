@@ -6,7 +6,7 @@ Options are applied from left to right; the ones before a wrong one hold. The an
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from quorate.runtime.addresses import is_address
+from quorate.common.address import is_address
 from quorate.sentinel.events import WARNING
 from quorate.sentinel.instances import Master
 from quorate.sentinel.names import is_name

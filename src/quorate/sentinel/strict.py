@@ -17,7 +17,7 @@ from functools import partial
 from logging import getLogger
 from typing import TYPE_CHECKING
 
-from quorate.runtime.environment import MILLISECOND
+from quorate.common.environment import MILLISECOND
 from quorate.sentinel import histories, orders
 from quorate.sentinel.instances import NO_FAILOVER, S_DOWN, SELECT_SLAVE, SLAVE, Endpoint, Master, RedisReplica
 

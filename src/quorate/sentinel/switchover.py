@@ -17,7 +17,7 @@ replicas send once a second), and needs rights that minimal access lists lack; s
 from logging import getLogger
 from typing import TYPE_CHECKING
 
-from quorate.runtime.environment import MILLISECOND
+from quorate.common.environment import MILLISECOND
 from quorate.sentinel import orders
 from quorate.sentinel.events import NOTICE
 from quorate.sentinel.instances import FORCE_FAILOVER, S_DOWN, SLAVE, WAIT_PROMOTION, Master, RedisReplica

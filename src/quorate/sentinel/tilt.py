@@ -6,7 +6,7 @@ Every timer tells the time here before it does anything else; a clock of its own
 
 from typing import TYPE_CHECKING
 
-from quorate.runtime.environment import MILLISECOND, Timer
+from quorate.common.environment import MILLISECOND, Timer
 from quorate.sentinel.events import WARNING
 
 if TYPE_CHECKING:

@@ -2,8 +2,8 @@
 
 from collections import deque
 
+from quorate.common.environment import MILLISECOND
 from quorate.errors import ConfigError
-from quorate.runtime.environment import MILLISECOND
 from quorate.sentinel.acl import DEFAULT, RuleError, User, merge_selectors, password_hash
 from quorate.sentinel.config import SentinelConfig
 from quorate.sentinel.resp import Value

@@ -9,7 +9,7 @@ import struct
 from collections.abc import Callable, Sized
 from typing import Final, Literal, assert_never
 
-from quorate.binary import INT, Reader
+from quorate.common.jute import INT, Reader
 from quorate.consensus.zab.messages import (
     REQUEST,
     REVALIDATE,

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Protocol
 
-from quorate.runtime.environment import Handler, Listener
+from quorate.common.environment import Handler, Listener
 from quorate.simulation.scheduler import MICROSECOND, MILLISECOND, Call, Clock, Scheduler, Stream
 
 if TYPE_CHECKING:
@@ -231,7 +231,7 @@ class _Timer:
 
 
 class SimulatedEnvironment:
-    """quorate.runtime.environment.Environment for one process of a machine."""
+    """quorate.common.environment.Environment for one process of a machine."""
 
     __slots__ = ("_clock", "_scheduler", "alive", "machine", "random")
 

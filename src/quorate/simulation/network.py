@@ -11,13 +11,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import Protocol
 
+from quorate.common.disk import File
+from quorate.common.environment import Handler
 from quorate.errors import RemoteProtocolError, StorageError, UnavailableError, UsageError
-from quorate.runtime.environment import Handler
 from quorate.simulation import trace as kinds
 from quorate.simulation.machine import Machine, SimulatedEnvironment
 from quorate.simulation.scheduler import MICROSECOND, MILLISECOND, SECOND, Scheduler, Stream
 from quorate.simulation.trace import Trace
-from quorate.storage.disk import File
 
 HIGH_WATER = 1 << 20
 LOW_WATER = 1 << 18
@@ -236,7 +236,7 @@ _FIN = b"fin"
 
 
 class End:
-    """One end of a connection: quorate.runtime.environment.Connection for the process at it."""
+    """One end of a connection: quorate.common.environment.Connection for the process at it."""
 
     __slots__ = (
         "_arrived",

@@ -12,7 +12,7 @@ from types import TracebackType
 
 from quorate.cli.supervised import ClusterError
 from quorate.errors import UsageError
-from quorate.runtime.system import require_linux
+from quorate.runtime.process.platform_check import require_linux
 from quorate.testing.kafka import Kafka
 from quorate.testing.parts import PARTS, Parts
 from quorate.testing.redis import Redis, Sentinel

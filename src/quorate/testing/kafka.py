@@ -4,10 +4,10 @@ import asyncio
 from typing import Any, Final
 
 from quorate.cli.supervised import ClusterError
+from quorate.common.environment import MILLISECOND
 from quorate.kafka.client.connection import ServerConnection
 from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.runtime.environment import MILLISECOND
-from quorate.runtime.network import AsyncioEnvironment
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.testing.members import Member, Service
 
 _TIMEOUT: Final = 10_000 * MILLISECOND

@@ -5,8 +5,8 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final, TypeVar
 
 from quorate.errors import UsageError
-from quorate.runtime.loopthread import LoopThread
-from quorate.runtime.network import AsyncioEnvironment
+from quorate.runtime.loop_thread import LoopThread
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 Value = TypeVar("Value")
 

@@ -4,7 +4,7 @@ from typing import Any, Final
 
 from quorate.cli.supervised import ClusterError
 from quorate.cli.visiting import ask, session
-from quorate.runtime.network import AsyncioEnvironment
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.testing.members import Service
 from quorate.zookeeper.client import Client, requests
 from quorate.zookeeper.constants import Code

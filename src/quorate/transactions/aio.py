@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any
 
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.client.aio import Client
-from quorate.runtime import forks
+from quorate.runtime.process import fork
 from quorate.transactions import config
 from quorate.transactions.commit import Ended
 from quorate.transactions.drivers import DJANGO, SQLALCHEMY, framework_of
@@ -91,7 +91,7 @@ class Coordinator:
         self._owns_log = chosen is not decisions
         self._closed = False
         self._begin()
-        forks.tell_children(self)
+        fork.tell_children(self)
 
     def _begin(self) -> None:
         """What is each process's own."""
@@ -103,7 +103,7 @@ class Coordinator:
 
     def forked(self) -> None:
         """In the child of a fork: the event loop and the connections are the parent's."""
-        forks.leave_to_parent((self._tasks, self._sweeper))
+        fork.leave_to_parent((self._tasks, self._sweeper))
         self.engine.forked()
         self._begin()
 

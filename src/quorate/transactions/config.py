@@ -42,9 +42,9 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from quorate import toml
+from quorate.common import toml
+from quorate.common.toml import Table, is_address
 from quorate.errors import ConfigError, UsageError
-from quorate.toml import Table, is_address
 from quorate.transactions.drivers.zookeeper import SCHEME
 from quorate.transactions.gtid import TIMEOUT_MAX, check_name, check_space
 

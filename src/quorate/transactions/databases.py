@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from quorate.errors import UsageError
-from quorate.runtime import forks
+from quorate.runtime.process import fork
 from quorate.transactions.errors import ConnectionBroken
 from quorate.transactions.sql.mariadb import MariaDBParticipant
 from quorate.transactions.sql.pool import Pool
@@ -48,7 +48,7 @@ class Postgres(PostgresParticipant):
         # what a service file says only libpq knows
         database = "" if "service" in settings else settings.get("dbname") or settings.get("user", "")
         super().__init__(name, Pool(name, lambda: connect(self.conninfo, CONNECT_SECONDS)), database)
-        forks.tell_children(self)
+        fork.tell_children(self)
 
     def connect(self) -> Session:
         """For a transaction of a program that blocks."""
@@ -89,7 +89,7 @@ class MariaDB(MariaDBParticipant):
         self.parameters: dict[str, Any] = {"database": database, **options}
         pool = Pool(name, lambda: connect(self.parameters, CONNECT_SECONDS))
         super().__init__(name, pool, database, ignore_tables)
-        forks.tell_children(self)
+        fork.tell_children(self)
 
     def connect(self) -> Session:
         from quorate.transactions.drivers.pymysql import connect

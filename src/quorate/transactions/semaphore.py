@@ -25,7 +25,7 @@ class Semaphore:
         self._waiting: deque[_Turn] = deque()
 
     def forked(self) -> None:
-        """See ``runtime.forks``: what is held, is held in the parent."""
+        """See ``runtime.process.fork``: what is held, is held in the parent."""
         self._held = 0
         self._guard = threading.Lock()
         self._waiting = deque()

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any
 
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.client.sync import Client
-from quorate.runtime import forks
+from quorate.runtime.process import fork
 from quorate.transactions import config
 from quorate.transactions.commit import Ended, Part
 from quorate.transactions.drivers import DJANGO, SQLALCHEMY, framework_of
@@ -95,7 +95,7 @@ class Coordinator:
         self._closing = False
         self._sweeping = False
         self._begin()
-        forks.tell_children(self)
+        fork.tell_children(self)
 
     def _begin(self) -> None:
         """What is each process's own. Threads are started when there is something to do."""
@@ -109,7 +109,7 @@ class Coordinator:
 
     def forked(self) -> None:
         """In the child of a fork: threads are gone, connections are the parent's."""
-        forks.leave_to_parent((self.threads, self._appliers))
+        fork.leave_to_parent((self.threads, self._appliers))
         self.engine.forked()
         self._begin()
 

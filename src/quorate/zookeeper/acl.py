@@ -5,7 +5,7 @@ An ACL is an interned tuple of entries, so that equal lists share their memory a
 
 from typing import Final, NamedTuple
 
-from quorate.binary import INT, Reader, pack_string
+from quorate.common.jute import INT, Reader, pack_string
 from quorate.zookeeper.constants import ALL, READ
 
 

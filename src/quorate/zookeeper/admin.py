@@ -6,7 +6,7 @@ at the same port. Commands that change something take GET, as in 3.8.
 
 from collections.abc import Callable
 
-from quorate.runtime.http import Request, Response, json_response, method_not_allowed, not_found
+from quorate.net.http.message import Request, Response, json_response, method_not_allowed, not_found
 from quorate.zookeeper.fourletter import NOT_SERVING, environment
 from quorate.zookeeper.metrics import CONTENT_TYPE, exposition, monitor
 from quorate.zookeeper.stats import MILLISECONDS, OPERATIONS, ServerStats, Sizes

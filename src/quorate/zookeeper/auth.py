@@ -16,7 +16,7 @@ from hashlib import sha1
 from ipaddress import AddressValueError, IPv4Address, IPv6Address
 from typing import Final
 
-from quorate.runtime.x509 import is_name, subject
+from quorate.security.x509 import is_name, subject
 from quorate.zookeeper.acl import OPEN_ACL, Acl, AclEntry, Id
 from quorate.zookeeper.constants import Code
 from quorate.zookeeper.logincfg import BUILT_IN

@@ -4,8 +4,8 @@ Snapshots are fuzzy: they have some of the writes that came while they were writ
 written as a snapshot that needs no log. Apache's servers and tools read it.
 """
 
+from quorate.common.disk import Disk
 from quorate.consensus import watermark
-from quorate.storage.disk import Disk
 from quorate.zookeeper.recovery import Recovery
 from quorate.zookeeper.tree import DataTree
 from quorate.zookeeper.txnlog import read_tail

@@ -11,7 +11,7 @@ from typing import Final
 
 from librt.strings import read_i32_be
 
-from quorate.binary import LONG, Reader
+from quorate.common.jute import LONG, Reader
 from quorate.zookeeper.acl import OPEN_ACL, PACKED_OPEN_ACL, Acl, AclEntry
 from quorate.zookeeper.constants import (
     CONTAINER,

@@ -1,6 +1,6 @@
 """A node as it will be once all proposed transactions are applied (ZooKeeperServer.ChangeRecord)."""
 
-from quorate.compiling import mypyc_attr
+from quorate.common.mypyc import mypyc_attr
 from quorate.zookeeper.acl import Acl
 from quorate.zookeeper.node import Node
 

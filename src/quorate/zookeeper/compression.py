@@ -9,7 +9,7 @@ import zlib
 from collections.abc import Iterator
 from typing import Final
 
-from quorate.binary import INT
+from quorate.common.jute import INT
 from quorate.errors import CorruptionError
 
 PLAIN: Final = ""

@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, Final
 
 from librt.strings import BytesWriter, read_i32_be, write_i32_be, write_i64_be
 
-from quorate.binary import INT
-from quorate.compiling import mypyc_attr
+from quorate.common.environment import MILLISECOND, Connection, Timer
+from quorate.common.jute import INT
+from quorate.common.mypyc import mypyc_attr
 from quorate.errors import RemoteProtocolError
-from quorate.runtime.digestmd5 import Acceptor
-from quorate.runtime.environment import MILLISECOND, Connection, Timer
+from quorate.security.digest_md5 import Acceptor
 from quorate.zookeeper import login
 from quorate.zookeeper.acl import Id
 from quorate.zookeeper.auth import certified, ip_identity

@@ -7,7 +7,7 @@ of its hash tables comes sorted here.
 from collections.abc import Callable, Iterable, Set
 from datetime import date
 
-from quorate.runtime import internalerrors
+from quorate.common import internal_errors
 from quorate.zookeeper.metrics import monitor
 from quorate.zookeeper.stats import MILLISECONDS, OPERATIONS
 from quorate.zookeeper.view import VERSION, ConnectionInfo, MemberView, Role
@@ -130,7 +130,7 @@ def _server_lines(view: MemberView) -> list[str]:
     ]
     if view.role == Role.LEADER:
         lines.append(f"Proposal sizes last/min/max: {stats.proposal_size}")
-    if errors := internalerrors.repeated():
+    if errors := internal_errors.repeated():
         lines.append(f"Internal errors: {errors}")
     return lines
 

@@ -8,9 +8,9 @@ ConnectResponse: int protocolVersion, int timeOut, long sessionId, buffer passwd
 from struct import Struct
 from typing import Final
 
-from quorate.binary import Reader
+from quorate.common.jute import Reader
 from quorate.errors import RemoteProtocolError
-from quorate.runtime.digestmd5 import Service
+from quorate.security.digest_md5 import Service
 from quorate.zookeeper.password import PASSWORD_BYTES
 
 MAX_REQUEST_BYTES = 1024

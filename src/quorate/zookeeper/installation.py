@@ -19,8 +19,8 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
+from quorate.common.disk import Disk, Operation, Remove, Rename, Sync
 from quorate.errors import CorruptionError
-from quorate.storage.disk import Disk, Operation, Remove, Rename, Sync
 from quorate.zookeeper.txnlog import (
     FOLDER,
     SNAPSHOT_PREFIX,

@@ -8,9 +8,9 @@ Sources: ZooKeeperServer.processPacket and processSasl, AuthenticationHelper, Zo
 from logging import getLogger
 from typing import TYPE_CHECKING, Final
 
-from quorate.binary import INT, Reader, pack_buffer
+from quorate.common.jute import INT, Reader, pack_buffer
 from quorate.errors import RemoteProtocolError
-from quorate.runtime.digestmd5 import Acceptor
+from quorate.security.digest_md5 import Acceptor
 from quorate.zookeeper.acl import Id
 from quorate.zookeeper.auth import SUPER, authenticate
 from quorate.zookeeper.constants import Code, Op

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from quorate.consensus.zab.quorum_auth import QuorumSasl
-from quorate.zookeeper import jaas
+from quorate.security import jaas
 from quorate.zookeeper.tlscfg import Fail
 
 BUILT_IN: Final = frozenset(("ip", "digest"))

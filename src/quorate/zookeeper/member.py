@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable, Iterator
 from logging import getLogger
 from typing import Final, NamedTuple
 
+from quorate.common.disk import Done
+from quorate.common.environment import MILLISECOND, Environment, Listener
 from quorate.consensus.batching import Batching
 from quorate.consensus.contract import NEVER
 from quorate.consensus.driver import Driver
@@ -49,8 +51,6 @@ from quorate.consensus.zab.replica import (
 )
 from quorate.consensus.zab.standalone import Standalone
 from quorate.errors import RemoteProtocolError, StorageError
-from quorate.runtime.environment import MILLISECOND, Environment, Listener
-from quorate.storage.disk import Done
 from quorate.zookeeper.config import WILDCARD, MemberConfig
 from quorate.zookeeper.constants import CONFIG_NODE, Op
 from quorate.zookeeper.membership import MembershipError, MembershipGuard

@@ -9,8 +9,8 @@ we, and call it untyped, because the text format wants that ending of a counter.
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from quorate.runtime import internalerrors
-from quorate.runtime.http import Request, Response, method_not_allowed, not_found
+from quorate.common import internal_errors
+from quorate.net.http.message import Request, Response, method_not_allowed, not_found
 from quorate.zookeeper.stats import MILLISECONDS, QUANTILES, Summary
 from quorate.zookeeper.view import VERSION, MemberView, Role
 
@@ -142,7 +142,7 @@ class _MemberCollector:
         for summary in stats.summaries():
             yield _summary_family(summary)
         yield self._role()
-        yield internalerrors.metric()
+        yield internal_errors.metric()
         yield from self._process()
 
     def _role(self) -> "Metric":

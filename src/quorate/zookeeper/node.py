@@ -4,7 +4,7 @@ from typing import Final
 
 from librt.strings import BytesWriter, write_i32_be, write_i64_be
 
-from quorate.compiling import mypyc_attr
+from quorate.common.mypyc import mypyc_attr
 from quorate.zookeeper.acl import OPEN_ACL, Acl
 from quorate.zookeeper.constants import CONTAINER_OWNER, TTL_OWNER_MASK
 

@@ -13,7 +13,7 @@ session: one that closes, or is not known to the tree, creates none.
 import struct
 from typing import Final
 
-from quorate.binary import INT
+from quorate.common.jute import INT
 from quorate.errors import RemoteProtocolError
 from quorate.zookeeper.acl import OPEN_ACL, Acl, intern_acl
 from quorate.zookeeper.auth import expansion, fix_acl, permitted

@@ -9,9 +9,9 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
+from quorate.common.disk import Disk, Done, Operation, Remove, Sync
+from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.errors import StorageError
-from quorate.runtime.environment import MILLISECOND, Environment, Timer
-from quorate.storage.disk import Disk, Done, Operation, Remove, Sync
 from quorate.zookeeper.compression import GZIP, MAGIC_BYTES, SNAPPY, begins_well
 from quorate.zookeeper.snapshot import SEAL_END
 from quorate.zookeeper.txnlog import FOLDER, SNAPSHOT_PREFIX, files_from, log_files, zxid_of

@@ -16,7 +16,7 @@ from typing import Final, Protocol
 
 from librt.strings import read_i32_be
 
-from quorate.binary import INT, Reader, pack_string
+from quorate.common.jute import INT, Reader, pack_string
 from quorate.errors import RemoteProtocolError
 from quorate.zookeeper.acl import OPEN_ACL, Acl, pack_acl
 from quorate.zookeeper.auth import mask_acl, permitted, user_name

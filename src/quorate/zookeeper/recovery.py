@@ -10,9 +10,9 @@ import logging
 from collections.abc import Collection, Iterator
 from typing import Final
 
+from quorate.common.disk import Disk, Operation, Remove, Rename, Sync, Write
 from quorate.consensus.zab.messages import LAST_COUNTER, epoch_of
 from quorate.errors import CorruptionError, StorageError, UsageError
-from quorate.storage.disk import Disk, Operation, Remove, Rename, Sync, Write
 from quorate.zookeeper.compression import PLAIN
 from quorate.zookeeper.installation import Installation, Step, leftovers, pending
 from quorate.zookeeper.snapshot import IncompleteSnapshot, load_snapshot_file, snapshot_file

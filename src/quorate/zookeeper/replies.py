@@ -7,7 +7,7 @@ results say what happened.
 from struct import Struct
 from typing import Final
 
-from quorate.binary import INT, pack_string
+from quorate.common.jute import INT, pack_string
 from quorate.zookeeper.bodies import read_multi, read_path
 from quorate.zookeeper.constants import Op
 from quorate.zookeeper.tree import TxnResult

@@ -2,11 +2,11 @@
 
 from collections.abc import Collection, Mapping, Sequence
 
+from quorate.common.environment import MILLISECOND
 from quorate.consensus.zab.leader import SyncPhase
 from quorate.consensus.zab.learner import LearnerPhase
 from quorate.consensus.zab.messages import State, first_zxid
-from quorate.runtime.environment import MILLISECOND
-from quorate.runtime.process import ProcessUsage, host_environment, usage
+from quorate.runtime.process.usage import ProcessUsage, host_environment, usage
 from quorate.zookeeper import view
 from quorate.zookeeper.config import MemberConfig, PeerType
 from quorate.zookeeper.digest import DIGEST_VERSION

@@ -1,6 +1,6 @@
 """A client's request on its way to the leader, and the error that refuses it."""
 
-from quorate.compiling import mypyc_attr
+from quorate.common.mypyc import mypyc_attr
 from quorate.zookeeper.acl import Id
 
 

@@ -18,11 +18,11 @@ from typing import Final, Protocol
 
 from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
 
-from quorate.binary import BOOL, INT, LONG
+from quorate.common.environment import Environment
+from quorate.common.jute import BOOL, INT, LONG
 from quorate.consensus.zab.messages import REQUEST, REVALIDATE, SYNC, Service, ZabEntry
 from quorate.errors import RemoteProtocolError
-from quorate.runtime.arrivals import Arrivals
-from quorate.runtime.environment import Environment
+from quorate.net.time_slicing import Arrivals
 from quorate.zookeeper.acl import Id
 from quorate.zookeeper.connection import ClientConnection
 from quorate.zookeeper.constants import Op

@@ -11,9 +11,9 @@ Session ids and timeouts (ms) are the protocol's; ``now`` and deadlines are nano
 from struct import Struct
 from typing import Final
 
+from quorate.common.environment import MILLISECOND
 from quorate.consensus.contract import NEVER
 from quorate.errors import RemoteProtocolError
-from quorate.runtime.environment import MILLISECOND
 from quorate.zookeeper.constants import CONTAINER_OWNER, Code
 
 _TOUCH: Final = Struct(">qi")

@@ -16,7 +16,7 @@ from struct import Struct
 from typing import Final
 from zlib import adler32, crc32
 
-from quorate.binary import INT, LONG
+from quorate.common.jute import INT, LONG
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.zookeeper.acl import OPEN_ACL, Acl, AclEntry, intern_acl, pack_acl
 from quorate.zookeeper.compression import PLAIN, decompress

@@ -8,9 +8,9 @@ import logging
 from collections.abc import Iterator
 from typing import Final
 
+from quorate.common.disk import Disk, Done, Operation, Remove, Sync, Write
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.errors import StorageError
-from quorate.runtime.environment import MILLISECOND, Environment
-from quorate.storage.disk import Disk, Done, Operation, Remove, Sync, Write
 
 _log = logging.getLogger(__name__)
 

@@ -19,10 +19,10 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from quorate.common.disk import Disk, Done, Operation, Remove, Rename, Sync
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import QuorateError, StorageError
-from quorate.runtime.environment import MILLISECOND, Environment
-from quorate.storage.disk import Disk, Done, Operation, Remove, Rename, Sync
 from quorate.zookeeper.compression import PLAIN, compress
 from quorate.zookeeper.installation import PREFIX, Installation
 from quorate.zookeeper.recovery import ACCEPTED_EPOCH, CURRENT_EPOCH, Recovery, epoch_operations, snapshot_paths

@@ -7,9 +7,9 @@ is dropped, as in Apache.
 
 from collections.abc import Callable
 
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import StorageError
-from quorate.runtime.environment import MILLISECOND, Environment
 from quorate.zookeeper.stats import Histogram, ServerStats
 from quorate.zookeeper.txns import created_ms
 

@@ -8,8 +8,8 @@ import os
 from collections.abc import Callable, Mapping
 from typing import NamedTuple, NoReturn
 
-from quorate.runtime.javatls import JKS, PEM, PKCS12, PROTOCOLS, StoreFile, openssl_suite
-from quorate.runtime.tls import NONE, OPTIONAL, REQUIRED
+from quorate.runtime.tls.context import NONE, OPTIONAL, REQUIRED
+from quorate.runtime.tls.keystore import JKS, PEM, PKCS12, PROTOCOLS, StoreFile, openssl_suite
 
 _NAMES = (
     "keyStore.location", "keyStore.password", "keyStore.passwordPath", "keyStore.type",

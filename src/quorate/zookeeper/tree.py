@@ -18,7 +18,7 @@ Watches fire while a transaction is applied, before :meth:`DataTree.apply` retur
 from collections import deque
 from typing import Final
 
-from quorate.compiling import mypyc_attr
+from quorate.common.mypyc import mypyc_attr
 from quorate.zookeeper.acl import OPEN_ACL, READ_ACL, Acl
 from quorate.zookeeper.constants import (
     CONFIG_NODE,

@@ -30,9 +30,9 @@ from typing import Final
 
 from librt.strings import BytesWriter, write_i32_be, write_i64_be
 
+from quorate.common.disk import Allocate, Disk, Done, Operation, Remove, Sync, Truncate, Write
 from quorate.consensus.zab.messages import ZabEntry, epoch_of
 from quorate.errors import CorruptionError, LocalProtocolError, StorageError, UsageError
-from quorate.storage.disk import Allocate, Disk, Done, Operation, Remove, Sync, Truncate, Write
 
 adler32: Final = zlib.adler32
 

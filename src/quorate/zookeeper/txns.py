@@ -9,8 +9,8 @@ from typing import Final
 
 from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
 
-from quorate.binary import Reader, write_buffer
-from quorate.compiling import mypyc_attr
+from quorate.common.jute import Reader, write_buffer
+from quorate.common.mypyc import mypyc_attr
 from quorate.errors import RemoteProtocolError
 from quorate.zookeeper.acl import OPEN_ACL, PACKED_OPEN_ACL, Acl, pack_acl, read_acl
 from quorate.zookeeper.constants import Op

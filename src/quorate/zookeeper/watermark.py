@@ -14,10 +14,10 @@ from collections.abc import Iterable, Sequence
 from struct import Struct
 from typing import Final
 
+from quorate.common.disk import Done
 from quorate.consensus.watermark import FILE, Watermark
 from quorate.consensus.zab.messages import LAST_COUNTER, ZabEntry, epoch_of
 from quorate.errors import CorruptionError
-from quorate.storage.disk import Done
 from quorate.zookeeper.recovery import Recovery
 from quorate.zookeeper.txnlog import FOLDER
 

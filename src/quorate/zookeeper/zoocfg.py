@@ -17,9 +17,9 @@ import re
 from collections.abc import Callable
 from typing import NamedTuple, NoReturn
 
-from quorate import properties
+from quorate.common import properties
+from quorate.common.properties import Property
 from quorate.errors import ConfigError
-from quorate.properties import Property
 from quorate.zookeeper import logincfg, tlscfg
 from quorate.zookeeper.apache_keys import (
     CLIENT_TLS_UNDONE,

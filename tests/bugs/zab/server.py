@@ -7,7 +7,7 @@ from typing import Final
 from tests.bugs import Bug, Patch
 from tests.bugs.zab.runs import LAGGING_FOLLOWERS, SLOW_WRITES
 
-from quorate.binary import LONG
+from quorate.common.jute import LONG
 from quorate.consensus.zab.peer import Peer
 from quorate.simulation.zookeeper.run import SIMULATION
 from quorate.zookeeper import connection, prepare, reads, watches

@@ -7,8 +7,8 @@ from typing import Final
 from tests.bugs import Bug, Patch
 from tests.bugs.zab.runs import SLOW_WRITES
 
+from quorate.common.environment import MILLISECOND
 from quorate.consensus.zab.messages import Message
-from quorate.runtime.environment import MILLISECOND
 from quorate.simulation.zookeeper.run import SIMULATION
 from quorate.zookeeper import member, snapshot
 from quorate.zookeeper.connection import ClientConnection

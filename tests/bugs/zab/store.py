@@ -7,10 +7,10 @@ from zlib import adler32
 
 from tests.bugs import Bug, Patch
 
+from quorate.common.disk import Disk, Done, Operation, Remove, Rename, Sync, Truncate, Write
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import CorruptionError, StorageError
 from quorate.simulation.zookeeper.run import SIMULATION
-from quorate.storage.disk import Disk, Done, Operation, Remove, Rename, Sync, Truncate, Write
 from quorate.zookeeper import purge, recovery, snapshot, snapshotwriter, store, txnlog
 from quorate.zookeeper.installation import Installation, Step
 from quorate.zookeeper.member import ZooKeeperMember

@@ -7,13 +7,13 @@ import os
 import sys
 from pathlib import Path
 
+from quorate.common.environment import Connection
 from quorate.node.services import HOST, SERVICES, Service
 from quorate.node.services.table import Place, Question, until_the_end
 from quorate.runtime import loop
-from quorate.runtime.environment import Connection
 from quorate.runtime.loop import Stopper
-from quorate.runtime.network import AsyncioEnvironment
-from quorate.runtime.tls import Files, Tls, accepting
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.tls.context import Files, Tls, accepting
 
 
 class Greeting:

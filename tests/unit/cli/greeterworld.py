@@ -6,7 +6,7 @@ from typing import Any
 
 from tests.unit.cli.greeter import Greeting
 
-from quorate.runtime.environment import Connection
+from quorate.common.environment import Connection
 from quorate.simulation import nemesis, run, swarm
 from quorate.simulation.cluster import Cluster
 from quorate.simulation.disk.volumes import Volumes

@@ -7,8 +7,8 @@ import sys
 
 from quorate.runtime import loop
 from quorate.runtime.loop import Stopper
-from quorate.runtime.network import AsyncioEnvironment
-from quorate.runtime.notify import ELECTING
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.process.sd_notify import ELECTING
 
 
 def main() -> int:

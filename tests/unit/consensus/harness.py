@@ -8,6 +8,7 @@ unless they are held. Faults at random moments are the simulation's business (te
 from collections import deque
 from collections.abc import Callable, Iterable
 
+from quorate.common.environment import MILLISECOND
 from quorate.consensus.contract import NEVER
 from quorate.consensus.zab.messages import (
     AckEpoch,
@@ -39,7 +40,6 @@ from quorate.consensus.zab.replica import (
     ZabSettings,
 )
 from quorate.errors import RemoteProtocolError
-from quorate.runtime.environment import MILLISECOND
 
 TICK = 2000 * MILLISECOND
 INIT_LIMIT = 10

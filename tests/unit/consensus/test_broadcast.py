@@ -3,6 +3,7 @@
 import pytest
 from tests.unit.consensus.harness import SYNC_LIMIT, TICK, Ensemble, Solo, entries, zxid
 
+from quorate.common.environment import MILLISECOND
 from quorate.consensus.zab.messages import (
     LAST_COUNTER,
     REQUEST,
@@ -25,7 +26,6 @@ from quorate.consensus.zab.messages import (
 from quorate.consensus.zab.peer import CONNECT_ATTEMPTS, CONNECT_ATTEMPTS_UNHEARD, CONNECT_RETRY_MAX
 from quorate.consensus.zab.replica import Append, LearnerLost, Received, Synced, Touched
 from quorate.errors import LocalProtocolError, RemoteProtocolError
-from quorate.runtime.environment import MILLISECOND
 
 SECOND = 1000 * MILLISECOND
 

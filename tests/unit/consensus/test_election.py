@@ -3,9 +3,9 @@
 import pytest
 from tests.unit.consensus.harness import Ensemble, Solo, entries, zxid
 
+from quorate.common.environment import MILLISECOND
 from quorate.consensus.zab.election import FINALIZE_WAIT, NO_VOTE, RESEND_MIN
 from quorate.consensus.zab.messages import Notification, State, Vote
-from quorate.runtime.environment import MILLISECOND
 
 SECOND = 1000 * MILLISECOND
 

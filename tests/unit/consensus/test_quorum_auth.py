@@ -4,10 +4,10 @@ from random import Random
 
 import pytest
 
+from quorate.common.disk import File
 from quorate.consensus.zab.lobby import Lobby
 from quorate.consensus.zab.quorum_auth import IncomingLogin, OutgoingLogin, QuorumSasl
 from quorate.errors import RemoteProtocolError
-from quorate.storage.disk import File
 
 ACCEPTING = QuorumSasl({"member": "secret"}, required=False, login=None)
 REQUIRED = ACCEPTING._replace(required=True)

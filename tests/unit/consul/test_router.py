@@ -6,11 +6,11 @@ from collections.abc import Callable, Iterator
 import pytest
 from tests.support.virtualconsul import Asked, VirtualConsul
 
+from quorate.common.environment import Environment
 from quorate.consul.answers import Refusal, answer
 from quorate.consul.blocking import HOLD, Answer, BlockingRead
 from quorate.consul.router import Endpoint
-from quorate.runtime.environment import Environment
-from quorate.runtime.http import Pending, Request, Response
+from quorate.net.http.message import Pending, Request, Response
 
 
 class Catalog:

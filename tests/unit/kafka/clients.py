@@ -2,10 +2,10 @@
 
 from struct import Struct
 
+from quorate.common.disk import File
 from quorate.kafka.broker.connection import ClientConnection
 from quorate.kafka.broker.connections import Connections
 from quorate.kafka.protocol import Api
-from quorate.storage.disk import File
 
 _HEADER = Struct(">hhih")
 

@@ -6,11 +6,11 @@ import pytest
 from tests.support.clock import Clock
 from tests.unit.kafka.clients import Client, frame
 
+from quorate.common.environment import MILLISECOND
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.broker.connections import Connections
 from quorate.kafka.broker.request import Request
 from quorate.kafka.protocol import Api
-from quorate.runtime.environment import MILLISECOND
 
 SETTINGS = {
     "socket.request.max.bytes": 1000,

@@ -7,6 +7,7 @@ import pytest
 from tests.support.kafkanodes import Client, Nodes
 from tests.unit.kafka.asking import batch, create, fetch, leader_of, produce, values
 
+from quorate.common.disk import Write
 from quorate.errors import UsageError
 from quorate.kafka.controller import feed, member
 from quorate.kafka.controller.image import BROKER, TOPIC
@@ -16,7 +17,6 @@ from quorate.kafka.log.names import METADATA_OFFSET
 from quorate.kafka.protocol import Api, ErrorCode
 from quorate.kafka.protocol.batches import Record, build
 from quorate.kafka.replication.state import PartitionState
-from quorate.storage.disk import Write
 
 METADATA = f"data/{member.FOLDER}"
 QUICK: dict[str, Any] = {

@@ -8,11 +8,11 @@ from tests.support.kafkanodes import Client
 from tests.unit.kafka.asking import batch, begin_produce, fetch, produce, values
 from tests.unit.kafka.test_fetch import one_node, wanted
 
+from quorate.common import internal_errors
 from quorate.kafka.broker.request import Request
 from quorate.kafka.protocol import Api, Message
 from quorate.kafka.protocol.messages import schemas_of
 from quorate.kafka.protocol.schema import Field
-from quorate.runtime import internalerrors
 
 pytestmark = pytest.mark.planted_bugs
 
@@ -127,7 +127,7 @@ def test_the_watchdog_spares_requests_that_wait_for_a_reason() -> None:
     lost, joining = Client(nodes, 1).begin(Api.HEARTBEAT, 4), Client(nodes, 1).begin(Api.JOIN_GROUP, 6)
     nodes.go(0.1)
     broker.connections._watchdog.alert()
-    nodes.go(internalerrors.GRACE / 1e9 + 1)
+    nodes.go(internal_errors.GRACE / 1e9 + 1)
     assert polling() is not None
     assert (codes(polling()), codes(lost()), joining()) == ((), (7,), None)
     nodes.go(300)

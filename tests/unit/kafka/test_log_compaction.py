@@ -7,13 +7,13 @@ from random import Random
 import pytest
 from tests.support.logs import START_MS, LogBench, all_records, whole_batches
 
+from quorate.common.disk import Truncate
 from quorate.errors import StorageError
 from quorate.kafka.log.cleaner import clean_dirtiest
 from quorate.kafka.log.committed import read_committed
 from quorate.kafka.log.schedule import Schedule
 from quorate.kafka.log.volume import Steps
 from quorate.kafka.protocol.batches import CONTROL, DELETE_HORIZON, TRANSACTIONAL, Record, batches, build, records
-from quorate.storage.disk import Truncate
 
 CODECS = {"none": 0, "gzip": 1, "snappy": 2, "lz4": 3, "zstd": 4}
 

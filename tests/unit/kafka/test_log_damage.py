@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 from tests.support.logs import START_MS, LogBench, all_records, batch, whole_batches
 
+from quorate.common.disk import Rename, Truncate, Write
 from quorate.kafka.log import PartitionLog, names
 from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.retention import delete_old_segments
 from quorate.kafka.log.salvage import salvage
 from quorate.kafka.log.volume import Steps
 from quorate.kafka.protocol.batches import CONTROL, HEADER_SIZE, TRANSACTIONAL, Record, batches, build, place
-from quorate.storage.disk import Rename, Truncate, Write
 
 BATCHES = 24
 

@@ -3,11 +3,11 @@
 import pytest
 from tests.support.logs import LogBench, VirtualTime, batch
 
+from quorate.common.disk import Remove
 from quorate.errors import StorageError
 from quorate.kafka.log import Identity, LogDirectory, LogSettings
 from quorate.kafka.log.names import CLEAN_SHUTDOWN
 from quorate.kafka.protocol.batches import place
-from quorate.storage.disk import Remove
 
 
 @pytest.mark.parametrize("known", [True, False])

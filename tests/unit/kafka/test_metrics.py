@@ -8,8 +8,8 @@ from tests.unit.kafka.asking import batch, create, leader_of, produce
 from quorate.kafka.broker.counters import TrafficByTopic
 from quorate.kafka.metrics.endpoint import Endpoint
 from quorate.kafka.protocol import Api
-from quorate.runtime.http import Pending, Request, Response
-from quorate.runtime.process import ProcessUsage
+from quorate.net.http.message import Pending, Request, Response
+from quorate.runtime.process.usage import ProcessUsage
 
 USAGE = ProcessUsage(1, 1, 1.0, 1.0, 1, 1)
 UNCLEAN = "kafka_controller_controllerstats_uncleanleaderelections_total"

@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 from tests.support.clock import Clock
 
+from quorate.common.environment import MILLISECOND, Connection, Handler
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.client.connection import ServerConnection
 from quorate.kafka.protocol import Api, Message, encode_response, read_header
-from quorate.runtime.environment import MILLISECOND, Connection, Handler
 
 SECOND = 1000 * MILLISECOND
 

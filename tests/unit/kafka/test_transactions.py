@@ -6,10 +6,10 @@ import pytest
 from tests.support.kafkanodes import Client, Nodes
 from tests.unit.kafka.groups.test_coordinator import committed, coordinator, create
 
+from quorate.common.environment import MILLISECOND
 from quorate.kafka.coordination.finding import partition_of
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, batches, build, records
-from quorate.runtime.environment import MILLISECOND
 
 COMMITTED = 1
 """Isolation level."""

@@ -110,7 +110,7 @@ def test_large_batches_take_turns_and_keep_their_order(monkeypatch: pytest.Monke
     """One client leaves in the midst of its validation; another one is served before the large batches."""
     monkeypatch.setattr("quorate.kafka.broker.produce.SLICE", 0)
     monkeypatch.setattr("quorate.kafka.broker.produce.HELD_MAX", 100)
-    monkeypatch.setattr("quorate.runtime.arrivals._SLICE", 1)
+    monkeypatch.setattr("quorate.net.time_slicing._SLICE", 1)
     nodes, client = one_node("t")
     unfinished: set[ClientBatch] = set()
     most = 0

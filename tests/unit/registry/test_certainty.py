@@ -8,7 +8,7 @@ from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.registry import PATIENCE, call, fresh, stop
 
 from quorate.registry.registry import Registry
-from quorate.runtime.network import AsyncioEnvironment
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 
 @pytest.mark.parametrize("kind", [OURS, THEIRS])

@@ -8,9 +8,9 @@ import pytest
 
 from quorate.consul.access import EVERYTHING
 from quorate.consul.answers import Refusal
+from quorate.net.http.message import Request
 from quorate.registry.consul.queries import QueryFamily
 from quorate.registry.consul.templates import BadTemplate, rendered
-from quorate.runtime.http import Request
 
 
 def template(service: str, pattern: str = "") -> dict[str, Any]:

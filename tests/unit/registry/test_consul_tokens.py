@@ -7,11 +7,11 @@ from tests.support.ensembles import OURS, Ensemble
 from tests.support.registry import call, run
 
 from quorate.consul.access import Access, Rights
+from quorate.net.backlog import Backlog
 from quorate.registry.consul import visible
 from quorate.registry.consul.backend import Backend
 from quorate.registry.consul.tokens import Shapes, Tokens, digest
 from quorate.registry.registry import Registry
-from quorate.runtime.backlog import Backlog
 
 SERVICES = b'{"db":[],"web":[]}'
 

@@ -8,12 +8,12 @@ from tests.support.ensembles import OURS, Ensemble
 from tests.support.registry import run
 
 from quorate.consul.router import Router
+from quorate.net.backlog import Backlog
+from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.consul.backend import Backend
 from quorate.registry.consul.endpoints import endpoints
 from quorate.registry.consul.queries import QueryFamily
 from quorate.registry.registry import Registry
-from quorate.runtime.backlog import Backlog
-from quorate.runtime.http import Pending, Request, Response
 
 MANY = 100
 """More than are answered at once."""

@@ -12,7 +12,7 @@ from tests.support.registry import PATIENCE, call, fresh, member, stop
 
 from quorate.registry.records import Instance
 from quorate.registry.registry import ROOT
-from quorate.runtime.network import AsyncioEnvironment
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 WEB = Instance("web", "w1", address="10.0.0.5", port=80)
 SECRET = "registry:secret"

@@ -6,8 +6,8 @@ from typing import cast
 
 import pytest
 
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.registry.deadlines import Deadlines
-from quorate.runtime.environment import MILLISECOND, Environment
 
 SECOND = 1000 * MILLISECOND
 

@@ -11,10 +11,10 @@ from tests.support.ensembles import OURS, Ensemble
 from tests.support.registry import PATIENCE, call, fresh, member, stop
 from tests.unit.registry.test_consul_waiting import Member, index_of, ports
 
+from quorate.common.environment import MILLISECOND
 from quorate.registry.records import Node
 from quorate.registry.registry import Registry
-from quorate.runtime.environment import MILLISECOND
-from quorate.runtime.network import AsyncioEnvironment
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 
 def test_a_member_takes_part_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,9 +2,9 @@
 
 import pytest
 
+from quorate.common.toml import Table
 from quorate.errors import ConfigError
 from quorate.registry.eureka.settings import Peer, load
-from quorate.toml import Table
 
 
 def test_peers() -> None:

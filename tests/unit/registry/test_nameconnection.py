@@ -3,9 +3,9 @@
 from tests.support.clock import Clock
 from tests.support.line import Line
 
+from quorate.common.environment import MILLISECOND
 from quorate.registry.consul.nameconnection import CONNECTIONS_MAX, IDLE, TURN, NameConnections
-from quorate.runtime.environment import MILLISECOND
-from quorate.runtime.streams import WRITE_HIGH_WATER
+from quorate.runtime.net.stream import WRITE_HIGH_WATER
 
 LONG = 60_000
 QUESTION = (5).to_bytes(2) + b"where"

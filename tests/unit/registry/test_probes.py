@@ -11,13 +11,13 @@ import psutil
 import pytest
 from tests.support.processes import free_ports, wait_until
 
+from quorate.net.http.message import Request, Response
+from quorate.net.http.server import HttpServer
 from quorate.node.tls import checking
 from quorate.registry.probes import Probes
 from quorate.registry.records import CRITICAL, GRPC, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
-from quorate.runtime.http import Request, Response
-from quorate.runtime.httpserver import HttpServer
-from quorate.runtime.network import AsyncioEnvironment
-from quorate.runtime.scripts import Script
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.process.scripts import Script
 
 PATIENCE = 30
 KEY = Key("web", "w1")

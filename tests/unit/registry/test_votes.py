@@ -8,12 +8,12 @@ import pytest
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.registry import call, fresh, hold_write, member, run, stop
 
+from quorate.common.environment import MILLISECOND
 from quorate.registry import health
 from quorate.registry.links import Answered, Question
 from quorate.registry.records import CRITICAL, NEVER, PASSING, TTL, Check, Instance
 from quorate.registry.registry import Registry
-from quorate.runtime.environment import MILLISECOND
-from quorate.runtime.network import AsyncioEnvironment
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 CHECK = Check("c", status=PASSING, kind=TTL, ttl_ms=600_000)
 WEB = Instance("web", "w1", checks=(CHECK,))

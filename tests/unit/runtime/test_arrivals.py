@@ -2,7 +2,7 @@
 
 from tests.support.clock import Clock
 
-from quorate.runtime.arrivals import Arrivals
+from quorate.net.time_slicing import Arrivals
 
 
 class Server:

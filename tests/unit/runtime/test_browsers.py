@@ -2,8 +2,8 @@
 
 import pytest
 
-from quorate.runtime.browsers import HOSTS, Browsers
-from quorate.runtime.http import Request, Response
+from quorate.net.http.message import Request, Response
+from quorate.net.http.origin_check import HOSTS, Browsers
 
 NETWORK = "10.0.0.1"
 SHIELD = Browsers(["Registry.example", "lb"])

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from quorate.runtime.digestmd5 import Acceptor, Caller, Service
+from quorate.security.digest_md5 import Acceptor, Caller, Service
 
 IMAP = Service("imap", "elwood.innosoft.com")
 CHALLENGE = b'realm="elwood.innosoft.com",nonce="OA6MG9tEQGm2hh",qop="auth",algorithm=md5-sess,charset=utf-8'

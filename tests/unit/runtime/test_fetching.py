@@ -10,9 +10,9 @@ import pytest
 import uvloop
 
 from quorate.errors import UsageError
-from quorate.runtime import fetching
-from quorate.runtime.fetching import Fetched
-from quorate.runtime.network import AsyncioEnvironment
+from quorate.runtime.net import url_cache
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.net.url_cache import Fetched
 
 
 @pytest.fixture
@@ -38,7 +38,7 @@ def test_it_is_read_again(
     assert fetched.data == b"one"
     file.write_text("two")
     fetched.again()  # too soon
-    monkeypatch.setattr(fetching, "_PAUSE", 0)
+    monkeypatch.setattr(url_cache, "_PAUSE", 0)
     assert fetched.data == b"one"
     fetched.again()
     until(env, lambda: fetched.data == b"two")
@@ -50,7 +50,7 @@ def test_it_is_read_again(
 
 
 def test_it_is_read_after_a_while(env: AsyncioEnvironment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fetching, "_PAUSE", 0)
+    monkeypatch.setattr(url_cache, "_PAUSE", 0)
     file = tmp_path / "keys"
     file.write_text("one")
     fetched = Fetched(env, file.as_uri(), 1)

@@ -12,12 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.errors import StorageError, UsageError
-from quorate.runtime import descriptors
-from quorate.runtime.files import LOCK_FILE, FileDisk
-from quorate.runtime.kernelsync import KernelSync
-from quorate.runtime.openfiles import OpenFile
-from quorate.storage.disk import (
+from quorate.common.disk import (
     Allocate,
     Disk,
     Done,
@@ -30,6 +25,11 @@ from quorate.storage.disk import (
     Truncate,
     Write,
 )
+from quorate.errors import StorageError, UsageError
+from quorate.runtime.disk.aio_fsync import KernelSync
+from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
+from quorate.runtime.disk.open_files import OpenFile
+from quorate.runtime.process import file_limits
 
 
 class Bench:
@@ -199,7 +199,7 @@ def test_without_syncs(tmp_path: Path) -> None:
 @pytest.mark.parametrize("asynchronous", [True, False])
 def test_as_many_files_stay_open_as_may(tmp_path: Path, asynchronous: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """Those that were used last; and one that is in use may be closed at any time."""
-    monkeypatch.setattr(descriptors, "for_files", lambda: 5)
+    monkeypatch.setattr(file_limits, "for_files", lambda: 5)
     bench = Bench(tmp_path, asynchronous)
     bench.run([operation for index in range(100) for operation in written(f"f{index}", 0, b"x")])
     for index in range(100):
@@ -471,7 +471,7 @@ def test_the_lock(tmp_path: Path) -> None:
     with pytest.raises(UsageError, match=f"data folder {folder} is in use by process {os.getpid()}"):
         other.lock()
     program = (
-        "import asyncio, sys\nfrom quorate.errors import UsageError\nfrom quorate.runtime.files import FileDisk\n"
+        "import asyncio, sys\nfrom quorate.errors import UsageError\nfrom quorate.runtime.disk.file_disk import FileDisk\n"
         "try:\n    FileDisk(sys.argv[1], asyncio.new_event_loop()).lock()\n"
         "except UsageError as error:\n    sys.exit(str(error))\n"
     )
@@ -486,7 +486,7 @@ def test_the_lock(tmp_path: Path) -> None:
 
 
 def test_the_lock_of_a_folder_that_takes_no_byte_more(tmp_path: Path) -> None:
-    program = "import asyncio, sys; from quorate.runtime.files import FileDisk; FileDisk(sys.argv[1], asyncio.new_event_loop()).lock()"
+    program = "import asyncio, sys; from quorate.runtime.disk.file_disk import FileDisk; FileDisk(sys.argv[1], asyncio.new_event_loop()).lock()"
     # as on a full disk: files can be made, and nothing can be written to them
     done = subprocess.run(
         ["prlimit", "--fsize=0", sys.executable, "-B", "-c", program, str(tmp_path)], capture_output=True, text=True
@@ -525,7 +525,7 @@ def _beside(bench: Bench, *calls: tuple[Callable[[str, Done], None], str]) -> li
 @pytest.mark.parametrize("by", ["kernel", "thread"])
 def test_flushes_beside_the_queue(bench: Bench, by: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if by == "thread":
-        monkeypatch.setattr("quorate.runtime.flushing.open_kernel_sync", lambda: None)
+        monkeypatch.setattr("quorate.runtime.disk.fsync.open_kernel_sync", lambda: None)
     disk: LogDisk = bench.disk
     bench.run([MakeFolder("a"), MakeFolder("a")])
     paths = [f"a/{number}" for number in range(20)]
@@ -537,7 +537,7 @@ def test_flushes_beside_the_queue(bench: Bench, by: str, monkeypatch: pytest.Mon
 
 
 def test_a_failed_flush_ends_the_disk(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.runtime.flushing.open_kernel_sync", lambda: None)
+    monkeypatch.setattr("quorate.runtime.disk.fsync.open_kernel_sync", lambda: None)
     bench.run([Write("f", 0, [b"x"])])
 
     def fail(fd: int) -> None:

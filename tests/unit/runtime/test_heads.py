@@ -4,7 +4,7 @@ import h11
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from quorate.runtime.heads import Heads, target
+from quorate.net.http.fast_parser import Heads, target
 
 PARTS = [
     b"GET ", b"PUT ", b"get ", b"OPTIONS ", b"/", b"/a%20b?x=1&y", b"?", b"*", b"http://h/", b" HTTP/1.1\r\n", b" HTTP/1.0\r\n", b"Host: h\r\n", b"host:h\r\n",

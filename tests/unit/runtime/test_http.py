@@ -9,13 +9,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.runtime.environment import Handler, Listener, Timer
-from quorate.runtime.http import Pending, Request, Response, Router, error_response, http_date, json_response
-from quorate.runtime.httpconnection import HttpConnection
-from quorate.runtime.httpparser import MAX_HEADER_BYTES
-from quorate.runtime.httpserver import IDLE_MS, MAX_BODY_BYTES, HttpServer
-from quorate.runtime.network import AsyncioEnvironment
-from quorate.storage.disk import File
+from quorate.common.disk import File
+from quorate.common.environment import Handler, Listener, Timer
+from quorate.net.http.connection import HttpConnection
+from quorate.net.http.message import Pending, Request, Response, Router, error_response, http_date, json_response
+from quorate.net.http.parser import MAX_HEADER_BYTES
+from quorate.net.http.server import IDLE_MS, MAX_BODY_BYTES, HttpServer
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 SECOND = 1_000_000_000
 WALL = 1795430524000

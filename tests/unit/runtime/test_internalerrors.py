@@ -6,20 +6,20 @@ from collections import deque
 
 import pytest
 
-from quorate.runtime import internalerrors
+from quorate.common import internal_errors
 
 
 def test_only_repeated_recent_errors_make_a_node_fail(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(internalerrors, "_times", deque())
-    monkeypatch.setattr(internalerrors, "_total", 0)
+    monkeypatch.setattr(internal_errors, "_times", deque())
+    monkeypatch.setattr(internal_errors, "_total", 0)
     log = logging.getLogger("quorate.anything")
     seen = []
-    with internalerrors.counted(lambda call: None):
+    with internal_errors.counted(lambda call: None):
         log.error("an expected failure has no traceback")
         for _ in range(4):
             log.error("a bug", exc_info=RuntimeError())
-            seen.append(internalerrors.repeated())
+            seen.append(internal_errors.repeated())
     assert seen == [0, 0, 3, 4]
-    later = time.monotonic() + internalerrors.WINDOW_S + 1
+    later = time.monotonic() + internal_errors.WINDOW_S + 1
     monkeypatch.setattr(time, "monotonic", lambda: later)
-    assert (internalerrors.repeated(), internalerrors.total()) == (0, 4)
+    assert (internal_errors.repeated(), internal_errors.total()) == (0, 4)

@@ -13,8 +13,8 @@ from tests.support.processes import ROOT
 from tests.support.stores import PASSWORD, Holder, trust_store
 
 from quorate.errors import UsageError
-from quorate.runtime.javatls import PROTOCOLS, StoreFile, Stores, openssl_suite, restricted
-from quorate.runtime.tls import accepting
+from quorate.runtime.tls.context import accepting
+from quorate.runtime.tls.keystore import PROTOCOLS, StoreFile, Stores, openssl_suite, restricted
 
 WITHOUT = "keytool is not installed (make test-deps)"
 pytestmark = pytest.mark.skipif(shutil.which("keytool") is None and not os.environ.get("CI"), reason=WITHOUT)
@@ -98,8 +98,8 @@ def test_mistakes_name_the_file(files: Files, tmp_path: Path, monkeypatch: pytes
 
 WATCHED = """
 import os, sys
-from quorate.runtime.javatls import StoreFile, Stores
-from quorate.runtime.tls import accepting
+from quorate.runtime.tls.keystore import StoreFile, Stores
+from quorate.runtime.tls.context import accepting
 context = accepting()
 Stores(StoreFile(sys.argv[1], "PKCS12", sys.argv[2]), None).load(context)
 written = []

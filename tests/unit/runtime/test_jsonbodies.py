@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.runtime.jsonbodies import loads
+from quorate.net.http.json_body import loads
 
 
 @pytest.mark.parametrize(

@@ -15,13 +15,13 @@ from pathlib import Path
 import pytest
 import uvloop
 
+from quorate.common.environment import MILLISECOND, Connection, Environment, Handler
 from quorate.errors import RemoteProtocolError, UnavailableError, UsageError
-from quorate.runtime import securestreams
-from quorate.runtime.admission import Admission, Shares
-from quorate.runtime.environment import MILLISECOND, Connection, Environment, Handler
+from quorate.net.limits import Admission, Shares
 from quorate.runtime.loop import Stopper, run
-from quorate.runtime.network import AsyncioEnvironment
-from quorate.runtime.streams import WRITE_HIGH_WATER
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.net.stream import WRITE_HIGH_WATER
+from quorate.runtime.tls import tls_stream
 
 
 class Bench:
@@ -516,7 +516,7 @@ def test_a_port_with_tls_refuses_before_the_handshake(bench: Bench, monkeypatch:
     """Clients that never finish their handshake would take the last descriptors otherwise."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     monkeypatch.setattr(bench.real, "_clients", Admission(bench.real.now, 0))
-    monkeypatch.setattr(securestreams, "HANDSHAKE_SECONDS", 3600)
+    monkeypatch.setattr(tls_stream, "HANDSHAKE_SECONDS", 3600)
     for plain_too in (False, True):
         listener = bench.real.secured(context, None, plain_too).listen("127.0.0.1", 0, Recorder)
         with socket.create_connection(listener.address) as client:

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from quorate.errors import UsageError
-from quorate.runtime.private import KeyFile, make_key, read_keys, serve_privately, unusable
+from quorate.runtime.disk.secret_files import KeyFile, make_key, read_keys, serve_privately, unusable
 
 
 def test_a_new_key_is_one_and_only_its_owner_may_read_it(tmp_path: Path) -> None:

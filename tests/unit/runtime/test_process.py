@@ -7,10 +7,10 @@ import sys
 import time
 from ast import literal_eval
 
-from quorate.runtime.process import ProcessUsage, host_environment
+from quorate.runtime.process.usage import ProcessUsage, host_environment
 
 GROWING = """
-from quorate.runtime.process import usage
+from quorate.runtime.process.usage import usage
 
 before = usage()
 held = [open("/dev/null") for _ in range(5)]

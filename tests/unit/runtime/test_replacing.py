@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.runtime.replacing import replace
+from quorate.runtime.disk.atomic_write import replace
 
 
 def test_a_file_keeps_its_permissions_and_a_link_its_place(tmp_path: Path) -> None:

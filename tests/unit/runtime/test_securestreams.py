@@ -14,8 +14,9 @@ import trustme
 from tests.unit.runtime.test_network import Bench, Recorder, bench
 from tests.unit.runtime.test_sending import CONTENT, contexts
 
-from quorate.runtime import securestreams, streams, tls
-from quorate.runtime.environment import Connection
+from quorate.common.environment import Connection
+from quorate.runtime.net import stream
+from quorate.runtime.tls import context, tls_stream
 
 __all__ = ["bench"]
 
@@ -60,7 +61,7 @@ Call = Callable[..., Caller]
 
 @pytest.fixture
 def call(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> Iterator[Call]:
-    monkeypatch.setattr(securestreams, "HANDSHAKE_SECONDS", 3600)
+    monkeypatch.setattr(tls_stream, "HANDSHAKE_SECONDS", 3600)
     with contextlib.ExitStack() as stack:
 
         def call(server: Recorder, plain_too: bool = False) -> Caller:
@@ -184,12 +185,12 @@ def test_plain_text_never_reaches_the_handler_of_a_secure_port(bench: Bench, cal
 
 
 def test_a_silent_client_is_dropped(bench: Bench, call: Call, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(securestreams, "HANDSHAKE_SECONDS", 0.01)
+    monkeypatch.setattr(tls_stream, "HANDSHAKE_SECONDS", 0.01)
     bench.until(call(Recorder()).ended)
 
 
 def test_a_peer_that_ignores_our_close_is_dropped(bench: Bench, call: Call, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(streams, "SHUTDOWN_SECONDS", 0.01)
+    monkeypatch.setattr(stream, "SHUTDOWN_SECONDS", 0.01)
     server = Recorder()
     caller = call(server)
     caller.greet()
@@ -277,9 +278,9 @@ def test_a_certificate_for_another_host_is_refused_in_one_line(
     own, trusted = str(tmp_path / "own.pem"), str(tmp_path / "ca.pem")
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(own)
     authority.cert_pem.write_to_path(trusted)
-    made = tls.Tls(tls.Files(own, own, trusted))
-    accepting = made.context(lambda: tls.accepting(tls.REQUIRED), frozenset({"member.example"}))
-    env = bench.real.secured(accepting, made.context(tls.connecting))
+    made = context.Tls(context.Files(own, own, trusted))
+    accepting = made.context(lambda: context.accepting(context.REQUIRED), frozenset({"member.example"}))
+    env = bench.real.secured(accepting, made.context(context.connecting))
     client, server = Recorder(), Recorder()
     listener = env.listen("127.0.0.1", 0, lambda: server)
     env.connect(*listener.address, client, 60_000)

@@ -12,10 +12,10 @@ import pytest
 import trustme
 from tests.unit.runtime.test_network import Bench, Recorder
 
-from quorate.runtime.files import FileDisk
-from quorate.runtime.openfiles import OpenFile
-from quorate.runtime.streams import WRITE_HIGH_WATER
-from quorate.storage.disk import File
+from quorate.common.disk import File
+from quorate.runtime.disk.file_disk import FileDisk
+from quorate.runtime.disk.open_files import OpenFile
+from quorate.runtime.net.stream import WRITE_HIGH_WATER
 
 SIZE = 24 << 20
 """More than sockets take by themselves."""

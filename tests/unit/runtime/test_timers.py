@@ -7,7 +7,7 @@ import weakref
 import pytest
 import uvloop
 
-from quorate.runtime.network import AsyncioEnvironment
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 
 class Owner:

@@ -11,7 +11,7 @@ import pytest
 import trustme
 from tests.support.processes import wait_until
 
-from quorate.runtime.tls import REQUIRED, Files, Tls, accepting, connecting
+from quorate.runtime.tls.context import REQUIRED, Files, Tls, accepting, connecting
 
 AUTHORITY = trustme.CA()
 

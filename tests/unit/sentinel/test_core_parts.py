@@ -3,7 +3,7 @@
 import pytest
 from tests.unit.sentinel.scenario import FIRST, Scenario
 
-from quorate.runtime.addresses import is_address
+from quorate.common.address import is_address
 from quorate.sentinel.info import Report
 from quorate.sentinel.names import is_name
 from quorate.sentinel.parameters import Parameters

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 import uvloop
 
-from quorate.runtime.network import AsyncioEnvironment
-from quorate.runtime.programs import Programs
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.process.programs import Programs
 from quorate.sentinel.parameters import Parameters
 from quorate.sentinel.scripts import QUEUED_MOST, RUNNING_MOST, Scripts
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.binary import INT, LONG, pack_buffer, pack_string
+from quorate.common.jute import INT, LONG, pack_buffer, pack_string
 from quorate.consensus.zab.messages import (
     REQUEST,
     REVALIDATE,

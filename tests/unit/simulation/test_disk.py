@@ -4,12 +4,12 @@ from collections.abc import Callable
 
 import pytest
 
+from quorate.common.disk import Allocate, Disk, LogDisk, MakeFolder, Operation, Remove, Rename, Sync, Truncate, Write
 from quorate.errors import LocalProtocolError, StorageError
 from quorate.simulation.disk.device import VirtualDisk
 from quorate.simulation.disk.files import VirtualFiles
 from quorate.simulation.disk.survival import EXTEND, RESIZE, SECTOR, WRITE, Change, survivors
 from quorate.simulation.scheduler import MILLISECOND, Scheduler, Stream
-from quorate.storage.disk import Allocate, Disk, LogDisk, MakeFolder, Operation, Remove, Rename, Sync, Truncate, Write
 
 SEEDS = range(200)
 

@@ -12,13 +12,13 @@ import pytest
 from tests.unit.simulation.worlds import TwoMachines
 from tests.unit.zookeeper.folders import apply, create
 
+from quorate.common.disk import Done, Write
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import StorageError
 from quorate.simulation.disk.device import VirtualDisk
 from quorate.simulation.disk.files import VirtualFiles
 from quorate.simulation.machine import SimulatedEnvironment
 from quorate.simulation.scheduler import MICROSECOND, MILLISECOND, Stream
-from quorate.storage.disk import Done, Write
 from quorate.zookeeper.recovery import Recovery
 from quorate.zookeeper.store import Store, StoreSettings
 from quorate.zookeeper.tree import DataTree

@@ -2,7 +2,7 @@
 
 from random import Random
 
-from quorate.runtime.environment import Connection
+from quorate.common.environment import Connection
 from quorate.simulation.machine import Machine, SimulatedEnvironment
 from quorate.simulation.network import Conditions, End, Network
 from quorate.simulation.scheduler import MILLISECOND, Scheduler, Stream

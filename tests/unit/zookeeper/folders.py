@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from quorate.common.disk import Disk, Done, Operation
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import StorageError
-from quorate.runtime.files import FileDisk
-from quorate.runtime.network import AsyncioEnvironment
-from quorate.storage.disk import Disk, Done, Operation
+from quorate.runtime.disk.file_disk import FileDisk
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.zookeeper.acl import OPEN_ACL
 from quorate.zookeeper.constants import Op
 from quorate.zookeeper.store import Recovered, Store, StoreSettings

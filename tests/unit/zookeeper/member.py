@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Mapping, Sequence
 
-from quorate.runtime.process import ProcessUsage
+from quorate.runtime.process.usage import ProcessUsage
 from quorate.zookeeper.constants import Op
 from quorate.zookeeper.stats import ConnectionStats, ServerStats
 from quorate.zookeeper.view import (

@@ -7,7 +7,7 @@ import pytest
 from tests.unit.zookeeper.member import FIRST, SECOND, WALL, Member
 
 from quorate import __version__
-from quorate.runtime.http import Request, Response
+from quorate.net.http.message import Request, Response
 from quorate.zookeeper.admin import COMMANDS, AdminCommands, run
 from quorate.zookeeper.view import Phase, Role
 

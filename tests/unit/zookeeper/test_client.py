@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
+from quorate.common.environment import MILLISECOND
 from quorate.errors import RemoteProtocolError
-from quorate.runtime.environment import MILLISECOND
 from quorate.zookeeper.client import Reply, Unsent, WatchedEvent, requests
 from quorate.zookeeper.client.session import OPEN_BYTES_MAX, Session
 from quorate.zookeeper.client.watches import Watches

@@ -9,10 +9,10 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from quorate import properties
+from quorate.common import properties
 from quorate.errors import ConfigError
 from quorate.node.zookeeper import open_ports
-from quorate.runtime.javatls import StoreFile
+from quorate.runtime.tls.keystore import StoreFile
 from quorate.zookeeper import logincfg, tlscfg, zoocfg
 from quorate.zookeeper.apache_keys import CLIENT_TLS_UNDONE, MEMBER_TLS_UNDONE, REFUSE, UNDONE, UNDONE_PREFIXES, Undone
 from quorate.zookeeper.config import Address, MemberConfig, PeerType, ServerSpec

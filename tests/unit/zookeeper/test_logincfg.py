@@ -5,7 +5,8 @@ from collections.abc import Mapping
 import pytest
 
 from quorate.errors import ConfigError
-from quorate.zookeeper import jaas, zoocfg
+from quorate.security import jaas
+from quorate.zookeeper import zoocfg
 from quorate.zookeeper.config import MemberConfig
 from quorate.zookeeper.logincfg import BUILT_IN, SASL_PROVIDER, ClientSasl, Logins
 

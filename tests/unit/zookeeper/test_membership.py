@@ -5,7 +5,7 @@ from itertools import combinations
 import pytest
 from tests.unit.zookeeper.test_config import read
 
-from quorate.binary import INT, LONG, pack_buffer
+from quorate.common.jute import INT, LONG, pack_buffer
 from quorate.consensus.zab.messages import Commits, Proposals, ZabEntry
 from quorate.consensus.zab.wire import COMMITANDACTIVATE, INFORMANDACTIVATE, PacketDecoder
 from quorate.errors import RemoteProtocolError

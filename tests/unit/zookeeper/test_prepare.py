@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from quorate.binary import INT, LONG, pack_buffer, pack_string
+from quorate.common.jute import INT, LONG, pack_buffer, pack_string
 from quorate.consensus.zab.standalone import Standalone
 from quorate.zookeeper.acl import (
     INTERNED_MAX,

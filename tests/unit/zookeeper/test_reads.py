@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.binary import INT, LONG, Reader, pack_buffer, pack_string
+from quorate.common.jute import INT, LONG, Reader, pack_buffer, pack_string
 from quorate.zookeeper.acl import OPEN_ACL, Acl, AclEntry, Id, pack_acl, read_acl
 from quorate.zookeeper.auth import SUPER, digest_id
 from quorate.zookeeper.constants import Code, Event, Op, WatcherType

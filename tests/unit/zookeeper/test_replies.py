@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.binary import INT, pack_string
+from quorate.common.jute import INT, pack_string
 from quorate.zookeeper.acl import OPEN_ACL
 from quorate.zookeeper.constants import Code, Op
 from quorate.zookeeper.replies import reply_body, sync_body

@@ -20,7 +20,7 @@ from tests.unit.zookeeper.test_tree import (
     random_step,
 )
 
-from quorate.binary import INT, LONG, pack_buffer, pack_string
+from quorate.common.jute import INT, LONG, pack_buffer, pack_string
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.zookeeper.acl import OPEN_ACL, PACKED_OPEN_ACL, READ_ACL, Acl, AclEntry, intern_acl, pack_acl
 from quorate.zookeeper.compression import SNAPPY, compress

@@ -20,10 +20,10 @@ from tests.unit.zookeeper.folders import (
     zxids,
 )
 
+from quorate.common.disk import Done, Operation, Sync
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import CorruptionError, StorageError, UsageError
-from quorate.runtime.files import FileDisk
-from quorate.storage.disk import Done, Operation, Sync
+from quorate.runtime.disk.file_disk import FileDisk
 from quorate.zookeeper.store import Recovered, Store, StoreSettings
 from quorate.zookeeper.tree import DataTree
 

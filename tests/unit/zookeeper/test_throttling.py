@@ -8,7 +8,7 @@ from tests.support.clock import Clock
 from tests.support.line import Line
 from tests.support.raw import path_watch_body, set_body
 
-from quorate.binary import pack_buffer, pack_string
+from quorate.common.jute import pack_buffer, pack_string
 from quorate.zookeeper.connection import PENDING_MAX, ClientConnection
 from quorate.zookeeper.constants import Op
 from quorate.zookeeper.server import Replication, Server

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 from tests.unit.zookeeper.folders import FOLDER, Session, create, recover, write_log, zxids
 
+from quorate.common.disk import Allocate, Done, Operation, Write
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import CorruptionError, LocalProtocolError, StorageError, UsageError
-from quorate.runtime.files import FileDisk
-from quorate.storage.disk import Allocate, Done, Operation, Write
+from quorate.runtime.disk.file_disk import FileDisk
 from quorate.zookeeper.txnlog import (
     SECTOR,
     UNSYNCED_LIMIT,

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.support.fields import fields_of
 
-from quorate.binary import INT, INT_INT, LONG, pack_buffer, pack_string
+from quorate.common.jute import INT, INT_INT, LONG, pack_buffer, pack_string
 from quorate.errors import RemoteProtocolError
 from quorate.zookeeper import txns as txns_module
 from quorate.zookeeper.acl import OPEN_ACL, PACKED_OPEN_ACL, Acl, AclEntry, intern_acl

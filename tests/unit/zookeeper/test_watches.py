@@ -7,7 +7,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from quorate.binary import INT, Reader
+from quorate.common.jute import INT, Reader
 from quorate.zookeeper.acl import OPEN_ACL, READ_ACL, Acl, AclEntry, Id
 from quorate.zookeeper.constants import Event, WatcherType
 from quorate.zookeeper.watches import Watches, event_frame

@@ -4,6 +4,9 @@ import logging
 from collections.abc import Callable, Hashable
 from typing import Protocol
 
+from quorate.common.callbacks import recursive
+from quorate.common.disk import Disk
+from quorate.common.environment import Environment
 from quorate.consensus.paxos import members, snapshots, transfer, wire
 from quorate.consensus.paxos.claims import Bounds
 from quorate.consensus.paxos.joining import Ended, Joining, shown
@@ -28,9 +31,6 @@ from quorate.errors import (
     StorageError,
     UsageError,
 )
-from quorate.runtime.callbacks import recursive
-from quorate.runtime.environment import Environment
-from quorate.storage.disk import Disk
 
 log = logging.getLogger(__name__)
 

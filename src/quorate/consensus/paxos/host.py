@@ -10,6 +10,9 @@ from collections.abc import Callable, Iterable, Sequence
 from hashlib import blake2b
 from random import Random
 
+from quorate.common.disk import Disk
+from quorate.common.environment import Environment
+from quorate.common.toml import is_address
 from quorate.consensus.driver import Driver
 from quorate.consensus.paxos import claims, snapshots, wire
 from quorate.consensus.paxos.changes import ADD, LEAD, REMOVE, Change, Changes
@@ -26,9 +29,6 @@ from quorate.consensus.paxos.settings import MILLISECOND, PaxosSettings
 from quorate.consensus.replicated import ServiceFactory
 from quorate.consensus.watermark import Watermark
 from quorate.errors import CorruptionError, RemoteProtocolError, UsageError
-from quorate.runtime.environment import Environment
-from quorate.storage.disk import Disk
-from quorate.toml import is_address
 
 log = logging.getLogger(__name__)
 

@@ -35,11 +35,11 @@ from collections.abc import Iterable, Iterator
 from struct import Struct
 from zlib import crc32
 
+from quorate.common import disk as disks
+from quorate.common.disk import Allocate, Disk, Done, Operation, Remove, Sync, Truncate
 from quorate.consensus.paxos.messages import Adopt, Append, Install, PaxosEntry, StorePromise, Write
 from quorate.consensus.paxos.wire import pack_entries, unpack_entries
 from quorate.errors import CorruptionError, RemoteProtocolError, StorageError, UsageError
-from quorate.storage import disk as disks
-from quorate.storage.disk import Allocate, Disk, Done, Operation, Remove, Sync, Truncate
 
 FOLDER = "journal"
 MAGIC = b"QUORJRNL"

@@ -16,9 +16,9 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
+from quorate.common.environment import MILLISECOND, Connection, Environment, Handler, Listener, Timer
 from quorate.consensus.paxos import greeting, wire
 from quorate.consensus.paxos.greeting import Greeting, Keys, Refused
-from quorate.runtime.environment import MILLISECOND, Connection, Environment, Handler, Listener, Timer
 
 log = logging.getLogger(__name__)
 

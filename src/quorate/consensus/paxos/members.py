@@ -10,8 +10,8 @@ import struct
 from collections.abc import Iterable
 from struct import Struct
 
+from quorate.common.toml import is_address
 from quorate.errors import RemoteProtocolError, UsageError
-from quorate.toml import is_address
 
 _COUNT = Struct(">H")
 _MEMBER = Struct(">HH")

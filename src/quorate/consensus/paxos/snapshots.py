@@ -13,13 +13,13 @@ from collections.abc import Callable, Collection, Iterator
 from struct import Struct
 from zlib import crc32
 
+from quorate.common import disk as disks
+from quorate.common.disk import Disk, Done, Operation, Remove, Rename, Sync
+from quorate.common.environment import Environment
 from quorate.consensus.paxos import members
 from quorate.consensus.paxos.members import Members
 from quorate.consensus.replicated import Restorer
 from quorate.errors import CorruptionError, RemoteProtocolError, StorageError, UsageError
-from quorate.runtime.environment import Environment
-from quorate.storage import disk as disks
-from quorate.storage.disk import Disk, Done, Operation, Remove, Rename, Sync
 
 MAGIC = b"QUORSNAP"
 VERSION = 1

@@ -1,12 +1,12 @@
 """What the folder of a stopped member, or a copy of it, has of a group: for exports, and for clusters that begin with it."""
 
+from quorate.common.disk import Disk
 from quorate.consensus.paxos import snapshots
 from quorate.consensus.paxos.journal import GroupLog
 from quorate.consensus.paxos.members import Members
 from quorate.consensus.paxos.messages import Kind
 from quorate.consensus.replicated import Restorer
 from quorate.errors import CorruptionError
-from quorate.storage.disk import Disk
 
 
 def read(disk: Disk, group: int, found: GroupLog, restorer: Restorer, folder: str) -> tuple[int, Members, list[bytes]]:

@@ -13,11 +13,11 @@ import logging
 from collections.abc import Callable
 from struct import Struct
 
+from quorate.common import disk as disks
+from quorate.common.disk import Disk, Operation, Remove
 from quorate.consensus.paxos import snapshots
 from quorate.consensus.paxos.wire import FRAME_MAX
 from quorate.errors import RemoteProtocolError, StorageError
-from quorate.storage import disk as disks
-from quorate.storage.disk import Disk, Operation, Remove
 
 log = logging.getLogger(__name__)
 

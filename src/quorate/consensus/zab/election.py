@@ -21,9 +21,9 @@ joins a leader that has a quorum without it. Or it waits for the votes of all ot
 
 from collections.abc import Hashable
 
+from quorate.common.environment import MILLISECOND
 from quorate.consensus.contract import NEVER, Outbox, until
 from quorate.consensus.zab.messages import Message, Notification, State, Vote
-from quorate.runtime.environment import MILLISECOND
 
 FINALIZE_WAIT = 200 * MILLISECOND
 RESEND_MIN = 200 * MILLISECOND

@@ -10,7 +10,8 @@ With quorum SASL the caller logs in after its greeting, before any of this.
 from collections.abc import Callable
 from logging import getLogger
 
-from quorate.binary import INT
+from quorate.common.environment import MILLISECOND, Connection, Environment, Listener, Timer
+from quorate.common.jute import INT
 from quorate.consensus.zab.lobby import NAMED_MAX, UNNAMED_MAX, Lobby
 from quorate.consensus.zab.messages import Message, Notification
 from quorate.consensus.zab.quorum_auth import IncomingLogin, OutgoingLogin, QuorumSasl
@@ -23,7 +24,6 @@ from quorate.consensus.zab.wire import (
     read_greeting,
 )
 from quorate.errors import RemoteProtocolError
-from quorate.runtime.environment import MILLISECOND, Connection, Environment, Listener, Timer
 
 log = getLogger(__name__)
 

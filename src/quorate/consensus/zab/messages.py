@@ -10,7 +10,7 @@ A zxid is ``epoch << 32 | counter``.
 from collections.abc import Hashable
 from typing import Final
 
-from quorate.compiling import mypyc_attr
+from quorate.common.mypyc import mypyc_attr
 
 LAST_COUNTER: Final = 0xFFFFFFFF
 """The last counter of an epoch, and the bits of a zxid that count."""

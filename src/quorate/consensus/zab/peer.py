@@ -11,6 +11,7 @@ The driver dials the leader when a drain says so and reports ``connected``; on a
 
 from collections.abc import Hashable
 
+from quorate.common.environment import MILLISECOND
 from quorate.consensus.contract import Outbox, until
 from quorate.consensus.zab.election import Election
 from quorate.consensus.zab.history import History
@@ -19,7 +20,6 @@ from quorate.consensus.zab.learner import Learner, LearnerPhase
 from quorate.consensus.zab.messages import Message, Notification, Packet, Service, State, ZabEntry
 from quorate.consensus.zab.replica import RoleChange, ServiceEvent, WriteRequest, ZabReplica, ZabSettings
 from quorate.errors import LocalProtocolError, RemoteProtocolError
-from quorate.runtime.environment import MILLISECOND
 
 CONNECT_RETRY = 20 * MILLISECOND
 """First pause before the leader is dialled again; doubles up to CONNECT_RETRY_MAX."""

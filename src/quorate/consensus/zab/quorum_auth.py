@@ -13,9 +13,9 @@ from random import Random
 from struct import Struct
 from typing import Final, NamedTuple
 
+from quorate.common.environment import Connection
 from quorate.errors import RemoteProtocolError
-from quorate.runtime.digestmd5 import MAX_TOKEN, Acceptor, Caller, Service
-from quorate.runtime.environment import Connection
+from quorate.security.digest_md5 import MAX_TOKEN, Acceptor, Caller, Service
 
 log = getLogger(__name__)
 

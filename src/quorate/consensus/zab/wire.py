@@ -11,7 +11,7 @@ from typing import Final, Protocol
 
 from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
 
-from quorate.binary import INT, LONG, Reader, pack_buffer, pack_string, write_buffer
+from quorate.common.jute import INT, LONG, Reader, pack_buffer, pack_string, write_buffer
 from quorate.consensus.zab.messages import (
     LAST_COUNTER,
     REQUEST,

@@ -3,7 +3,7 @@
 import re
 
 from quorate.errors import ConfigError
-from quorate.runtime.x509 import subject
+from quorate.security.x509 import subject
 
 ANONYMOUS = "User:ANONYMOUS"
 _RULE = re.compile(r"\s*(?:(DEFAULT)|RULE:((?:\\.|[^\\/])*)/((?:\\.|[^\\/])*)/([LU]?))\s*(?:,\s*|$)")

@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Mapping
 
+from quorate.common.environment import MILLISECOND
 from quorate.kafka.admin import loggers
 from quorate.kafka.admin.describing import check_node
 from quorate.kafka.broker.forwarding import failure
@@ -11,7 +12,6 @@ from quorate.kafka.config import definitions
 from quorate.kafka.controller.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, Image
 from quorate.kafka.controller.metadata import Controllers
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.runtime.environment import MILLISECOND
 
 _TIMEOUT = 30_000 * MILLISECOND
 _SET, _DELETE, _APPEND, _SUBTRACT = range(4)

@@ -2,12 +2,12 @@
 
 from collections.abc import Callable, Sequence
 
+from quorate.common.environment import MILLISECOND
 from quorate.errors import StorageError
 from quorate.kafka.broker.replica import PartitionReplica
 from quorate.kafka.broker.replicas import Replicas
 from quorate.kafka.broker.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.runtime.environment import MILLISECOND
 
 _UNKNOWN = -1
 _INTERNAL = ("__consumer_offsets", "__transaction_state", "__share_group_state")

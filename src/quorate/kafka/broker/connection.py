@@ -12,13 +12,13 @@ from collections.abc import Callable
 from logging import getLogger
 from typing import TYPE_CHECKING
 
+from quorate.common.environment import Connection
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.access.principals import ANONYMOUS
 from quorate.kafka.broker.counters import RequestTimes
 from quorate.kafka.broker.request import Request
 from quorate.kafka.protocol import Api, UnsupportedVersion, read_header
 from quorate.kafka.protocol.frames import Frames
-from quorate.runtime.environment import Connection
 
 if TYPE_CHECKING:
     from quorate.kafka.access.authorizer import Authorizer

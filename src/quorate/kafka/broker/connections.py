@@ -5,13 +5,13 @@ from functools import partial
 from logging import getLogger
 from typing import TYPE_CHECKING
 
+from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.common.internal_errors import Watchdog
 from quorate.kafka.access.principals import Principals
 from quorate.kafka.broker.connection import ClientConnection
 from quorate.kafka.broker.counters import RequestTimes
 from quorate.kafka.protocol import Api, ErrorCode
-from quorate.runtime.arrivals import Arrivals
-from quorate.runtime.environment import MILLISECOND, Environment, Timer
-from quorate.runtime.internalerrors import Watchdog
+from quorate.net.time_slicing import Arrivals
 
 if TYPE_CHECKING:
     from quorate.kafka.access.authorizer import Authorizer

@@ -7,11 +7,11 @@ from collections.abc import Callable, Iterable
 from logging import getLogger
 from typing import Final
 
+from quorate.common.environment import MILLISECOND
 from quorate.kafka.broker.deadlines import Deadlines
 from quorate.kafka.controller.image import Delta, Image
 from quorate.kafka.controller.metadata import Metadata
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.runtime.environment import MILLISECOND
 
 log = getLogger(__name__)
 

@@ -8,7 +8,7 @@ from collections import deque
 from logging import getLogger
 from typing import Protocol
 
-from quorate.runtime.environment import Environment, Timer
+from quorate.common.environment import Environment, Timer
 
 log = getLogger(__name__)
 

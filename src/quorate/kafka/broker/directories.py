@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from logging import getLogger
 from typing import TYPE_CHECKING, Final
 
+from quorate.common.environment import MILLISECOND
 from quorate.errors import StorageError
 from quorate.kafka.broker.replica import PartitionReplica
 from quorate.kafka.controller.metadata import Controllers
@@ -22,7 +23,6 @@ from quorate.kafka.log.volume import Steps
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.schema import ZERO_UUID
 from quorate.kafka.replication.state import LOST, MIGRATING, UNASSIGNED, PartitionState
-from quorate.runtime.environment import MILLISECOND
 
 if TYPE_CHECKING:
     from quorate.kafka.broker.replicas import Replicas

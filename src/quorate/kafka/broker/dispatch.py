@@ -7,12 +7,12 @@ import re
 from collections.abc import Callable, Hashable
 from typing import Any, Final
 
+from quorate.common import internal_errors
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.broker.request import Handler, Request
 from quorate.kafka.controller.image import Image
 from quorate.kafka.protocol import Api, ErrorCode, Message, decode_request
 from quorate.kafka.protocol.apis import VERSIONS
-from quorate.runtime import internalerrors
 
 _NEWEST: Final = {Api.FETCH: 17}
 """Versions beyond it promise tiered storage."""
@@ -49,8 +49,8 @@ def _drop_repeated_partitions(message: Message) -> None:
 
 def _health(request: Request) -> list[Message]:
     """The protocol has no field for a broker's health, so ``quorate status``, and no other client, gets a feature."""
-    errors = internalerrors.repeated() if request.connection.client_software[0] == "quorate-status" else 0
-    return [{"name": internalerrors.METRIC, "min_version": 0, "max_version": errors}] if errors else []
+    errors = internal_errors.repeated() if request.connection.client_software[0] == "quorate-status" else 0
+    return [{"name": internal_errors.METRIC, "min_version": 0, "max_version": errors}] if errors else []
 
 
 class Dispatcher:

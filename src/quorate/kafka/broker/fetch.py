@@ -8,6 +8,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from quorate.common.disk import Piece
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.access.acls import CLUSTER, CLUSTER_ACTION, READ, THE_CLUSTER, TOPIC
 from quorate.kafka.broker.counters import EXPECTED, FETCH_CONSUMER, FETCH_FOLLOWER
 from quorate.kafka.broker.deadlines import Deadlines
@@ -23,8 +25,6 @@ from quorate.kafka.protocol import Api, ErrorCode, KafkaError
 from quorate.kafka.protocol.claims import check_offset
 from quorate.kafka.protocol.fetch import Fetched, FetchPartition, FetchRequest, FetchResponse, read_fetch, write_fetched
 from quorate.kafka.replication.contract import Diverging
-from quorate.runtime.environment import MILLISECOND, Environment
-from quorate.storage.disk import Piece
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig

@@ -9,6 +9,7 @@ from itertools import islice
 from logging import getLogger
 from typing import TYPE_CHECKING, Final
 
+from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.kafka.broker.replica import PartitionReplica
 from quorate.kafka.broker.replicas import Replicas
 from quorate.kafka.client.connection import ServerConnection
@@ -23,7 +24,6 @@ from quorate.kafka.protocol.fetch import (
     write_fetch,
 )
 from quorate.kafka.replication.contract import Action, Diverging, FetchPosition
-from quorate.runtime.environment import MILLISECOND, Environment, Timer
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig

@@ -3,10 +3,10 @@
 from collections.abc import Callable
 from typing import Final
 
+from quorate.common.environment import MILLISECOND
 from quorate.kafka.broker.request import Handler, Request
 from quorate.kafka.controller.metadata import Controllers
 from quorate.kafka.protocol import Api, KafkaError, Message
-from quorate.runtime.environment import MILLISECOND
 
 _SAFE_DOWNGRADE: Final = 2
 _TIMEOUT: Final = 30_000 * MILLISECOND

@@ -6,6 +6,7 @@ from functools import partial
 from struct import Struct
 from typing import Final, Protocol
 
+from quorate.common.environment import MILLISECOND
 from quorate.kafka.access.acls import TOPIC, TRANSACTIONAL_ID, WRITE
 from quorate.kafka.broker.metadata import INTERNAL, endpoint
 from quorate.kafka.broker.quotas import PRODUCER, Quotas
@@ -23,7 +24,6 @@ from quorate.kafka.protocol.produce import (
     read_produce,
     write_produced,
 )
-from quorate.runtime.environment import MILLISECOND
 
 SLICE: Final = 10 * MILLISECOND
 """For so long one request appends before the loop has a turn. Validation stops within a batch."""

@@ -7,9 +7,9 @@ metrics: over the last ``quota.window.num`` windows, of which the present one is
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.broker.request import Request
 from quorate.kafka.controller.image import Delta, Image
-from quorate.runtime.environment import MILLISECOND, Environment
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig

@@ -9,6 +9,7 @@ from functools import partial
 from logging import getLogger
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
+from quorate.common.environment import MILLISECOND
 from quorate.kafka.broker.counters import EXPECTED
 from quorate.kafka.log import Appended, ClientBatch, PartitionLog
 from quorate.kafka.protocol import ErrorCode, KafkaError
@@ -16,7 +17,6 @@ from quorate.kafka.protocol.varints import Data
 from quorate.kafka.replication import Partition
 from quorate.kafka.replication.contract import HighWatermark, Poll, ProposeIsr
 from quorate.kafka.replication.state import PartitionState
-from quorate.runtime.environment import MILLISECOND
 
 if TYPE_CHECKING:
     from quorate.kafka.broker.replicas import Replicas

@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from logging import getLogger
 
+from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.kafka.broker.counters import TrafficByTopic
 from quorate.kafka.broker.deadlines import Deadlines
 from quorate.kafka.broker.directories import Directories
@@ -16,7 +17,6 @@ from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.replication import Partition
 from quorate.kafka.replication.contract import ProposeIsr
 from quorate.kafka.replication.state import DAMAGED, PartitionState
-from quorate.runtime.environment import MILLISECOND, Environment, Timer
 
 log = getLogger(__name__)
 

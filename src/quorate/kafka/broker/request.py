@@ -9,8 +9,8 @@ from collections.abc import Callable, Sequence
 from logging import getLogger
 from typing import TYPE_CHECKING, Protocol
 
+from quorate.common.disk import File
 from quorate.kafka.protocol import ErrorCode, Message, RequestHeader, encode_response
-from quorate.storage.disk import File
 
 if TYPE_CHECKING:
     from quorate.kafka.broker.connection import ClientConnection

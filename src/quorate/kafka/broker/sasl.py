@@ -11,13 +11,13 @@ from collections.abc import Generator, Iterable
 from logging import getLogger
 from typing import TYPE_CHECKING, Final
 
+from quorate.common.environment import Environment
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.access.tokens import TokenError, Tokens
 from quorate.kafka.broker.request import Handler, Request
 from quorate.kafka.config.security import BEARER
 from quorate.kafka.controller.image import Image
 from quorate.kafka.protocol import Api, ErrorCode
-from quorate.runtime.environment import Environment
 
 if TYPE_CHECKING:
     from quorate.kafka.broker.connection import ClientConnection

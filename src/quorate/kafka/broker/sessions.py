@@ -8,11 +8,11 @@ much as there is to tell, however many idle partitions there are.
 
 from typing import TYPE_CHECKING
 
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.controller.topics import NAME_MAX
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.fetch import FetchPartition, FetchRequest
 from quorate.kafka.protocol.fetch.request import PARTITIONS_MAX
-from quorate.runtime.environment import MILLISECOND, Environment
 
 if TYPE_CHECKING:
     from quorate.kafka.broker.connection import ClientConnection

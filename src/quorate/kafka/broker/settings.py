@@ -1,11 +1,11 @@
 """What the configs say of each topic: its own settings, else those of this broker, of all brokers, of the configuration file, else Kafka's defaults."""
 
+from quorate.common.environment import MILLISECOND
 from quorate.kafka.config import definitions
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.controller.image import BROKER, TOPIC, Delta, Image
 from quorate.kafka.log import LogSettings
 from quorate.kafka.replication.contract import ReplicationSettings
-from quorate.runtime.environment import MILLISECOND
 
 
 class TopicSettings:

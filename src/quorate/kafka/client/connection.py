@@ -8,10 +8,10 @@ from collections.abc import Callable
 from logging import getLogger
 from typing import Final
 
+from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.protocol import Api, Message, decode_response, encode_request
 from quorate.kafka.protocol.frames import Frames
-from quorate.runtime.environment import MILLISECOND, Connection, Environment, Timer
 
 log = getLogger(__name__)
 

@@ -10,10 +10,10 @@ from hashlib import new, pbkdf2_hmac
 from logging import getLogger
 from typing import Final, NamedTuple
 
+from quorate.common.environment import MILLISECOND, Connection, Environment, Handler, Timer
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.protocol import Api, Message, decode_response, encode_request
 from quorate.kafka.protocol.frames import Frames
-from quorate.runtime.environment import MILLISECOND, Connection, Environment, Handler, Timer
 
 log = getLogger(__name__)
 

@@ -7,13 +7,13 @@ import re
 from collections.abc import Iterator, Mapping
 from difflib import get_close_matches
 
-from quorate import properties
+from quorate.common import properties
+from quorate.common.properties import Property
 from quorate.errors import ConfigError
 from quorate.kafka.config import definitions, security
 from quorate.kafka.config.served import IGNORED_PREFIXES, REFUSED, SERVED
 from quorate.kafka.config.server import OWN_NUMBERS, PLAINTEXT, Listener, ServerConfig
 from quorate.kafka.protocol import KafkaError
-from quorate.properties import Property
 
 ROLES = ("broker", "controller")
 PROTOCOLS = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")

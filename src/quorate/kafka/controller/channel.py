@@ -7,12 +7,12 @@ from collections.abc import Callable, Mapping
 from logging import getLogger
 from typing import TYPE_CHECKING
 
+from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.kafka.client.connection import ServerConnection
 from quorate.kafka.controller.metadata import Answered
 from quorate.kafka.controller.versions import VERSIONS
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.messages import complete_request, complete_response
-from quorate.runtime.environment import MILLISECOND, Environment, Timer
 
 if TYPE_CHECKING:
     from quorate.kafka.controller.service import ControllerService

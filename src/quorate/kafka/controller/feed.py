@@ -8,12 +8,12 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from struct import Struct
 
+from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.broker.request import Handler, Request
 from quorate.kafka.controller.image import Image
 from quorate.kafka.controller.snapshot import snapshot
 from quorate.kafka.protocol import Api, ErrorCode, Message, decode_request
-from quorate.runtime.environment import MILLISECOND, Environment, Timer
 
 TOPIC = "__cluster_metadata"
 TOPIC_ID = bytes(15) + b"\x01"

@@ -6,6 +6,7 @@ from functools import partial
 from logging import getLogger
 from typing import TYPE_CHECKING
 
+from quorate.common.environment import Connection, Environment, Handler, Listener
 from quorate.kafka.access.acls import CLUSTER, CLUSTER_ACTION, THE_CLUSTER
 from quorate.kafka.access.authorizer import Authorizer
 from quorate.kafka.broker.connection import ClientConnection
@@ -14,7 +15,6 @@ from quorate.kafka.broker.dispatch import Dispatcher
 from quorate.kafka.broker.sasl import Sasl
 from quorate.kafka.controller.bootstrap import SUPPORTED
 from quorate.kafka.controller.image import Image
-from quorate.runtime.environment import Connection, Environment, Handler, Listener
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig

@@ -6,10 +6,10 @@ If the cluster has a controller of the same number that does not run, this one t
 from collections.abc import Callable
 from logging import getLogger
 
+from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.kafka.controller.feed import TOPIC
 from quorate.kafka.controller.metadata import Controllers
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.runtime.environment import MILLISECOND, Environment, Timer
 
 log = getLogger(__name__)
 

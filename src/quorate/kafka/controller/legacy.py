@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Iterator
 from logging import getLogger
 
+from quorate.common.disk import Disk
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.kafka.controller.bootstrap import SUPPORTED
 from quorate.kafka.controller.image import Delta, Image
@@ -15,7 +16,6 @@ from quorate.kafka.controller.replay import Record, is_known, replay
 from quorate.kafka.protocol import KafkaError, unpack
 from quorate.kafka.protocol.batches import Batch, batches, check_crc, records
 from quorate.kafka.protocol.messages import unpack_metadata
-from quorate.storage.disk import Disk
 
 log = getLogger(__name__)
 

@@ -7,13 +7,13 @@ others have taken over what it led.
 from collections.abc import Callable, Sequence
 from logging import getLogger
 
+from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.kafka.controller.bootstrap import SUPPORTED
 from quorate.kafka.controller.image import Delta, Endpoint, Image
 from quorate.kafka.controller.metadata import Metadata
 from quorate.kafka.controller.replay import PROTOCOLS
 from quorate.kafka.log.names import METADATA_OFFSET
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.runtime.environment import MILLISECOND, Environment, Timer
 
 log = getLogger(__name__)
 

@@ -6,6 +6,8 @@ The first controller listener serves the other members and Kafka's requests alik
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from quorate.common.disk import Disk
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.consensus.paxos.group import Limits
 from quorate.consensus.paxos.host import Host, HostSettings
 from quorate.consensus.paxos.members import PEER, PaxosMember
@@ -23,8 +25,6 @@ from quorate.kafka.controller.quorum import GROUP, Quorum, addresses
 from quorate.kafka.controller.service import ControllerService
 from quorate.kafka.controller.sessions import SILENCE
 from quorate.kafka.protocol import Message
-from quorate.runtime.environment import MILLISECOND, Environment
-from quorate.storage.disk import Disk
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig

@@ -3,6 +3,7 @@
 from logging import getLogger
 from typing import TYPE_CHECKING
 
+from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.kafka.client.connection import ServerConnection
 from quorate.kafka.controller.channel import Channel
@@ -13,7 +14,6 @@ from quorate.kafka.controller.replay import replay
 from quorate.kafka.controller.snapshot import Restorer
 from quorate.kafka.controller.versions import VERSIONS
 from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.runtime.environment import MILLISECOND, Environment, Timer
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig

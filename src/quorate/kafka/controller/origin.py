@@ -6,13 +6,13 @@ had committed, for that was on a majority too.
 
 from collections.abc import Callable, Mapping
 
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.client.connection import ServerConnection
 from quorate.kafka.controller.feed import LEGACY, TOPIC
 from quorate.kafka.controller.legacy import Legacy
 from quorate.kafka.controller.snapshot import snapshot
 from quorate.kafka.controller.versions import VERSIONS
 from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.runtime.environment import MILLISECOND, Environment
 
 _SILENCE = 2_000 * MILLISECOND
 _PAUSE = 50 * MILLISECOND

@@ -2,6 +2,7 @@
 
 from typing import TYPE_CHECKING
 
+from quorate.common.environment import Environment
 from quorate.kafka.admin.describing import DescribingApis
 from quorate.kafka.broker.connection import ClientConnection
 from quorate.kafka.broker.connections import Connections
@@ -13,7 +14,6 @@ from quorate.kafka.controller.machine import HANDLERS
 from quorate.kafka.controller.numbers import node_of
 from quorate.kafka.controller.service import ControllerService
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.runtime.environment import Environment
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig

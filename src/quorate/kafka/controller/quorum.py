@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+from quorate.common.environment import MILLISECOND
 from quorate.consensus.paxos.host import Host
 from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.errors import LocalProtocolError, QuorateError, UsageError
@@ -11,7 +12,6 @@ from quorate.kafka.controller.metadata import Answered
 from quorate.kafka.controller.numbers import node_of, sid_of
 from quorate.kafka.log.identity import id_from, id_text
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.runtime.environment import MILLISECOND
 
 GROUP = 1
 DIRECTORY = "directory"

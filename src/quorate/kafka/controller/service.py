@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from typing import Any
 
+from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.consensus.replicated import LogReplica
 from quorate.consensus.replicated import Restorer as AnyRestorer
 from quorate.errors import CorruptionError, RemoteProtocolError
@@ -26,7 +27,6 @@ from quorate.kafka.controller.replay import Record, replay
 from quorate.kafka.controller.sessions import NEVER, Sessions
 from quorate.kafka.controller.snapshot import Restorer, restore, snapshot
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.runtime.environment import MILLISECOND, Environment, Timer
 
 log = logging.getLogger(__name__)
 

@@ -9,8 +9,8 @@ go for ever. So after each broker that was fenced and lived, the others get twic
 
 from collections.abc import Callable
 
+from quorate.common.environment import MILLISECOND
 from quorate.kafka.controller.image import Image
-from quorate.runtime.environment import MILLISECOND
 
 GRACE = 200 * MILLISECOND
 """A broker that lives dials again, and sends a heartbeat, within some milliseconds."""

@@ -7,13 +7,13 @@ the leader adds the partition for it.
 
 from collections.abc import Callable
 
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka import replication
 from quorate.kafka.broker.replica import PartitionReplica
 from quorate.kafka.controller.image import Image
 from quorate.kafka.coordination.finding import partition_of
 from quorate.kafka.coordination.peers import Peers, Turns
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.runtime.environment import MILLISECOND, Environment
 
 VERSION = 5
 """Of AddPartitionsToTxn."""

@@ -7,13 +7,13 @@ on with other work every few hundred records.
 from collections.abc import Callable, Iterator
 from logging import getLogger
 
+from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.errors import RemoteProtocolError, StorageError
 from quorate.kafka.broker.replica import PartitionReplica
 from quorate.kafka.coordination.writing import Commitment
 from quorate.kafka.log import Slice
 from quorate.kafka.protocol import KafkaError
 from quorate.kafka.protocol.batches import Batch, Record, batches, check_crc, records
-from quorate.runtime.environment import MILLISECOND, Environment, Timer
 
 log = getLogger(__name__)
 

@@ -3,10 +3,10 @@
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Generic, TypeVar
 
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.client.connection import ServerConnection
 from quorate.kafka.controller.image import Image
 from quorate.kafka.protocol import Api, Message
-from quorate.runtime.environment import MILLISECOND, Environment
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig

@@ -9,11 +9,11 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.broker.replica import PartitionReplica, Unreplicated
 from quorate.kafka.log import Appended
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import Record, build
-from quorate.runtime.environment import MILLISECOND, Environment
 
 Records = list[tuple[bytes, bytes | None]]
 Committed = Callable[[int], None]

@@ -1,5 +1,6 @@
 """The group coordinator of one broker: which partitions of ``__consumer_offsets`` it leads, and so which groups are its own."""
 
+from quorate.common.environment import Environment
 from quorate.kafka.broker.replica import PartitionReplica
 from quorate.kafka.broker.replicas import Replicas
 from quorate.kafka.broker.request import Handler
@@ -18,7 +19,6 @@ from quorate.kafka.groups.offsets import CommittedOffset
 from quorate.kafka.groups.settings import GroupSettings
 from quorate.kafka.groups.shard import Shard
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
-from quorate.runtime.environment import Environment
 
 OFFSETS_TOPIC = "__consumer_offsets"
 

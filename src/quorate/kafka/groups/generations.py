@@ -11,13 +11,13 @@ Members join; the coordinator chooses a protocol that all of them support, and a
 
 from random import Random
 
+from quorate.common.environment import MILLISECOND
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.groups.events import Answer, Event, Store
 from quorate.kafka.groups.members import NEVER, ClassicMember, Members
 from quorate.kafka.groups.settings import GroupSettings
 from quorate.kafka.groups.subscription import CONSUMER, subscribed_topics
 from quorate.kafka.protocol import ErrorCode, Message
-from quorate.runtime.environment import MILLISECOND
 
 EMPTY = "Empty"
 PREPARING = "PreparingRebalance"

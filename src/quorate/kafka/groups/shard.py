@@ -7,6 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from logging import DEBUG, INFO, getLogger
 
+from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.broker.replica import PartitionReplica
 from quorate.kafka.broker.request import Request
@@ -26,7 +27,6 @@ from quorate.kafka.groups.settings import GroupSettings
 from quorate.kafka.groups.subscription import CONSUMER
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message, unpack
 from quorate.kafka.protocol.batches import TRANSACTIONAL, Batch, Record
-from quorate.runtime.environment import MILLISECOND, Environment, Timer
 
 log = getLogger(__name__)
 

@@ -1,4 +1,4 @@
-"""A broker's logs: files in Apache Kafka's own formats, on ``storage.disk``.
+"""A broker's logs: files in Apache Kafka's own formats, on ``common.disk``.
 
 ============================  ==================================================================================
 module                        what it does

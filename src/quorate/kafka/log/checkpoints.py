@@ -6,10 +6,10 @@ Each begins with its version, 0, and the number of entries; then comes one entry
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
+from quorate.common.disk import Operation, Remove, Rename, Sync, Write
 from quorate.errors import StorageError
 from quorate.kafka.log.names import TEMPORARY
 from quorate.kafka.log.volume import Steps, Volume
-from quorate.storage.disk import Operation, Remove, Rename, Sync, Write
 
 
 class SmallFile:

@@ -10,6 +10,7 @@ from itertools import pairwise
 from logging import getLogger
 from typing import Any, Final
 
+from quorate.common.environment import MILLISECOND
 from quorate.errors import StorageError
 from quorate.kafka.log.aborted import unpack_aborted
 from quorate.kafka.log.copying import Copy
@@ -23,7 +24,6 @@ from quorate.kafka.log.sieve import Keys, Sieve, Transactions
 from quorate.kafka.log.volume import Step, Steps
 from quorate.kafka.protocol import KafkaError
 from quorate.kafka.protocol.batches import Batch
-from quorate.runtime.environment import MILLISECOND
 
 log = getLogger(__name__)
 

@@ -3,6 +3,7 @@
 from collections.abc import Generator
 from typing import Any, Final
 
+from quorate.common.disk import Allocate, Operation, Remove, Rename, Write
 from quorate.kafka.log.aborted import pack_aborted
 from quorate.kafka.log.cutting import remove
 from quorate.kafka.log.names import ABORTED, CLEANED, INDEX, LOG, SWAP, TIME_INDEX, damaged_path, path_of
@@ -12,7 +13,6 @@ from quorate.kafka.log.scanning import index_batch
 from quorate.kafka.log.segment import Segment
 from quorate.kafka.log.volume import Step, Steps
 from quorate.kafka.protocol.batches import read_batch
-from quorate.storage.disk import Allocate, Operation, Remove, Rename, Write
 
 _WRITE: Final = 1 << 18
 """Bytes that are written at once."""

@@ -5,6 +5,7 @@ from functools import partial
 from logging import getLogger
 from typing import Any, NamedTuple
 
+from quorate.common.disk import Allocate, Operation, Remove, Rename, Truncate
 from quorate.errors import StorageError
 from quorate.kafka.log.aborted import ENTRY_SIZE, count_before
 from quorate.kafka.log.damage import Damage, DamageError, SetAside
@@ -17,7 +18,6 @@ from quorate.kafka.log.scanning import reopen, restore_producers
 from quorate.kafka.log.segment import INDEX_ENTRY, TIME_ENTRY, Segment
 from quorate.kafka.log.volume import Step, Steps, Volume
 from quorate.kafka.protocol import KafkaError
-from quorate.storage.disk import Allocate, Operation, Remove, Rename, Truncate
 
 logger = getLogger(__name__)
 

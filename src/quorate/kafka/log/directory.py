@@ -4,6 +4,8 @@ from collections.abc import Callable, Collection, Generator
 from logging import getLogger
 from typing import Any, Final
 
+from quorate.common.disk import LogDisk, Operation, Remove, Rename, Sync
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.errors import StorageError
 from quorate.kafka.log.checkpoints import SmallFile, first, pack_offsets, replace, unpack_offsets
 from quorate.kafka.log.cleaner import clean_dirtiest
@@ -42,8 +44,6 @@ from quorate.kafka.log.scrubber import Scrubber
 from quorate.kafka.log.segment import Segment
 from quorate.kafka.log.settings import FOREVER, LogSettings
 from quorate.kafka.log.volume import Run, Step, Steps, Volume
-from quorate.runtime.environment import MILLISECOND, Environment
-from quorate.storage.disk import LogDisk, Operation, Remove, Rename, Sync
 
 log = getLogger(__name__)
 

@@ -12,6 +12,7 @@ from functools import partial
 from logging import getLogger
 from typing import Any
 
+from quorate.common.disk import Allocate, MakeFolder, Operation, Piece, Remove, Sync, Write
 from quorate.errors import StorageError
 from quorate.kafka.log.checkpoints import SmallFile, first, pack_epochs, replace
 from quorate.kafka.log.damage import Damage, SetAside
@@ -22,7 +23,6 @@ from quorate.kafka.log.producers import ProducerStates
 from quorate.kafka.log.segment import FULL, INDEX_ENTRY, MOST_OFFSETS, UNKNOWN, UNSAVED, Segment
 from quorate.kafka.log.settings import FOREVER, LogSettings
 from quorate.kafka.log.volume import Result, Run, Step, Steps, Volume
-from quorate.storage.disk import Allocate, MakeFolder, Operation, Piece, Remove, Sync, Write
 
 logger = getLogger(__name__)
 

@@ -5,9 +5,9 @@ from base64 import urlsafe_b64decode, urlsafe_b64encode
 from datetime import UTC, datetime
 from typing import Final
 
+from quorate.common.disk import Disk
 from quorate.errors import UsageError
 from quorate.kafka.log.names import CLEAN_SHUTDOWN
-from quorate.storage.disk import Disk
 
 PROPERTIES: Final = "meta.properties"
 

@@ -16,6 +16,7 @@ from itertools import pairwise
 from logging import INFO, WARNING, getLogger
 from typing import Any, Final, NamedTuple
 
+from quorate.common.disk import Allocate, Operation, Remove, Rename
 from quorate.kafka.log.aborted import ENTRY_SIZE as ABORTED_ENTRY_SIZE
 from quorate.kafka.log.checkpoints import unpack_epochs
 from quorate.kafka.log.damage import Damage, DamageError
@@ -49,7 +50,6 @@ from quorate.kafka.log.scanning import Scan, file_size, first_time, reopen, rest
 from quorate.kafka.log.segment import INDEX_ENTRY, TIME_ENTRY, Segment
 from quorate.kafka.log.settings import LogSettings
 from quorate.kafka.log.volume import Step, Steps, Volume
-from quorate.storage.disk import Allocate, Operation, Remove, Rename
 
 log = getLogger(__name__)
 

@@ -10,6 +10,7 @@ from collections.abc import Callable, Generator
 from logging import getLogger
 from typing import Any, Final
 
+from quorate.common.disk import File, ReadDone, Remove
 from quorate.errors import StorageError
 from quorate.kafka.log.aborted import ENTRY_SIZE
 from quorate.kafka.log.damage import Damage, DamageError
@@ -20,7 +21,6 @@ from quorate.kafka.log.segment import INDEX_ENTRY, Segment, unpack_index
 from quorate.kafka.log.volume import Result, Step, Steps
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.checksum import crc32c
-from quorate.storage.disk import File, ReadDone, Remove
 
 logger = getLogger(__name__)
 

@@ -9,6 +9,7 @@ from collections.abc import Generator
 from logging import getLogger
 from typing import Any, Final
 
+from quorate.common.disk import Operation, Remove, Rename, Truncate, Write
 from quorate.kafka.log.aborted import pack_aborted
 from quorate.kafka.log.damage import Damage, DamageError
 from quorate.kafka.log.epochs import LeaderEpochs
@@ -18,7 +19,6 @@ from quorate.kafka.log.scanning import CHUNK, Scan, index_batch, read_snapshot, 
 from quorate.kafka.log.segment import Segment
 from quorate.kafka.log.volume import Step, Steps, Volume
 from quorate.kafka.protocol.batches import HEADER_SIZE, LENGTH_END, PLACE, Batch
-from quorate.storage.disk import Operation, Remove, Rename, Truncate, Write
 
 log = getLogger(__name__)
 

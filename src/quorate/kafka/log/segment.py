@@ -15,10 +15,10 @@ from bisect import bisect_left, bisect_right
 from struct import Struct
 from typing import Final
 
+from quorate.common.disk import Allocate, Operation, Write
 from quorate.kafka.log.aborted import ENTRY_SIZE as ABORTED_ENTRY_SIZE
 from quorate.kafka.log.names import ABORTED, INDEX, LOG, TIME_INDEX, path_of
 from quorate.kafka.protocol.checksum import crc32c
-from quorate.storage.disk import Allocate, Operation, Write
 
 RECENT: Final = 512
 """Batches known each by itself, at most. When there are more, half of them go."""

@@ -9,11 +9,11 @@ from collections.abc import Callable, Generator, Iterable
 from functools import partial
 from typing import Any, Final, TypeVar
 
+from quorate.common.disk import LogDisk, Operation
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.errors import StorageError
 from quorate.kafka.log.schedule import DEFAULT_SCHEDULE
 from quorate.kafka.protocol import ErrorCode, KafkaError
-from quorate.runtime.environment import MILLISECOND, Environment
-from quorate.storage.disk import LogDisk, Operation
 
 Step = Callable[[Callable[[Any], None]], None]
 """Does something, and calls the function it is given with the result, at once or later."""

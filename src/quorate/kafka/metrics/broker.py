@@ -4,11 +4,11 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.broker.counters import FETCH_CONSUMER, FETCH_FOLLOWER, RequestTimes, Traffic
 from quorate.kafka.groups.generations import COMPLETING, DEAD, EMPTY, PREPARING, STABLE
 from quorate.kafka.metrics.family import Family, Number, counter, gauge, labels
 from quorate.kafka.protocol import Api
-from quorate.runtime.environment import MILLISECOND, Environment
 
 if TYPE_CHECKING:
     from quorate.kafka.broker.connections import Connections

@@ -8,14 +8,14 @@ from itertools import islice
 from logging import getLogger
 from typing import TYPE_CHECKING, Final
 
+from quorate.common import internal_errors
 from quorate.kafka.metrics import broker, controller
 from quorate.kafka.metrics.family import CONTENT_TYPE, Family, counter, gauge, lines
-from quorate.runtime import internalerrors
-from quorate.runtime.http import Pending, Request, Response, error_response, method_not_allowed, not_found
+from quorate.net.http.message import Pending, Request, Response, error_response, method_not_allowed, not_found
 
 if TYPE_CHECKING:
     from quorate.kafka.node import KafkaNode
-    from quorate.runtime.process import ProcessUsage
+    from quorate.runtime.process.usage import ProcessUsage
 
 log = getLogger(__name__)
 
@@ -75,7 +75,7 @@ class Endpoint:
         if node.broker is not None:
             yield from broker.families(node.broker, self._idle)
         yield from controller.families(node, self._elections)
-        yield counter(f"{internalerrors.METRIC}_total", internalerrors.DESCRIPTION, internalerrors.total())
+        yield counter(f"{internal_errors.METRIC}_total", internal_errors.DESCRIPTION, internal_errors.total())
         process = self._usage()
         yield counter("process_cpu_seconds_total", "CPU time of this process", process.cpu_seconds)
         yield gauge("process_resident_memory_bytes", "Memory that it has in RAM", process.resident_bytes)

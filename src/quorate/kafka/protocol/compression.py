@@ -5,7 +5,7 @@ Snappy comes in two forms: snappy-java's stream (a head, then blocks, each a len
 
 from typing import Final
 
-from quorate.binary import INT
+from quorate.common.jute import INT
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
 from quorate.kafka.protocol.varints import Data
 

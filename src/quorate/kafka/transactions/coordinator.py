@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+from quorate.common.environment import Environment
 from quorate.kafka.broker.replica import PartitionReplica
 from quorate.kafka.broker.replicas import Replicas
 from quorate.kafka.broker.request import Handler, Request
@@ -18,7 +19,6 @@ from quorate.kafka.transactions.producerids import ProducerIds
 from quorate.kafka.transactions.settings import TransactionSettings
 from quorate.kafka.transactions.shard import Transaction, TransactionShard
 from quorate.kafka.transactions.states import NAMES, NONE, ONGOING, Partition, State
-from quorate.runtime.environment import Environment
 
 _FROM_BROKERS = 4
 """From this version of AddPartitionsToTxn on, partitions' leaders ask, for several transactions."""

@@ -3,11 +3,11 @@
 from collections.abc import Callable
 from logging import getLogger
 
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.controller.image import Image
 from quorate.kafka.coordination.peers import Peers, Turns
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.transactions.states import Partition
-from quorate.runtime.environment import MILLISECOND, Environment
 
 log = getLogger(__name__)
 

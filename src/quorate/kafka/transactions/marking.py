@@ -7,6 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from struct import Struct
 
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.broker.replica import PartitionReplica
 from quorate.kafka.broker.replicas import Replicas
 from quorate.kafka.broker.request import Handler, Request
@@ -14,7 +15,6 @@ from quorate.kafka.groups.coordinator import OFFSETS_TOPIC, GroupCoordinator
 from quorate.kafka.log import Appended
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
-from quorate.runtime.environment import MILLISECOND, Environment
 
 _KEY = Struct(">hh")
 _VALUE = Struct(">hi")

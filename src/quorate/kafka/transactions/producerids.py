@@ -7,9 +7,9 @@ COORDINATOR_LOAD_IN_PROGRESS until the first block is there; ours answers when i
 from collections import deque
 from collections.abc import Callable
 
+from quorate.common.environment import MILLISECOND
 from quorate.kafka.controller.metadata import Controllers
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.runtime.environment import MILLISECOND
 
 RESERVE = 100
 """With fewer ids left than these, the next block is asked for."""

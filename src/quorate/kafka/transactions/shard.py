@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from logging import DEBUG, INFO, getLogger
 
+from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.kafka.broker.replica import PartitionReplica
 from quorate.kafka.coordination.loading import Loader
 from quorate.kafka.coordination.writing import Answered, Writer
@@ -12,7 +13,6 @@ from quorate.kafka.transactions import rules
 from quorate.kafka.transactions.markers import Ending, Markers
 from quorate.kafka.transactions.settings import TransactionSettings
 from quorate.kafka.transactions.states import ONGOING, PREPARE_COMMIT, State, transaction_key, unpack_state
-from quorate.runtime.environment import MILLISECOND, Environment, Timer
 
 log = getLogger(__name__)
 

@@ -47,8 +47,8 @@ from quorate.kv.client.settling import Reading, Settler
 from quorate.kv.client.transaction import Transaction
 from quorate.kv.commands import Condition, Write, commit_body
 from quorate.kv.results import Result
-from quorate.runtime import forks
-from quorate.runtime.private import read_keys
+from quorate.runtime.disk.secret_files import read_keys
+from quorate.runtime.process import fork
 
 log = logging.getLogger(__name__)
 Value = TypeVar("Value")
@@ -117,7 +117,7 @@ class Client:
             read_keys(os.fspath(key))
         self._router = Router(parse_addresses(addresses), tls, os.fspath(key))
         self._begin()
-        forks.tell_children(self)
+        fork.tell_children(self)
 
     def _begin(self) -> None:
         self.metrics = Metrics()
@@ -127,7 +127,7 @@ class Client:
 
     def forked(self) -> None:
         """In the child of a fork: sessions, leases and connections are the parent's, and this client opens its own."""
-        forks.leave_to_parent((self._keeper, self._sessions))
+        fork.leave_to_parent((self._keeper, self._sessions))
         self._router.forked()
         self._begin()
 

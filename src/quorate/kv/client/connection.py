@@ -13,7 +13,7 @@ from typing import cast
 
 from quorate.errors import RemoteProtocolError
 from quorate.kv import wire
-from quorate.runtime import forks
+from quorate.runtime.process import fork
 
 Events = Callable[[int, bytes], None]
 """Called with the status and body of each answer to a watch; with (LOST, b"") when the connection is gone."""
@@ -209,4 +209,4 @@ class Channel(asyncio.Protocol):
         transport, self._transport = self._transport, None
         self.open = False
         if transport is not None:
-            forks.leave_to_parent(transport, transport.get_extra_info("socket").fileno())
+            fork.leave_to_parent(transport, transport.get_extra_info("socket").fileno())

@@ -15,12 +15,13 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from functools import partial
 
+from quorate.common.address import is_loopback
 from quorate.errors import UsageError
 from quorate.kv import coordinators, wire
 from quorate.kv.client.connection import GREETING, Channel, ConnectionLost
 from quorate.kv.client.errors import Compacted, DeadlineExceeded, Refused
-from quorate.runtime import forks, resolver
-from quorate.runtime.addresses import is_loopback
+from quorate.runtime.net import resolver
+from quorate.runtime.process import fork
 
 CONNECT_SECONDS = 2.0
 CONNECT_AGAIN_SECONDS = 0.25
@@ -90,7 +91,7 @@ class Router:
         """For the child of a fork: forget the parent's connections, and keep what is known of the cluster."""
         for channel in self._channels.values():
             channel.leave_to_parent()
-        forks.leave_to_parent(self._connecting)
+        fork.leave_to_parent(self._connecting)
         self._channels, self._connecting = {}, {}
 
     # ---- connections

@@ -4,6 +4,7 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
+from quorate.common.environment import Environment
 from quorate.consul.answers import NO_LEADER, Refusal
 from quorate.consul.blocking import HOLD, PAUSE, Answer, BlockingRead
 from quorate.errors import RemoteProtocolError
@@ -16,8 +17,7 @@ from quorate.kv.intents import Intent
 from quorate.kv.results import Result, unpack_result
 from quorate.kv.service import KvService
 from quorate.kv.watches import Watch
-from quorate.runtime.environment import Environment
-from quorate.runtime.http import Request
+from quorate.net.http.message import Request
 
 log = logging.getLogger(__name__)
 

@@ -16,7 +16,7 @@ from quorate.kv.consul.shapes import PUT_OPTIONS, items_answer, known_lease_of, 
 from quorate.kv.items import StoredItem
 from quorate.kv.results import Result
 from quorate.kv.service import KvService
-from quorate.runtime.http import Pending, Request, Response
+from quorate.net.http.message import Pending, Request, Response
 
 _RAW = (("X-Content-Type-Options", "nosniff"), ("Content-Security-Policy", "sandbox"))
 """A browser must not run a value as a page."""

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
+from quorate.common.environment import Environment
 from quorate.consul.access import Rights, denied
 from quorate.consul.answers import Refusal, answer, later
 from quorate.consul.blocking import Answer, BlockingRead
@@ -27,8 +28,7 @@ from quorate.kv.consul.shapes import (
 )
 from quorate.kv.machine import Lease
 from quorate.kv.service import KvService
-from quorate.runtime.environment import Environment
-from quorate.runtime.http import Pending, Request, Response
+from quorate.net.http.message import Pending, Request, Response
 
 LIFE = 2
 """A session without renewals ends after so many TTLs."""

@@ -7,10 +7,10 @@ They are the table ``[kv.consul]`` of a node's file:
     txn_max_req_len = 524288      # bytes of the body of a transaction; never less than kv_max_value_size
 """
 
+from quorate.common.toml import Table
 from quorate.consul.parameters import duration
 from quorate.errors import ConfigError
 from quorate.kv import commands
-from quorate.toml import Table
 
 TTL_MIN_DEFAULT = 10 * 10**9
 TTL_MAX = 24 * 3600 * 10**9

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
+from quorate.common.environment import Environment
 from quorate.consul.answers import NO_LEADER, Refusal
 from quorate.errors import RemoteProtocolError
 from quorate.kv import commands, resolving, wire
@@ -12,7 +13,6 @@ from quorate.kv.intents import Intent
 from quorate.kv.resolving import Look, Pause, Settle, Submit, Work
 from quorate.kv.results import Locker, Result, unpack_result
 from quorate.kv.service import KvService
-from quorate.runtime.environment import Environment
 
 WAIT_SECONDS = 2.0
 """For transactions that hold the keys of a write."""

@@ -11,7 +11,7 @@ from quorate.consul.answers import JSON, Refusal, headers
 from quorate.kv import commands
 from quorate.kv.items import StoredItem
 from quorate.kv.machine import CHOSEN_ELSEWHERE, Lease
-from quorate.runtime.http import Response
+from quorate.net.http.message import Response
 
 BEHAVIOURS = {"release": commands.RELEASE_LOCKS, "delete": commands.DELETE_LOCKED}
 PUT_OPTIONS = commands.KEEP_LEASE | commands.KEEP_EQUAL

@@ -5,7 +5,7 @@ from quorate.consul.answers import DATACENTER, answer
 from quorate.consul.parameters import go_duration
 from quorate.kv.consul.backend import Backend
 from quorate.kv.consul.settings import ConsulSettings
-from quorate.runtime.http import Request, Response
+from quorate.net.http.message import Request, Response
 
 
 class StatusFamily:

@@ -22,7 +22,7 @@ from quorate.kv.consul.shapes import ID_SIZE, NO_ID, PUT_OPTIONS, item_shape, le
 from quorate.kv.items import StoredItem
 from quorate.kv.machine import Machine
 from quorate.kv.results import Conflicting, Result
-from quorate.runtime.http import Pending, Request, Response
+from quorate.net.http.message import Pending, Request, Response
 
 OPERATIONS_MAX = 128
 """As in newer versions of Consul; 1.8 takes 64. Vault sends so many, with get-or-empty, to learn what the server can do."""

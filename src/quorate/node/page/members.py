@@ -8,11 +8,11 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
+from quorate.common.environment import MILLISECOND, Connection, Environment
+from quorate.net.http.message import Pending, Response
 from quorate.node.page.progress import epoch, lag, progress_of
 from quorate.node.services import SERVICES, Question, Service
 from quorate.node.services.table import Address
-from quorate.runtime.environment import MILLISECOND, Connection, Environment
-from quorate.runtime.http import Pending, Response
 
 FRESH: Final = 1000 * MILLISECOND
 PATIENCE_MS: Final = 2000

@@ -19,7 +19,7 @@ import h11
 
 from quorate.errors import UsageError
 from quorate.registry.client.errors import Refused, Unreachable
-from quorate.runtime import resolver
+from quorate.runtime.net import resolver
 
 log = logging.getLogger(__name__)
 

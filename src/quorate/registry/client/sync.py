@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 from quorate.registry.client import aio, locks, registration
 from quorate.registry.client.errors import RegistryError
 from quorate.registry.client.records import ServiceInstance
-from quorate.runtime.loopthread import LoopThread
+from quorate.runtime.loop_thread import LoopThread
 
 Value = TypeVar("Value")
 

@@ -16,11 +16,11 @@ from quorate.consul.answers import NO_LEADER, Refusal, answer, later
 from quorate.consul.decoding import Fields, decode
 from quorate.consul.router import Endpoint
 from quorate.consul.rules import parse
+from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.consul.backend import Backend, packed
 from quorate.registry.consul.shapes import Shape
 from quorate.registry.consul.tokens import EVERYTHING, Edit, Shapes, Tokens, digest
 from quorate.registry.registry import Done, Refused
-from quorate.runtime.http import Pending, Request, Response
 
 _HIDDEN: Final = "<hidden>"
 _NAME: Final = re.compile("[A-Za-z0-9_-]{1,128}")

@@ -4,10 +4,12 @@ import json
 from hashlib import blake2b
 from typing import Any
 
+from quorate.common.callbacks import recursive
 from quorate.consul.access import Rights, denied
 from quorate.consul.answers import JSON, Refusal, answer
 from quorate.consul.blocking import Answer
 from quorate.consul.parameters import has
+from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.consul import selectors
 from quorate.registry.consul.backend import Backend
 from quorate.registry.consul.catalog import node_without_check
@@ -31,8 +33,6 @@ from quorate.registry.consul.shapes import (
 from quorate.registry.consul.wanted import filter_of
 from quorate.registry.records import CRITICAL, OWN_NODE, PASSING, WARNING, Check, Instance, Node
 from quorate.registry.registry import UNKNOWN, Done
-from quorate.runtime.callbacks import recursive
-from quorate.runtime.http import Pending, Request, Response
 
 _TRUE, _FALSE = ("1", "t", "T", "TRUE", "true", "True"), ("0", "f", "F", "FALSE", "false", "False")
 _DURATIONS = {"Interval": "0s", "Timeout": "0s", "DeregisterCriticalServiceAfter": "0s"}

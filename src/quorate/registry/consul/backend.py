@@ -8,17 +8,17 @@ from itertools import chain
 from typing import NamedTuple
 
 from quorate import __version__
+from quorate.common.environment import Environment
 from quorate.consul.access import EVERYTHING, Rights
 from quorate.consul.answers import JSON, Refusal, headers, later
+from quorate.net.backlog import Backlog
+from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.consul.definitions import SOURCE
 from quorate.registry.consul.reads import Listing, Look
 from quorate.registry.consul.shapes import given_id, host_of, id_on_host, shown_node_id
 from quorate.registry.consul.visible import See, Visible
 from quorate.registry.records import CRITICAL, OWN_NODE, Check, Instance, Key, Node
 from quorate.registry.registry import UNAVAILABLE, Done, Registry
-from quorate.runtime.backlog import Backlog
-from quorate.runtime.environment import Environment
-from quorate.runtime.http import Pending, Request, Response
 
 CACHE_BYTES_MAX = 32 << 20
 """Of answers that are kept: a thousand clients that wait for one service get the same bytes."""

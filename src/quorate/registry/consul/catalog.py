@@ -2,8 +2,10 @@
 
 from collections.abc import Callable, Iterator
 
+from quorate.common.callbacks import recursive
 from quorate.consul.access import DENIED, Rights, denied
 from quorate.consul.answers import DATACENTER, Refusal, answer
+from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.consul import selectors, visible
 from quorate.registry.consul.backend import ITSELF, PLACE, Backend, packed
 from quorate.registry.consul.certainty import Missing
@@ -14,8 +16,6 @@ from quorate.registry.consul.wanted import filter_of, has_meta, has_tags, named,
 from quorate.registry.consul.written import Written
 from quorate.registry.records import OWN_NODE, Instance, Key, Node
 from quorate.registry.registry import UNKNOWN, Done
-from quorate.runtime.callbacks import recursive
-from quorate.runtime.http import Pending, Request, Response
 
 
 class CatalogFamily:

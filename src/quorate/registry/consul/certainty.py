@@ -10,8 +10,8 @@ from typing import Final
 
 from quorate.consul.answers import NO_LEADER, Refusal
 from quorate.consul.blocking import HOLD, PAUSE
+from quorate.net.http.message import Pending, Request, Response, error_response
 from quorate.registry.consul.backend import Backend
-from quorate.runtime.http import Pending, Request, Response, error_response
 
 log = logging.getLogger(__name__)
 

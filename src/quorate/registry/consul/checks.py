@@ -2,6 +2,7 @@
 
 from quorate.consul.answers import Refusal, answer
 from quorate.consul.decoding import Fields, decode
+from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.consul import selectors
 from quorate.registry.consul.backend import Backend, CheckPlace
 from quorate.registry.consul.catalog import node_without_check, without_check
@@ -12,7 +13,6 @@ from quorate.registry.consul.wanted import filter_of
 from quorate.registry.probes import OUTPUT_MAX
 from quorate.registry.records import CRITICAL, OWN_NODE, PASSING, TTL, WARNING, Check, Instance, Node
 from quorate.registry.registry import UNKNOWN, Done
-from quorate.runtime.http import Pending, Request, Response
 
 
 class CheckFamily:

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 
 from quorate.consul.answers import answer
 from quorate.consul.router import Endpoint
+from quorate.net.http.message import Request, Response
 from quorate.registry.consul.agent import AgentFamily
 from quorate.registry.consul.backend import Backend
 from quorate.registry.consul.catalog import CatalogFamily
@@ -14,7 +15,6 @@ from quorate.registry.consul.events import EventFamily
 from quorate.registry.consul.health import HealthFamily
 from quorate.registry.consul.queries import QueryFamily
 from quorate.registry.consul.status import StatusFamily
-from quorate.runtime.http import Request, Response
 
 
 def beside(store: Mapping[str, Endpoint], registry: Mapping[str, Endpoint]) -> dict[str, Endpoint]:

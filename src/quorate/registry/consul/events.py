@@ -6,10 +6,10 @@ from typing import Any, Final
 from uuid import UUID
 
 from quorate.consul.answers import Refusal, answer
+from quorate.net.http.message import Pending, Request
 from quorate.registry.consul import visible
 from quorate.registry.consul.backend import PLACE, Backend, packed
 from quorate.registry.records import Node
-from quorate.runtime.http import Pending, Request
 
 EVENTS: Final = f"{PLACE}events"
 KEPT_MAX: Final = 256

@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator
 
 from quorate.consul.answers import Refusal
 from quorate.consul.parameters import has
+from quorate.net.http.message import Pending, Request
 from quorate.registry.consul import selectors, visible
 from quorate.registry.consul.backend import ITSELF, Backend, packed
 from quorate.registry.consul.filters import Test
@@ -17,7 +18,6 @@ from quorate.registry.consul.shapes import (
 )
 from quorate.registry.consul.wanted import filter_of, has_meta, has_tags, named, node_meta, tags
 from quorate.registry.consul.written import Written
-from quorate.runtime.http import Pending, Request
 
 _LISTINGS_MAX = 10_000
 _TRUE, _FALSE = ("", "1", "t", "T", "TRUE", "true", "True"), ("0", "f", "F", "FALSE", "false", "False")

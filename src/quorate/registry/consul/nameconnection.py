@@ -4,8 +4,8 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
-from quorate.runtime.admission import Shares
-from quorate.runtime.environment import MILLISECOND, Connection, Environment, Timer
+from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
+from quorate.net.limits import Shares
 
 log = logging.getLogger(__name__)
 

@@ -10,6 +10,7 @@ from quorate.consul.access import OPEN, Access, Rights, denied
 from quorate.consul.answers import DATACENTER, Refusal, answer
 from quorate.consul.decoding import Fields, decode
 from quorate.consul.parameters import duration, has
+from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.consul import visible
 from quorate.registry.consul.backend import PLACE, Backend, packed
 from quorate.registry.consul.definitions import WRONG
@@ -19,7 +20,6 @@ from quorate.registry.consul.wanted import has_meta
 from quorate.registry.records import CRITICAL, PASSING, Instance, Node
 from quorate.registry.registry import Done, Refused
 from quorate.registry.writes import RECORD_MAX
-from quorate.runtime.http import Pending, Request, Response
 
 QUERIES: Final = f"{PLACE}queries"
 _EXECUTE, _EXPLAIN = "/execute", "/explain"

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Final
 from quorate.consul.access import Rights
 from quorate.consul.blocking import Answer, BlockingRead
 from quorate.consul.parameters import STALE, has
+from quorate.net.http.message import Pending, Request, Response, error_response
 from quorate.registry.catalogue import Watch
 from quorate.registry.consul.visible import See
-from quorate.runtime.http import Pending, Request, Response, error_response
 
 if TYPE_CHECKING:
     from quorate.registry.consul.backend import Backend

@@ -1,10 +1,10 @@
 """What clients ask of an agent about itself and its cluster. There is no gossip and no mesh here: what is empty is empty in Consul's shape."""
 
 from quorate.consul.answers import DATACENTER, Refusal, answer
+from quorate.net.http.message import Request, Response
 from quorate.registry.consul.backend import VERSION, Backend
 from quorate.registry.consul.shapes import NODE_ID
 from quorate.registry.records import OWN_NODE
-from quorate.runtime.http import Request, Response
 
 
 class StatusFamily:

@@ -3,9 +3,9 @@
 from collections.abc import Iterable, Sequence
 
 from quorate.consul.answers import Refusal
+from quorate.net.http.message import Request
 from quorate.registry.consul.filters import Kind, Test, compiled
 from quorate.registry.records import Instance, Node
-from quorate.runtime.http import Request
 
 
 def tags(request: Request) -> list[str]:

@@ -9,6 +9,8 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from quorate.common.environment import MILLISECOND, Environment
+from quorate.net.backlog import Backlog
 from quorate.registry.catalogue import Catalogue
 from quorate.registry.eureka.instances import (
     ADDED,
@@ -23,8 +25,6 @@ from quorate.registry.eureka.instances import (
 from quorate.registry.eureka.statuses import DOWN, FACE, status
 from quorate.registry.eureka.xmltext import element
 from quorate.registry.records import CRITICAL, UP, Instance, Key, Node
-from quorate.runtime.backlog import Backlog
-from quorate.runtime.environment import MILLISECOND, Environment
 
 RECENT: Final = 180_000 * MILLISECOND
 """For so long a change is told to those who ask for changes."""

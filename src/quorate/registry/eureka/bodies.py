@@ -4,12 +4,12 @@ import json
 import zlib
 from typing import Any, Final
 
+from quorate.net.http import json_body
+from quorate.net.http.message import Request
 from quorate.registry.eureka.applications import JSON, XML, Shape
 from quorate.registry.eureka.instances import DATA_CENTER_CLASS
 from quorate.registry.eureka.registrations import Unreadable
 from quorate.registry.eureka.xmltext import element, parse
-from quorate.runtime import jsonbodies
-from quorate.runtime.http import Request
 
 BODY_MAX: Final = 8 << 20
 """Other servers send up to 250 instances at once."""
@@ -43,7 +43,7 @@ def document(request: Request) -> dict[str, Any]:
         body = _unpacked(body)
     xml = XML in request.headers.get("content-type", "")
     try:
-        found = parse(body) if xml else jsonbodies.loads(body)
+        found = parse(body) if xml else json_body.loads(body)
     except (ValueError, RecursionError):
         raise Unreadable from None
     if not isinstance(found, dict):

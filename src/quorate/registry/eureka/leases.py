@@ -4,6 +4,7 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
+from quorate.common.environment import Environment
 from quorate.registry.eureka.applications import Applications
 from quorate.registry.eureka.changes import annotating, deciding_again, heard_from, overriding, registration
 from quorate.registry.eureka.instances import dirty
@@ -13,7 +14,6 @@ from quorate.registry.records import PASSING, Instance, Key
 from quorate.registry.registry import UNAVAILABLE as UNREACHABLE
 from quorate.registry.registry import UNKNOWN as ABSENT
 from quorate.registry.registry import Edit, Registry
-from quorate.runtime.environment import Environment
 
 log = logging.getLogger(__name__)
 

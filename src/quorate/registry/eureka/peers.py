@@ -13,16 +13,16 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 from zlib import crc32
 
+from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.net.http.client import Exchange, Told
 from quorate.registry.eureka.applications import Applications
 from quorate.registry.eureka.instances import RENEWAL_S, app_name, dirty, eureka_id
 from quorate.registry.eureka.leases import CONFLICT, NOT_FOUND, Leases
 from quorate.registry.eureka.registrations import Incomplete, Unreadable
 from quorate.registry.eureka.settings import Peer
 from quorate.registry.eureka.statuses import FACE, PEER
-from quorate.registry.exchange import Exchange, Told
 from quorate.registry.records import Instance, Key
 from quorate.registry.registry import Registry
-from quorate.runtime.environment import MILLISECOND, Environment, Timer
 
 log = logging.getLogger(__name__)
 

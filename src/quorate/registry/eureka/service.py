@@ -11,7 +11,10 @@ from functools import partial
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple, TypeVar
 
+from quorate.common.environment import Environment
 from quorate.consul.access import unauthorized
+from quorate.net.backlog import Backlog
+from quorate.net.http.message import Pending, Request, Response, error_response
 from quorate.registry.eureka.applications import JSON, XML, Applications, Shape
 from quorate.registry.eureka.bodies import acceptable, document, shape, written
 from quorate.registry.eureka.leases import LeaseAnswer, Leases
@@ -22,9 +25,6 @@ from quorate.registry.eureka.settings import EurekaSettings
 from quorate.registry.eureka.statuses import DOWN, STATUSES, UNKNOWN
 from quorate.registry.records import OUT_OF_SERVICE, Instance
 from quorate.registry.registry import Registry
-from quorate.runtime.backlog import Backlog
-from quorate.runtime.environment import Environment
-from quorate.runtime.http import Pending, Request, Response, error_response
 
 log = logging.getLogger(__name__)
 

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from typing import NamedTuple
 from urllib.parse import unquote, urlsplit
 
+from quorate.common.toml import Table
 from quorate.errors import ConfigError
-from quorate.toml import Table
 
 
 class Peer(NamedTuple):

@@ -6,9 +6,9 @@ So a sync costs nothing but the forgetting of a list, and nothing is kept twice.
 from collections.abc import Sequence
 from typing import Final
 
+from quorate.common.disk import Piece
 from quorate.simulation.disk.survival import EXTEND, RESIZE, WRITE, Change, survivors
 from quorate.simulation.scheduler import Stream
-from quorate.storage.disk import Piece
 
 _ZEROS: Final = bytes(1 << 20)
 

@@ -1,6 +1,6 @@
 """A virtual disk: batches that take their time, and die half done; syncs that fail, space that runs out, bits that flip.
 
-It keeps the promises of ``storage.disk``, in the manner of ``runtime.files`` and not better: a batch is all that was submitted while the one
+It keeps the promises of ``common.disk``, in the manner of ``runtime.disk.file_disk`` and not better: a batch is all that was submitted while the one
 before it was carried out; its writes are visible at once, its syncs come at its end, or before a rename or removal in it, and in any
 order; its completions come together, some time after that. The first failure ends the disk's service for this process.
 
@@ -24,12 +24,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
+from quorate.common.disk import Allocate, Done, MakeFolder, Operation, ReadDone, Remove, Rename, Sync, Truncate, Write
 from quorate.errors import StorageError
 from quorate.simulation.disk.content import VirtualFile
 from quorate.simulation.disk.files import VirtualFiles
 from quorate.simulation.machine import WALL_ORIGIN_MS
 from quorate.simulation.scheduler import MICROSECOND, MILLISECOND, Scheduler, Stream
-from quorate.storage.disk import Allocate, Done, MakeFolder, Operation, ReadDone, Remove, Rename, Sync, Truncate, Write
 
 _STEPS: Final[dict[type, tuple[str, str]]] = {
     Write: ("write", "written"),

@@ -10,10 +10,7 @@ rename is one change: there is no moment without the old or the new file.
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from quorate.errors import LocalProtocolError, StorageError
-from quorate.simulation.disk.content import VirtualFile, read_content
-from quorate.simulation.scheduler import Stream
-from quorate.storage.disk import (
+from quorate.common.disk import (
     Allocate,
     Done,
     File,
@@ -26,6 +23,9 @@ from quorate.storage.disk import (
     Truncate,
     Write,
 )
+from quorate.errors import LocalProtocolError, StorageError
+from quorate.simulation.disk.content import VirtualFile, read_content
+from quorate.simulation.scheduler import Stream
 
 NO_SPACE: Final = "no space left on device"
 IO_ERROR: Final = "input/output error"

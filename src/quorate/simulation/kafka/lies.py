@@ -6,7 +6,7 @@ Controllers speak Paxos among themselves, which has a liar in its own simulation
 from collections.abc import Callable
 from typing import Final
 
-from quorate.binary import INT, LONG
+from quorate.common.jute import INT, LONG
 from quorate.kafka.protocol import (
     Api,
     ErrorCode,

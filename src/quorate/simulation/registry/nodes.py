@@ -7,13 +7,13 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Final
 
+from quorate.net.http.message import Pending, Request, Response
+from quorate.net.http.server import HttpServer
 from quorate.registry.catalogue import Catalogue
 from quorate.registry.links import unpack_questions
 from quorate.registry.records import CRITICAL, Instance, Key
 from quorate.registry.registry import Registry
 from quorate.registry.witnesses import HEARTBEATS
-from quorate.runtime.http import Pending, Request, Response
-from quorate.runtime.httpserver import HttpServer
 from quorate.simulation import trace as kinds
 from quorate.simulation.machine import SimulatedEnvironment
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of

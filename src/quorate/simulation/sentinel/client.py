@@ -7,7 +7,7 @@ Each write has a key of its own, so that the judge sees at the end which of them
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from quorate.runtime.environment import Connection, Timer
+from quorate.common.environment import Connection, Timer
 from quorate.sentinel.resp import Replies, ReplyError, Value, command
 from quorate.simulation import trace as kinds
 from quorate.simulation.machine import SimulatedEnvironment

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from quorate.runtime.environment import Environment
+from quorate.common.environment import Environment
 
 
 class Dns:

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.runtime.environment import Connection, Timer
+from quorate.common.environment import Connection, Timer
 from quorate.sentinel.requests import Requests
 from quorate.sentinel.resp import NULL_ARRAY, ReplyError, Value, command, encode
 from quorate.simulation.machine import SimulatedEnvironment

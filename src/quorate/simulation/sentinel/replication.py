@@ -8,7 +8,7 @@ import json
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from quorate.runtime.environment import Connection
+from quorate.common.environment import Connection
 from quorate.sentinel.requests import Requests
 from quorate.sentinel.resp import command
 from quorate.simulation.scheduler import SECOND

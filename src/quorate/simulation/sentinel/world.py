@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, Final
 
+from quorate.common.disk import Operation, Remove, Rename, Sync, Write
 from quorate.errors import StorageError
 from quorate.sentinel.clients import Clients, Process
 from quorate.sentinel.conffile import ConfigFile
@@ -21,7 +22,6 @@ from quorate.simulation.sentinel import lies, redis
 from quorate.simulation.sentinel.client import Writer
 from quorate.simulation.sentinel.dns import Dns
 from quorate.simulation.sentinel.judging import Judge
-from quorate.storage.disk import Operation, Remove, Rename, Sync, Write
 
 PORT: Final = 26379
 FIRST_SERVER: Final = 11

@@ -1,6 +1,6 @@
 """Simulated ZooKeeper ensembles: production members and clients on virtual machines."""
 
-from quorate.compiling import prefer_sources
+from quorate.common.mypyc import prefer_sources
 
 # the watchers replace calls of the member
 prefer_sources("quorate.zookeeper.member")

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from quorate.binary import INT
+from quorate.common.jute import INT
 from quorate.consensus.zab.messages import (
     REQUEST,
     REVALIDATE,

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from quorate.errors import UsageError
-from quorate.runtime import forks
+from quorate.runtime.process import fork
 from quorate.transactions.drivers.ensemble import EnsembleError, Operation, Request
 from quorate.zookeeper.client import Reply, Stat
 from quorate.zookeeper.constants import Code
@@ -29,7 +29,7 @@ class Kazoo:
         client.add_listener(self._state_changed)
         if client.connected:
             self._connected.set()
-        forks.tell_children(self)
+        fork.tell_children(self)
 
     def forked(self) -> None:
         self._inherited = True

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from urllib.parse import unquote, urlsplit
 
 from quorate.errors import UsageError
-from quorate.runtime import forks
-from quorate.runtime.network import AsyncioEnvironment
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.process import fork
 from quorate.transactions.drivers.ensemble import EnsembleError, Operation, Request, check_path
 from quorate.zookeeper.acl import OPEN_ACL, AclEntry
 from quorate.zookeeper.client import Client, Reply, Unsent, WatchedEvent, requests
@@ -70,7 +70,7 @@ class Address:
         self._inherited = False
         """It is the parent's, and was not used in this child of a fork yet."""
         self._begin()
-        forks.tell_children(self)
+        fork.tell_children(self)
 
     def _begin(self) -> None:
         self._connected = threading.Event()
@@ -84,7 +84,7 @@ class Address:
 
     def forked(self) -> None:
         """In the child of a fork: the thread is gone."""
-        forks.leave_to_parent((self._loop, self._client))
+        fork.leave_to_parent((self._loop, self._client))
         self._guard = threading.Lock()
         self._inherited = True
 

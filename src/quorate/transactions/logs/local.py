@@ -23,7 +23,7 @@ from pathlib import Path
 from types import TracebackType
 
 from quorate.errors import CorruptionError, StorageError
-from quorate.runtime import forks
+from quorate.runtime.process import fork
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.log import presumed_abort
 from quorate.transactions.records import VERSION, Record, merged, unpack
@@ -77,7 +77,7 @@ class LocalLog:
             raise StorageError(f"{self.path}: {error.strerror or error}") from error
         with self._turn():
             self._catch_up()
-        forks.tell_children(self)
+        fork.tell_children(self)
 
     def _open(self, flags: int = 0) -> int:
         self._file += 1

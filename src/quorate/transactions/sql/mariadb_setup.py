@@ -53,7 +53,7 @@ class MariaDBSetup:
         self.warnings: list[str] = []
 
     def forked(self) -> None:
-        """See ``runtime.forks``."""
+        """See ``runtime.process.fork``."""
         self._checking.forked()
 
     def check(self, session: Session, lock: str) -> Flow[None]:

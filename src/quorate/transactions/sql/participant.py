@@ -111,7 +111,7 @@ class DatabaseParticipant(Participant, Generic[AnyBegun]):
             begun.session.detach()
 
     def forked(self) -> None:
-        """See ``runtime.forks``. Open branches and their sessions belong to the parent process."""
+        """See ``runtime.process.fork``. Open branches and their sessions belong to the parent process."""
         leave_to_parent(begun.session for begun in self._begun.values())
         self._begun = {}
         self._setup.forked()

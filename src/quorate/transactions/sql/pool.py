@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 from inspect import iscoroutinefunction
 from typing import Any, TypeVar, cast
 
-from quorate.runtime import forks
+from quorate.runtime.process import fork
 from quorate.transactions.errors import ConnectionBroken, TimeUp
 from quorate.transactions.flow import Flow, call
 from quorate.transactions.semaphore import Semaphore
@@ -19,7 +19,7 @@ Value = TypeVar("Value")
 def leave_to_parent(inherited: Iterable[Session]) -> None:
     """In the child of a fork."""
     for session in inherited:
-        forks.leave_to_parent(session, session.fileno())
+        fork.leave_to_parent(session, session.fileno())
 
 
 class Pool:
@@ -116,7 +116,7 @@ class Pool:
         self._open.release()
 
     def forked(self) -> None:
-        """See ``runtime.forks``."""
+        """See ``runtime.process.fork``."""
         leave_to_parent(self._idle)
         self._idle = []
         self._open.forked()

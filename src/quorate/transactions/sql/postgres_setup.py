@@ -78,7 +78,7 @@ class PostgresSetup:
         """None until the server is known."""
 
     def forked(self) -> None:
-        """See ``runtime.forks``."""
+        """See ``runtime.process.fork``."""
         self._checking.forked()
         if self.slots is not None:
             self.slots.forked()

@@ -1,6 +1,6 @@
 """State spaces over the production cores, for the explorer."""
 
-from quorate.compiling import prefer_sources
+from quorate.common.mypyc import prefer_sources
 
 # the spaces pickle the cores
 prefer_sources("quorate.consensus.")

@@ -11,6 +11,7 @@ abstracts from every duration: whatever the limits are, they may end at any mome
 from collections.abc import Hashable
 from typing import Final
 
+from quorate.common.environment import MILLISECOND
 from quorate.consensus.contract import NEVER, Outbox
 from quorate.consensus.zab.election import Election
 from quorate.consensus.zab.history import follows
@@ -28,7 +29,6 @@ from quorate.consensus.zab.replica import (
     ZabSettings,
     write_state,
 )
-from quorate.runtime.environment import MILLISECOND
 
 TICK: Final = 1000 * MILLISECOND
 LIMIT: Final = 5

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from struct import Struct
 from typing import Any, Final, NamedTuple
 
-from quorate.binary import BOOL, INT, LONG, Reader, pack_buffer, pack_string
+from quorate.common.jute import BOOL, INT, LONG, Reader, pack_buffer, pack_string
 from quorate.errors import RemoteProtocolError
 from quorate.zookeeper.acl import OPEN_ACL, Acl, pack_acl
 from quorate.zookeeper.constants import (

@@ -14,10 +14,10 @@ from random import Random
 from struct import Struct
 from typing import Final
 
-from quorate.binary import BOOL, INT, Reader, pack_buffer, pack_string
+from quorate.common.environment import MILLISECOND
+from quorate.common.jute import BOOL, INT, Reader, pack_buffer, pack_string
 from quorate.errors import QuorateError, RemoteProtocolError
-from quorate.runtime.digestmd5 import Caller
-from quorate.runtime.environment import MILLISECOND
+from quorate.security.digest_md5 import Caller
 from quorate.zookeeper.client.requests import HEADER, Reply, Request, WatchedEvent, read_event
 from quorate.zookeeper.client.watches import Watches
 from quorate.zookeeper.constants import (

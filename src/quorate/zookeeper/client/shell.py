@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 
-from quorate.runtime.environment import MILLISECOND, Connection, Environment, Timer
+from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
 from quorate.zookeeper.client.requests import CLOSE, Request, WatchedEvent
 from quorate.zookeeper.client.session import MAX_BUFFER, Done, Session
 from quorate.zookeeper.constants import Event, KeeperState
@@ -116,7 +116,7 @@ class Client:
         self._flush()
         self._timer = None if self.session.over else self._environment.call_at(due, self._tick)
 
-    # ---- quorate.runtime.environment.Handler
+    # ---- quorate.common.environment.Handler
 
     def connected(self, connection: Connection) -> None:
         if self._stopped:

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
-from quorate.binary import INT, LONG, pack_string
+from quorate.common.jute import INT, LONG, pack_string
 from quorate.zookeeper.client.requests import Request
 from quorate.zookeeper.constants import Event, Op
 

@@ -7,15 +7,15 @@ from pathlib import Path
 
 from tests.support.processes import free_ports
 
+from quorate.common.environment import Environment
 from quorate.consensus.paxos.group import Limits
 from quorate.consensus.paxos.host import Host, HostSettings
 from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.consensus.paxos.settings import MILLISECOND
 from quorate.consensus.replicated import LogReplica, Restorer
 from quorate.errors import CorruptionError, QuorateError
-from quorate.runtime.environment import Environment
-from quorate.runtime.files import FileDisk
-from quorate.runtime.network import AsyncioEnvironment
+from quorate.runtime.disk.file_disk import FileDisk
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 
 class Copy:

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 from tests.unit.consensus.paxos.hosts import Hosts
 
+from quorate.common.disk import Disk
 from quorate.consensus.paxos import snapshots, transfer, wire
 from quorate.consensus.paxos.group import Limits
 from quorate.consensus.paxos.transfer import Chunk
 from quorate.errors import QuorateError, StorageError
-from quorate.storage.disk import Disk
 
 
 def run(work: Coroutine[None, None, None]) -> None:

@@ -5,13 +5,13 @@ from functools import partial
 
 import pytest
 
+from quorate.common.disk import Remove
 from quorate.consensus.paxos.journal import FOLDER, HEADER, RECORD, GroupLog, Journal, path_of
 from quorate.consensus.paxos.messages import Adopt, Append, Install, PaxosEntry, StorePromise, Write
 from quorate.errors import CorruptionError, StorageError, UsageError
 from quorate.simulation.disk.device import VirtualDisk
 from quorate.simulation.disk.files import VirtualFiles
 from quorate.simulation.scheduler import MILLISECOND, Scheduler, Stream
-from quorate.storage.disk import Remove
 
 State = tuple[tuple[int, int, int, int, tuple[PaxosEntry, ...]], ...]
 

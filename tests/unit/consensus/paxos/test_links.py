@@ -6,10 +6,10 @@ from random import Random
 import pytest
 from tests.unit.simulation.worlds import TwoMachines
 
+from quorate.common.environment import MILLISECOND, Connection
 from quorate.consensus.paxos import wire
 from quorate.consensus.paxos.greeting import Greeting
 from quorate.consensus.paxos.links import Links
-from quorate.runtime.environment import MILLISECOND, Connection
 from quorate.simulation.machine import Machine, SimulatedEnvironment
 
 PORT = 7000

@@ -9,7 +9,7 @@ import pytest
 
 from quorate.consensus.paxos import snapshots, transfer
 from quorate.errors import RemoteProtocolError, StorageError
-from quorate.runtime.files import FileDisk
+from quorate.runtime.disk.file_disk import FileDisk
 
 
 def with_files(

@@ -6,6 +6,7 @@ import pytest
 from tests.support.kafkanodes import CONTROLLER_PORT, PORT, Client, Nodes
 from tests.unit.kafka.asking import batch, produce
 
+from quorate.common.disk import Write
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.controller.bootstrap import METADATA_VERSION
 from quorate.kafka.controller.replay import Record
@@ -15,7 +16,6 @@ from quorate.kafka.protocol.messages import pack_metadata
 from quorate.kafka.replication.state import PartitionState
 from quorate.simulation.disk.files import VirtualFiles
 from quorate.simulation.scheduler import MILLISECOND, Stream
-from quorate.storage.disk import Write
 
 REPLICATED: dict[str, Any] = {"default_replication_factor": 3, "min_insync_replicas": 2}
 

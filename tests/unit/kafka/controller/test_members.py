@@ -2,13 +2,13 @@
 
 from tests.support.kafkanodes import CONTROLLER_PORT, PORT, Client, Nodes
 
+from quorate.common.disk import Write
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.controller.feed import TOPIC
 from quorate.kafka.log.identity import Identity, pack_identity
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.simulation.disk.files import VirtualFiles
 from quorate.simulation.scheduler import Stream
-from quorate.storage.disk import Write
 
 CLUSTER = "4L6g3nShT-eMCtK--X86sw"
 

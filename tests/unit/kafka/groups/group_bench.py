@@ -3,11 +3,11 @@
 from random import Random
 from typing import Any
 
+from quorate.common.environment import MILLISECOND
 from quorate.kafka.groups.classic import ClassicGroup
 from quorate.kafka.groups.events import Answer, Join, Store
 from quorate.kafka.groups.settings import GroupSettings
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
-from quorate.runtime.environment import MILLISECOND
 
 DEFAULTS = {
     "group.min.session.timeout.ms": 6_000,

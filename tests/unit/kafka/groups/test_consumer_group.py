@@ -8,13 +8,13 @@ import pytest
 from tests.support.kafkanodes import Client, Nodes
 from tests.unit.kafka.groups.test_coordinator import commit, committed, coordinator, create, join, sync
 
+from quorate.common.environment import MILLISECOND
 from quorate.kafka.controller.image import Image, Topic
 from quorate.kafka.groups.consumer import records
 from quorate.kafka.groups.consumer.assignors import ASSIGNORS, Places
 from quorate.kafka.groups.consumer.group import Beat, Changes, ConsumerGroup
 from quorate.kafka.groups.consumer.topics import Topics, matcher
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.runtime.environment import MILLISECOND
 
 SESSION = 45_000
 

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Mapping
 from random import Random
 from uuid import UUID
 
+from quorate.common.environment import MILLISECOND
 from quorate.kafka.groups.consumer.assignors import ASSIGNORS, Place, Places
 from quorate.kafka.groups.consumer.members import (
     ASSIGNMENT,
@@ -27,7 +28,6 @@ from quorate.kafka.groups.generations import DEAD, EMPTY, STABLE
 from quorate.kafka.groups.members import NEVER
 from quorate.kafka.groups.subscription import CONSUMER
 from quorate.kafka.protocol import ErrorCode, KafkaError
-from quorate.runtime.environment import MILLISECOND
 
 ASSIGNING = "Assigning"
 RECONCILING = "Reconciling"

@@ -1,0 +1,1 @@
+"""Interfaces and file formats that all packages share. Nothing here does I/O."""

@@ -1,0 +1,130 @@
+"""Internal errors: exceptions that no code expected, and which therefore are bugs.
+
+Code reports one by logging it at level ERROR with its traceback (``log.exception``); the simulator relies on the same
+rule. In a server process this module counts these records for ``quorate status`` and the metrics, and tells every
+:class:`Watchdog`.
+"""
+
+import logging
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Final
+from weakref import WeakSet
+
+from quorate.common.environment import MILLISECOND, Environment
+
+if TYPE_CHECKING:
+    from prometheus_client import Metric
+
+METRIC: Final = "quorate_internal_errors"
+DESCRIPTION: Final = "Unexpected exceptions; the log has their tracebacks"
+REPEATED: Final = 3
+WINDOW_S: Final = 300
+"""A node with ``REPEATED`` internal errors within this many seconds is reported as failing."""
+GRACE: Final = 5000 * MILLISECOND
+"""Nanoseconds for which a request may still get its normal response after an internal error."""
+
+_log = logging.getLogger(__name__)
+_total = 0
+_times: deque[float] = deque(maxlen=10_000)
+_watchdogs: "WeakSet[Watchdog]" = WeakSet()
+
+
+def total() -> int:
+    """Internal errors since the process started."""
+    return _total
+
+
+def repeated() -> int:
+    """Internal errors of the last ``WINDOW_S`` seconds, up to 10,000; 0 if there are fewer than ``REPEATED``."""
+    if len(_times) < REPEATED:
+        return 0
+    since = time.monotonic() - WINDOW_S
+    count = sum(at >= since for at in tuple(_times))
+    return count if count >= REPEATED else 0
+
+
+def metric() -> "Metric":
+    """``total`` as a counter for prometheus_client."""
+    from prometheus_client.core import CounterMetricFamily
+
+    return CounterMetricFamily(METRIC, DESCRIPTION, _total)
+
+
+def exposition() -> bytes:
+    """The same in Prometheus' text format."""
+    return f"# HELP {METRIC}_total {DESCRIPTION}\n# TYPE {METRIC}_total counter\n{METRIC}_total {_total}\n".encode()
+
+
+class Watchdog:
+    """Ends the requests that an internal error may have left without a response.
+
+    An exception in a timer or a completion does not say which request waited for it. So every request that was under
+    way at that moment, and still is ``GRACE`` later, gets an error. Without internal errors a watchdog does nothing.
+
+    Args:
+        pending: Returns a function for each request under way, which fails that request unless it has its response.
+    """
+
+    __slots__ = ("__weakref__", "_again", "_env", "_pending", "_suspects")
+
+    def __init__(self, env: Environment, pending: Callable[[], Iterable[Callable[[], None]]]) -> None:
+        self._env = env
+        self._pending = pending
+        self._suspects: list[Callable[[], None]] = []
+        self._again = False
+        _watchdogs.add(self)
+
+    def alert(self) -> None:
+        """An internal error has happened."""
+        self._again = bool(self._suspects)
+        if not self._suspects:
+            self._suspects = list(self._pending())
+            if self._suspects:
+                self._env.call_at(self._env.now() + GRACE, self._expire)
+
+    def _expire(self) -> None:
+        suspects, self._suspects = self._suspects, []
+        for fail in suspects:
+            try:
+                fail()
+            except Exception:
+                _log.exception("an error response could not be sent")
+        if self._again:
+            self.alert()
+
+
+class _Counter(logging.Handler):
+    def __init__(self, post: Callable[[Callable[[], None]], object]) -> None:
+        super().__init__(logging.ERROR)
+        self._post = post
+
+    def emit(self, record: logging.LogRecord) -> None:
+        global _total
+        if record.exc_info:
+            _total += 1
+            _times.append(time.monotonic())
+            if record.name != __name__:
+                with suppress(RuntimeError):  # the loop is closed
+                    self._post(_alert_watchdogs)
+
+
+def _alert_watchdogs() -> None:
+    for watchdog in list(_watchdogs):
+        try:
+            watchdog.alert()
+        except Exception:
+            _log.exception("the requests under way could not be listed")
+
+
+@contextmanager
+def counted(post: Callable[[Callable[[], None]], object]) -> Iterator[None]:
+    """Count internal errors meanwhile. ``post`` schedules a call on the event loop, from any thread."""
+    logger, counter = logging.getLogger("quorate"), _Counter(post)
+    logger.addHandler(counter)
+    try:
+        yield
+    finally:
+        logger.removeHandler(counter)

@@ -1,0 +1,1 @@
+"""Connection limits, time slicing and HTTP for all ports. Nothing here does I/O."""

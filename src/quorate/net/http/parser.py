@@ -1,0 +1,157 @@
+"""The requests that ``fast_parser`` cannot read, by h11's sans-I/O parser: those that come in pieces, in chunks, or malformed."""
+
+from enum import Enum, auto
+
+import h11
+
+from quorate.net.http.fast_parser import target
+from quorate.net.http.message import Larger, Request, Response, error_response
+
+MAX_HEADER_BYTES = 16 << 10
+_CHUNKS = 64
+"""Chunks of a body between two looks at the clock."""
+
+
+class Pause(Enum):
+    """Why there is no request yet."""
+
+    MORE = auto()
+    """The client has to send more."""
+    CHUNKS = auto()
+    """Many chunks were read: others may need a turn."""
+
+
+class Refused(Exception):
+    """The request gets this answer, and the connection is closed. ``sending``: its client still sends the body."""
+
+    def __init__(self, response: Response, *, sending: bool = False) -> None:
+        super().__init__(response.status)
+        self.response = response
+        self.sending = sending
+
+
+class RequestParser:
+    """Of one connection. A body of more than ``max_body`` bytes is refused, unless ``larger`` takes it."""
+
+    __slots__ = ("_body", "_chunks", "_h11", "_larger", "_max_body", "_peer", "_request")
+
+    def __init__(self, peer: tuple[str, int], max_body: int, larger: Larger | None) -> None:
+        self._peer = peer
+        self._max_body = max_body
+        self._larger = larger
+        self._h11 = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_HEADER_BYTES)
+        self._request: h11.Request | None = None
+        """The one that is read or answered."""
+        self._body = bytearray()
+        self._chunks = 0
+
+    def feed(self, data: bytes) -> None:
+        self._h11.receive_data(data)
+
+    @property
+    def held(self) -> int:
+        """Bytes that are not handled."""
+        return len(self._body) + len(self._h11.trailing_data[0])
+
+    @property
+    def idle(self) -> bool:
+        return self._h11.their_state is h11.IDLE and not self.held
+
+    @property
+    def head_only(self) -> bool:
+        return self._request is not None and self._request.method == b"HEAD"
+
+    @property
+    def may_answer(self) -> bool:
+        return self._h11.our_state in (h11.IDLE, h11.SEND_RESPONSE)
+
+    def read(self) -> Request | Pause:
+        """Raises Refused."""
+        while True:
+            try:
+                event = self._h11.next_event()
+            except h11.RemoteProtocolError as error:
+                raise Refused(error_response(error.error_status_hint, str(error))) from None
+            if isinstance(event, h11.Request):
+                self._request = event
+                self._chunks = 0
+                self._check(event)
+            elif isinstance(event, h11.Data):
+                self._check_size(len(self._body) + len(event.data))
+                self._body += event.data
+                self._chunks += 1
+                if not self._chunks % _CHUNKS:
+                    return Pause.CHUNKS
+            elif isinstance(event, h11.EndOfMessage):
+                assert self._request is not None, "a body ends only after its request began"
+                body, self._body = bytes(self._body), bytearray()
+                return _decode(self._request, body, self._peer)
+            else:
+                return Pause.MORE
+
+    def invitation(self) -> bytes:
+        """``100 Continue``, if the client waits for it."""
+        if not self._h11.they_are_waiting_for_100_continue:
+            return b""
+        return self._h11.send(h11.InformationalResponse(status_code=100, headers=[])) or b""
+
+    def _check(self, request: h11.Request) -> None:
+        """Refuse another protocol version, and a body that is announced too long before any of it is sent."""
+        if not request.http_version.startswith(b"1."):
+            raise Refused(error_response(505))
+        for name, value in request.headers:
+            if name == b"content-length":
+                # a number of that many digits is not worth converting
+                self._check_size(int(value) if len(value) <= 18 else 10**18)
+
+    def _check_size(self, size: int) -> None:
+        """Refuse a body of so many bytes, unless the server takes it."""
+        if size <= self._max_body:
+            return
+        assert self._request is not None, "a body belongs to a request"
+        refusal: Response | None = error_response(
+            413, f"request body too large: expected at most {self._max_body} bytes"
+        )
+        if self._larger is not None:
+            refusal = self._larger(_decode(self._request, b"", self._peer), size)
+        if refusal is not None:
+            raise Refused(refusal, sending=not self._h11.they_are_waiting_for_100_continue)
+
+    def answered(self, response: Response, body: bytes) -> bytes:
+        """The parser follows what is sent, and knows whether the connection ends with it: the header that says so."""
+        if self._request is None:
+            return b""
+        self._request = None
+        parser = self._h11
+        size = [] if response.bodiless else [("Content-Length", str(len(response.body)))]
+        parser.send(h11.Response(status_code=response.status, headers=[*response.headers, *size]))
+        if body:
+            parser.send(h11.Data(data=body))
+        parser.send(h11.EndOfMessage())
+        told = any(name.lower() == "connection" for name, _ in response.headers)
+        return b"Connection: close\r\n" if parser.our_state is h11.MUST_CLOSE and not told else b""
+
+    def go_on(self) -> bool:
+        """After an answer: whether another request may follow."""
+        if self._h11.our_state is h11.MUST_CLOSE:
+            return False
+        if self._h11.our_state is h11.DONE:
+            self._h11.start_next_cycle()
+        return True
+
+
+def _decode(request: h11.Request, body: bytes, peer: tuple[str, int]) -> Request:
+    """Raises Refused for a target that is not a path or not UTF-8."""
+    method = request.method.decode("ascii")
+    if not request.target.startswith(b"/"):
+        raise Refused(error_response(400, "invalid request target: expected a path that begins with /"))
+    headers: dict[str, str] = {}
+    try:
+        path, query = target(request.target)
+    except ValueError:
+        expected = "percent-encoded UTF-8 with at most 100 parameters"
+        raise Refused(error_response(400, f"invalid request target: expected {expected}")) from None
+    for name, value in request.headers:
+        key, text = name.decode("ascii"), value.decode("latin-1")
+        headers[key] = f"{headers[key]}, {text}" if key in headers else text
+    return Request("GET" if method == "HEAD" else method, path, query, headers, body, peer)

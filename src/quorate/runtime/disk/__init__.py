@@ -1,0 +1,1 @@
+"""Real files and fsync, behind the interface of ``common.disk``."""

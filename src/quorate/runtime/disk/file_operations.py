@@ -1,0 +1,151 @@
+"""Carries out the operations of ``common.disk`` on the files under one folder. Calls block the calling thread.
+
+Syncs are collected and files stay open; adjacent writes are one ``pwritev``. Used by one thread at a time.
+"""
+
+import contextlib
+import errno
+import os
+from collections.abc import Callable
+from typing import Final
+
+from quorate.common.disk import Allocate, MakeFolder, Operation, Piece, Remove, Rename, Sync, Truncate, Write
+from quorate.errors import StorageError
+from quorate.runtime.disk.open_files import OpenFile, OpenFiles
+
+FEW: Final = 4
+"""A write of more pieces than so many is joined: the system takes longer for many pieces than a copy of them does."""
+_MOST_PIECES: Final = 1024
+"""IOV_MAX of Linux."""
+
+
+class FileOperations:
+    """``sync(path, file)`` is called to make a file or folder durable; it may raise OSError."""
+
+    def __init__(self, root: str, sync: Callable[[str, OpenFile], None]) -> None:
+        self._root = root
+        self._sync = sync
+        self._open = OpenFiles(root, os.O_RDWR)
+        self._to_sync: dict[str, None] = {}
+        self._run_path = ""
+        self._run_offset = 0
+        self._run_end = 0
+        self._run: list[Piece] = []
+        """Adjacent writes to one file, not yet carried out."""
+        self.stale: list[tuple[str, bool]] = []
+        """(path, whether it is a folder) of what was renamed or removed. The owner of another cache empties this list."""
+
+    def full(self, path: str) -> str:
+        return f"{self._root}/{path}" if path else self._root
+
+    def carry_out(self, operation: Operation) -> None:
+        """Do it, but for writes and syncs, which may wait for :meth:`flush`. Raises StorageError."""
+        kind = type(operation)
+        if kind is Write:
+            assert isinstance(operation, Write)
+            pieces = operation.data
+            if not 0 < len(pieces) <= FEW:
+                pieces = [b"".join(pieces)]  # a write of no pieces still creates the file
+            if operation.offset != self._run_end or operation.path != self._run_path or not self._run:
+                self.write_run()
+                self._run_path = operation.path
+                self._run_offset = self._run_end = operation.offset
+            self._run += pieces
+            for piece in pieces:
+                self._run_end += len(piece)
+        elif kind is Sync:
+            assert isinstance(operation, Sync)
+            self._to_sync[operation.path] = None
+        else:
+            self._carry_out_rare(operation)
+
+    def _carry_out_rare(self, operation: Operation) -> None:
+        if isinstance(operation, Rename | Remove):
+            # what was to be synced before must not come after
+            self.flush(self._sync)
+        else:
+            self.write_run()
+        path = operation.source if isinstance(operation, Rename) else operation.path
+        try:
+            if isinstance(operation, Allocate):
+                self._allocate(self._open.get_file(path, create=True).fd, operation.size)
+            elif isinstance(operation, Truncate):
+                os.ftruncate(self._open.get_file(path).fd, operation.size)
+            elif isinstance(operation, Rename):
+                self._rename(path, operation.target)
+            elif isinstance(operation, MakeFolder):
+                if not os.path.isdir(self.full(path)):
+                    os.mkdir(self.full(path))
+            elif isinstance(operation, Remove):
+                self.forget(path, False)
+                self.stale.append((path, False))
+                with contextlib.suppress(FileNotFoundError):
+                    os.unlink(self.full(path))
+        except OSError as error:
+            raise failure(self.full(path), error) from None
+
+    def _rename(self, source: str, target: str) -> None:
+        folder = os.path.isdir(self.full(source))
+        if folder and os.path.lexists(self.full(target)):
+            raise OSError(errno.EEXIST, os.strerror(errno.EEXIST))  # rename(2) would replace an empty folder
+        os.rename(self.full(source), self.full(target))
+        for path, below in ((source, folder), (target, False)):
+            self.forget(path, below)
+            self.stale.append((path, below))
+
+    def forget(self, path: str, folder: bool) -> None:
+        """Close the file, or the ``folder`` and all files below it: the path no longer names what was opened."""
+        self._open.forget(path, folder)
+
+    def _allocate(self, fd: int, wanted: int) -> None:
+        """The file becomes longer and takes no space yet: each restart begins a log, and would keep the rest of the one before."""
+        if os.fstat(fd).st_size < wanted:
+            os.ftruncate(fd, wanted)
+
+    def write_run(self) -> None:
+        """Write what has been put together."""
+        pieces = self._run
+        if not pieces:
+            return
+        path = self._run_path
+        offset = self._run_offset
+        self._run = []
+        try:
+            fd = self._open.get_file(path, create=True).fd
+            while pieces:
+                some = pieces[:_MOST_PIECES]
+                size = sum(map(len, some))
+                written = os.pwritev(fd, some, offset)
+                while written < size:
+                    more = os.pwrite(fd, b"".join(some)[written:], offset + written)
+                    if more == 0:
+                        raise OSError(5, "nothing was written")
+                    written += more
+                offset += size
+                pieces = pieces[_MOST_PIECES:]
+        except OSError as error:
+            raise failure(self.full(path), error) from None
+
+    def flush(self, sync: Callable[[str, OpenFile], None]) -> None:
+        """Carry out every write and, by ``sync``, every sync asked for so far. Raises StorageError."""
+        self.write_run()
+        paths = self._to_sync
+        if not paths:
+            return
+        self._to_sync = {}
+        for path in paths:
+            try:
+                sync(path, self._open.get(path))
+            except OSError as error:
+                raise failure(self.full(path), error) from None
+
+    def close(self) -> None:
+        self._open.close()
+
+
+def reason(error: OSError) -> str:
+    return (error.strerror or str(error)).lower()
+
+
+def failure(path: str, error: OSError) -> StorageError:
+    return StorageError(f"{path}: {reason(error)}")

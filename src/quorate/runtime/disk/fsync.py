@@ -1,0 +1,116 @@
+"""Syncs that no write waits for: several files at once, by the kernel where it can, else by a thread.
+
+A sync that has to wait for others covers all who ask for the same file until it begins.
+"""
+
+import asyncio
+import contextlib
+import os
+import time
+from collections.abc import Callable
+
+from quorate.runtime.disk.aio_fsync import MOST, KernelSync, open_kernel_sync
+from quorate.runtime.disk.open_files import OpenFile
+from quorate.runtime.process.worker import Worker
+
+Flushed = Callable[[OSError | None], None]
+
+
+class _Flush:
+    __slots__ = ("began", "done", "file", "path")
+
+    def __init__(self, path: str, file: OpenFile) -> None:
+        self.path = path
+        self.file = file
+        self.done: list[Flushed] = []
+        self.began = 0
+
+
+class Flushes:
+    """``measured(path, began)`` is called, on the loop, when a sync has ended that began at that time (``perf_counter_ns``)."""
+
+    __slots__ = ("_kernel", "_loop", "_measured", "_next", "_ready", "_under_way", "_waiting", "_worker")
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, name: str, measured: Callable[[str, int], None]) -> None:
+        self._loop = loop
+        self._measured = measured
+        self._kernel: KernelSync | None = None
+        self._ready = False
+        self._worker = Worker(loop, f"disk {name}, flushes")
+        self._waiting: dict[OpenFile, _Flush] = {}
+        self._under_way: dict[int, _Flush] = {}
+        self._next = 0
+
+    def flush(self, path: str, file: OpenFile, done: Flushed) -> None:
+        if not self._ready:
+            self._ready = True
+            self._kernel = open_kernel_sync()
+            if self._kernel is not None:
+                self._loop.add_reader(self._kernel.eventfd, self._ended)
+        flush = self._waiting.get(file)
+        if flush is None:
+            flush = self._waiting[file] = _Flush(path, file)
+        flush.done.append(done)
+        self._go_on()
+
+    def _go_on(self) -> None:
+        while self._waiting and len(self._under_way) < MOST:
+            flush = self._waiting.pop(next(iter(self._waiting)))
+            flush.began = time.perf_counter_ns()
+            self._next += 1
+            if self._kernel is not None:
+                try:
+                    self._kernel.submit(flush.file.fd, self._next, flush.file.folder)
+                except OSError:  # not for this file, or not in this sandbox
+                    pass
+                else:
+                    self._under_way[self._next] = flush
+                    continue
+            self._worker.do(_sync(flush.file), self._told(flush))
+
+    def _told(self, flush: _Flush) -> Flushed:
+        def told(error: OSError | None) -> None:
+            self._measured(flush.path, flush.began)
+            for done in flush.done:
+                done(error)
+
+        return told
+
+    def _ended(self) -> None:
+        kernel = self._kernel
+        if kernel is None:
+            return
+        with contextlib.suppress(BlockingIOError):
+            os.eventfd_read(kernel.eventfd)
+        ended = [(self._under_way.pop(tag), code) for tag, code in kernel.ended()]
+        self._go_on()
+        for flush, code in ended:
+            self._told(flush)(_error(code))
+
+    def close(self) -> None:
+        """Waits for all that was asked for. Completions still come, on the loop."""
+        kernel = self._kernel
+        if kernel is not None:
+            self._loop.remove_reader(kernel.eventfd)
+            while self._under_way:
+                for tag, code in kernel.ended(1):
+                    self._loop.call_soon(self._told(self._under_way.pop(tag)), _error(code))
+                self._go_on()
+            kernel.close()
+            self._kernel = None
+        self._worker.close()
+
+
+def _error(code: int) -> OSError | None:
+    return OSError(code, os.strerror(code)) if code else None
+
+
+def _sync(file: OpenFile) -> Callable[[], OSError | None]:
+    def sync() -> OSError | None:
+        try:
+            (os.fsync if file.folder else os.fdatasync)(file.fd)
+        except OSError as error:
+            return error
+        return None
+
+    return sync

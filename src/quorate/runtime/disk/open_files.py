@@ -1,0 +1,101 @@
+"""A cache of open files: they stay open between uses, and the least recently used one is closed first."""
+
+import errno
+import os
+from collections import OrderedDict
+from typing import Final
+
+from quorate.runtime.process import file_limits, syscalls
+
+_READ_AHEAD: Final = 1 << 16
+"""The system reads files, and forgets them, in pieces of at least this size."""
+_some_byte: Final = bytearray(1)
+
+
+class OpenFile:
+    """A file or folder, open for as long as anything refers to it."""
+
+    __slots__ = ("fd", "folder")
+
+    def __init__(self, fd: int, folder: bool) -> None:
+        self.fd = fd
+        self.folder = folder
+
+    def __del__(self) -> None:
+        os.close(self.fd)
+
+    def read(self, offset: int, length: int) -> bytes:
+        """Less than ``length`` bytes only where the file ends. Raises OSError."""
+        data = os.pread(self.fd, length, offset)
+        if not 0 < len(data) < length:
+            return data
+        pieces = [data]
+        while data:  # one call reads 2 GB at most
+            offset += len(data)
+            length -= len(data)
+            data = os.pread(self.fd, length, offset)
+            pieces.append(data)
+        return b"".join(pieces)
+
+    def peek(self, offset: int, length: int) -> memoryview | None:
+        """All of these bytes, or None if that would mean a wait for the drive."""
+        data = memoryview(bytearray(length))
+        return data if syscalls.read_cached(self.fd, data, offset) == length else None
+
+    def in_memory(self, offset: int, length: int) -> bool:
+        """Whether to read these bytes means no wait for the drive, as far as single ones of them tell."""
+        probes = (*range(offset, offset + length, _READ_AHEAD), offset + length - 1)
+        return all(syscalls.read_cached(self.fd, _some_byte, at) >= 0 for at in probes)
+
+
+class OpenFiles:
+    """Those below the folder ``root``, opened with ``flags``. Used by one thread at a time; each file may be used by any."""
+
+    __slots__ = ("_flags", "_most", "_open", "_root")
+
+    def __init__(self, root: str, flags: int) -> None:
+        self._root = root
+        self._flags = flags
+        self._most = file_limits.for_files()
+        self._open: OrderedDict[str, OpenFile] = OrderedDict()
+
+    def get(self, path: str, create: bool = False) -> OpenFile:
+        """Raises OSError."""
+        file = self._open.get(path)
+        if file is not None:
+            self._open.move_to_end(path)
+            return file
+        full = f"{self._root}/{path}"
+        folder = os.path.isdir(full)
+        flags = os.O_RDONLY if folder else self._flags | os.O_CREAT if create else self._flags
+        fd = file_limits.opening(lambda: os.open(full, flags | os.O_CLOEXEC, 0o644), self._close_oldest)
+        if len(self._open) >= self._most:
+            self._close_oldest()
+        file = self._open[path] = OpenFile(fd, folder)
+        file_limits.hold()
+        return file
+
+    def get_file(self, path: str, create: bool = False) -> OpenFile:
+        """Like :meth:`get`, but a folder is an error."""
+        file = self.get(path, create)
+        if file.folder:
+            raise OSError(errno.EISDIR, os.strerror(errno.EISDIR))
+        return file
+
+    def _close_oldest(self) -> bool:
+        if not self._open:
+            return False
+        self._open.popitem(last=False)
+        return True
+
+    def forget(self, path: str, folder: bool = False) -> None:
+        """The path names another file from now on, or none. For a ``folder``, so does every path below it."""
+        if self._open.pop(path, None) is not None:
+            file_limits.hold()
+        if folder:
+            prefix = f"{path}/"
+            for below in [below for below in self._open if below.startswith(prefix)]:
+                self.forget(below)
+
+    def close(self) -> None:
+        self._open.clear()

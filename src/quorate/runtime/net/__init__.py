@@ -1,0 +1,1 @@
+"""Real sockets and name resolution, behind the interface of ``common.environment``."""

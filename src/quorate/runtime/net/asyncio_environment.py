@@ -1,0 +1,261 @@
+"""The real world behind :class:`quorate.common.environment.Environment`: an asyncio loop, TCP, the system's clocks.
+
+A connection is a ``stream.Stream``, or with TLS a ``runtime.tls.tls_stream.SecureStream``.
+"""
+
+import asyncio
+import copy
+import errno
+import logging
+import os
+import socket
+import ssl
+import time
+from collections.abc import Callable
+from random import Random
+
+from quorate.common.environment import MILLISECOND, Handler
+from quorate.errors import UnavailableError, UsageError
+from quorate.net import limits as admission
+from quorate.runtime.net import resolver, unix_socket
+from quorate.runtime.net.stream import Stream, address_of, explain
+from quorate.runtime.process.sd_notify import ServiceManager
+from quorate.runtime.tls.tls_stream import SecureStream
+
+_log = logging.getLogger(__name__)
+
+BACKLOG = 4096
+"""Connections that may wait to be accepted (the kernel caps it at net.core.somaxconn)."""
+
+
+class _Listener:
+    """Sockets that accept on one port, maybe of several addresses."""
+
+    __slots__ = ("_closed", "_servers", "_sockets", "address")
+
+    def __init__(self, sockets: list[socket.socket]) -> None:
+        self._sockets = sockets
+        self._servers: list[asyncio.Server] = []
+        self._closed = False
+        self.address = address_of(sockets[0].getsockname())
+
+    async def serve(self, loop: asyncio.AbstractEventLoop, make: Callable[[], Stream], backlog: int) -> None:
+        for sock in self._sockets:
+            if not self._closed:
+                create = loop.create_unix_server if sock.family == socket.AF_UNIX else loop.create_server
+                self._servers.append(await create(make, sock=sock, backlog=backlog))
+        if self._closed:
+            self.close()
+
+    def close(self) -> None:
+        self._closed = True
+        for server in self._servers:
+            server.close()
+        for sock in self._sockets:
+            sock.close()
+
+
+class _Timer:
+    __slots__ = ("_callback", "_environment", "_handle", "_when")
+
+    def __init__(self, environment: "AsyncioEnvironment", when: int, callback: Callable[[], None]) -> None:
+        self._environment = environment
+        self._when = when
+        self._callback: Callable[[], None] | None = callback
+        self._arm()
+
+    def _arm(self) -> None:
+        # Loops count in milliseconds from a time they looked up a while ago: aim late, and look again when called.
+        delay = self._when - time.monotonic_ns()
+        delay_ms = 0 if delay <= 0 else -(-delay // MILLISECOND)
+        self._handle: asyncio.TimerHandle | None = self._environment.loop.call_later(delay_ms / 1000, self._fire)
+
+    def _fire(self) -> None:
+        if time.monotonic_ns() < self._when:
+            self._arm()
+            return
+        callback = self._callback
+        self._callback = self._handle = None
+        if callback is not None:
+            callback()
+
+    def cancel(self) -> None:
+        if self._handle is not None:
+            self._handle.cancel()
+        # both form reference cycles, and the garbage collector seldom runs (``runtime.loop``)
+        self._callback = self._handle = None
+
+
+class AsyncioEnvironment:
+    """The real :class:`Environment`. One per process; everything in it is called on ``loop``'s thread."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+        self.random = Random(os.urandom(32))
+        self._tasks: set[asyncio.Task[None]] = set()
+        self.ended: Callable[[int], None] | None = None
+        """What ``end`` calls; ``runtime.loop`` sets it."""
+        self._clients = admission.for_clients(self.now)
+        self._members = admission.for_members(self.now)
+        self.manager: ServiceManager | None = None
+        """Who started this process, where that is to be told how it does; ``runtime.loop`` sets it."""
+
+        self.advancing: list[Callable[[int], None]] = []
+        """Called with nanoseconds when a test lets so much time pass (``runtime.net.faults``): what is remembered becomes older by as much."""
+        self.advanced: list[Callable[[int], None]] = []
+        """Called with the same when all members of the service have done so: what is over ends."""
+        self.ending: set[object] = set()
+        """A token for each piece of such work that ends later. The test's call returns when the set is empty."""
+        self._accepting: ssl.SSLContext | None = None
+        self._connecting: ssl.SSLContext | None = None
+        self._plain_too = False
+
+    def secured(
+        self, accepting: ssl.SSLContext | None, connecting: ssl.SSLContext | None, plain_too: bool = False
+    ) -> "AsyncioEnvironment":
+        """The same, but for connections: those that it accepts and opens have TLS with these contexts.
+
+        ``plain_too``: its ports also take clients without TLS.
+        """
+        other = copy.copy(self)
+        other._accepting, other._connecting, other._plain_too = accepting, connecting, plain_too
+        return other
+
+    now = staticmethod(time.monotonic_ns)
+    secret = staticmethod(os.urandom)
+
+    def wall_ms(self) -> int:
+        return time.time_ns() // MILLISECOND
+
+    def call_soon(self, callback: Callable[[], None]) -> None:
+        self.loop.call_soon(callback)
+
+    def call_at(self, when: int, callback: Callable[[], None]) -> _Timer:
+        return _Timer(self, when, callback)
+
+    def end(self, status: int) -> None:
+        """Stop the process cleanly, as a signal would, but with ``status``."""
+        if self.ended is None:
+            raise RuntimeError("this environment is not run by quorate.runtime.loop")
+        self.ended(status)
+
+    def tell_role(self, role: str) -> None:
+        """Tell the program that started this process in which role it serves; ``runtime.process.sd_notify.ELECTING`` if it does not."""
+        if self.manager is not None:
+            self.manager.role(role)
+
+    def listen(
+        self, host: str, port: int, accept: Callable[[], Handler], backlog: int = 0, *, members: bool = False
+    ) -> _Listener:
+        """``host`` '' means every address of either family; port 0 a free one."""
+        backlog = backlog or BACKLOG
+        listener = _Listener(_bind(host, port, backlog))
+        admission = self._members if members else self._clients
+
+        def make() -> Stream:
+            if self._accepting is None:
+                return Stream(accept, admission)
+            return SecureStream(accept, self._accepting, admission=admission, plain_too=self._plain_too)
+
+        self._start(listener.serve(self.loop, make, backlog))
+        return listener
+
+    def listen_locally(self, path: str, accept: Callable[[], Handler]) -> _Listener:
+        """The same on a unix socket, for processes of this user alone. Raises UsageError."""
+        listener = _Listener([unix_socket.bind(path)])
+        self._start(listener.serve(self.loop, lambda: Stream(accept), BACKLOG))
+        return listener
+
+    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+        self._start(self._connect(host, port, handler, timeout_ms))
+
+    async def _connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+        tls = self._connecting
+        stream = Stream(lambda: handler) if tls is None else SecureStream(lambda: handler, tls, server=host)
+        try:
+            async with asyncio.timeout(timeout_ms / 1000):
+                await resolver.connect(host, lambda ip: self.loop.create_connection(lambda: stream, ip, port))
+                await stream.ready()
+            return
+        except TimeoutError:
+            reason = f"no connection within {timeout_ms} ms"
+        except (OSError, ValueError, UnicodeError) as error:
+            reason = explain(error)
+        except asyncio.CancelledError:
+            stream.abort()
+            raise
+        stream.given_up(reason)
+        if stream.made:
+            return
+        try:
+            handler.closed(reason)
+        except Exception:
+            _log.exception("connection to %s:%d: its handler failed at the end", host, port)
+
+    def _start(self, work: "asyncio._CoroutineLike[None]") -> None:
+        task = self.loop.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    def close(self) -> None:
+        """Give up the connections that are still being made."""
+        for task in self._tasks:
+            task.cancel()
+
+
+def cannot_listen(shown: str, error: Exception) -> UsageError:
+    """What to raise. While a machine starts, its names and addresses may not be there yet."""
+    passes = isinstance(error, OSError) and error.errno in (errno.EADDRINUSE, errno.EADDRNOTAVAIL)
+    kind = UnavailableError if passes or isinstance(error, socket.gaierror) else UsageError
+    return kind(f"cannot listen on {shown}: {explain(error)}")
+
+
+def _bind(host: str, port: int, backlog: int) -> list[socket.socket]:
+    """Listening sockets for every address of ``host``, all on one port. Raises UsageError."""
+    shown = f"[{host}]:{port}" if ":" in host else f"{host or '*'}:{port}"
+    if not 0 <= port <= 65535:
+        raise UsageError(f"cannot listen on {shown}: a port is a number from 0 to 65535")
+    sockets: list[socket.socket] = []
+    try:
+        for family, address in _resolve(host, port):
+            sock = socket.socket(family, socket.SOCK_STREAM)
+            sockets.append(sock)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if family == socket.AF_INET6:
+                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0 if address == "::" else 1)
+            sock.setblocking(False)
+            sock.bind((address, port))
+            sock.listen(backlog)
+            if port == 0:
+                port = sock.getsockname()[1]
+    except (OSError, UnicodeError) as error:
+        for sock in sockets:
+            sock.close()
+        raise cannot_listen(shown, error) from None
+    return sockets
+
+
+def _resolve(host: str, port: int) -> list[tuple[socket.AddressFamily, str]]:
+    """The addresses to listen on: (family, address)."""
+    if host in ("", "*"):
+        if _has_ipv6():
+            return [(socket.AF_INET6, "::")]
+        return [(socket.AF_INET, "0.0.0.0")]
+    found: dict[tuple[socket.AddressFamily, str], None] = {}
+    for family, _, _, _, address in socket.getaddrinfo(
+        host, port, type=socket.SOCK_STREAM, proto=socket.IPPROTO_TCP, flags=socket.AI_PASSIVE
+    ):
+        if family != socket.AF_INET6 or _has_ipv6():
+            found[family, str(address[0])] = None
+    if not found:
+        raise OSError(errno.EADDRNOTAVAIL, "no address")
+    return list(found)
+
+
+def _has_ipv6() -> bool:
+    try:
+        with socket.socket(socket.AF_INET6, socket.SOCK_STREAM) as sock:
+            sock.bind(("::1", 0))
+    except OSError:
+        return False
+    return True

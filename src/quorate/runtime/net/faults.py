@@ -1,0 +1,286 @@
+"""Faults that somebody asked for: a process whose network is cut or slow, so that tests see what its clients and the other members do.
+
+The program that starts a process hands it a socket and names its descriptor in the environment (``runtime.process.sd_notify.FAULTS``). Only then this module is loaded. On that socket the
+process hears the state of its network, as JSON, and sends each one back when it holds.
+
+Time that a test lets pass moves the wall clock, and whatever the process has registered (``AsyncioEnvironment.advancing``): what clients were granted for a while. It does not
+move ``now()``. So no timeout among members is due, and no member looks silent to the others.
+
+A cut is what a network that has fallen silent is: connections stay, nothing comes through, and what was said arrives when the cut heals. Between two
+members it is kept by the one that dialled, because it knows whom it dialled.
+"""
+
+import asyncio
+import contextlib
+import json
+import os
+import socket
+from collections import deque
+from collections.abc import Callable
+from typing import Final, cast
+
+from quorate.common.disk import File
+from quorate.common.environment import MILLISECOND, Connection, Handler
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment, _Listener
+from quorate.runtime.net.stream import Stream
+from quorate.runtime.process.sd_notify import FAULTS
+
+_CLIENT: Final = 0
+"""In the place of a dialled port: the other end dialled."""
+_MESSAGE_MAX: Final = 1 << 16
+_ENDING_POLL: Final = 0.005
+_ENDING_TIMEOUT: Final = 5.0
+"""Seconds. The work may need a quorum, from which the test has cut this process off."""
+
+
+class Faults:
+    """The state of this process's network. ``ports``: those to which it cannot get through."""
+
+    def __init__(self, environment: AsyncioEnvironment, line: socket.socket) -> None:
+        self.loop = loop = environment.loop
+        self._environment = environment
+        self.advanced_ms = -1
+        """By how much the wall clock is ahead; -1 before it is known."""
+        self._elapsed_ms = 0
+        """By how much it is at every member of the service."""
+        self.ports: frozenset[int] = frozenset()
+        self.clients = False
+        """Cut off from its clients."""
+        self.delay = 0.0
+        """Seconds that everything takes that comes in, and everything that goes to clients."""
+        self.gates: dict[_Gate, None] = {}
+        self._line = line
+        self._unacknowledged = b""
+        line.setblocking(False)
+        loop.add_reader(line, self._hear)
+        self._hear()
+
+    def _hear(self) -> None:
+        while True:
+            try:
+                message = self._line.recv(_MESSAGE_MAX)
+            except BlockingIOError:
+                return
+            state = json.loads(message)
+            self.ports, self.clients = frozenset(state["ports"]), state["clients"]
+            self.delay = state["delay_ms"] / 1000
+            self._advance(state["advanced_ms"], state["elapsed_ms"])
+            for gate in list(self.gates):
+                gate.changed()
+            self._unacknowledged = message
+            self._acknowledge(self.loop.time() + _ENDING_TIMEOUT)
+
+    def _acknowledge(self, deadline: float) -> None:
+        """Send the newest state back, when what was due after an advance of time has ended."""
+        ending = self._environment.ending
+        if ending and self.loop.time() < deadline:
+            self.loop.call_later(_ENDING_POLL, self._acknowledge, deadline)
+            return
+        ending.clear()
+        message, self._unacknowledged = self._unacknowledged, b""
+        if message:
+            with contextlib.suppress(OSError):  # whoever asked has gone, and this process goes next
+                self._line.send(message)
+
+    def _advance(self, advanced_ms: int, elapsed_ms: int) -> None:
+        environment = self._environment
+        if self.advanced_ms < 0:
+            # a process that starts has nothing yet that could become older
+            self.advanced_ms, self._elapsed_ms = advanced_ms, elapsed_ms
+        advanced, self.advanced_ms = advanced_ms - self.advanced_ms, advanced_ms
+        elapsed, self._elapsed_ms = elapsed_ms - self._elapsed_ms, elapsed_ms
+        for duration, callbacks in ((advanced, environment.advancing), (elapsed, environment.advanced)):
+            if duration:
+                for callback in callbacks:
+                    callback(duration * MILLISECOND)
+
+    def cut(self, port: int) -> bool:
+        return self.clients if port == _CLIENT else port in self.ports
+
+
+class _Way:
+    """One direction of a connection: what happens there, in order, as soon as it may."""
+
+    __slots__ = ("_gate", "_timer", "_waiting", "size")
+
+    def __init__(self, gate: "_Gate") -> None:
+        self._gate = gate
+        self._waiting: deque[tuple[float, Callable[[], None], int]] = deque()
+        self._timer: asyncio.TimerHandle | None = None
+        self.size = 0
+        """Bytes that wait."""
+
+    def put(self, delay: float, action: Callable[[], None], size: int = 0) -> None:
+        if not (self._waiting or delay or self._gate.cut):
+            action()
+            return
+        self._waiting.append((self._gate.faults.loop.time() + delay, action, size))
+        self.size += size
+        self.go_on()
+
+    def go_on(self) -> None:
+        loop = self._gate.faults.loop
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        while self._waiting and not self._gate.cut:
+            due, action, size = self._waiting[0]
+            if due > loop.time():
+                self._timer = loop.call_at(due, self.go_on)
+                return
+            self._waiting.popleft()
+            self.size -= size
+            action()
+
+
+class _Gate:
+    """Stands between a connection and its handler, and is either to the other."""
+
+    __slots__ = ("_connection", "_handler", "_in", "_out", "_port", "_reading", "cut", "faults")
+
+    def __init__(self, faults: Faults, handler: Handler, port: int) -> None:
+        self.faults = faults
+        self.cut = faults.cut(port)
+        self._port = port
+        self._handler: Handler | None = handler
+        self._connection: Stream | None = None
+        self._reading = True
+        """The handler wants to read."""
+        self._in = _Way(self)
+        self._out = _Way(self)
+
+    def changed(self) -> None:
+        self.cut = self.faults.cut(self._port)
+        if self._connection is None:
+            return
+        if self.cut:
+            self._connection.pause_reading()
+            return
+        if self._reading:
+            self._connection.resume_reading()
+        self._out.go_on()
+        self._in.go_on()
+        if self._handler is None and self._connection is not None:
+            self._connection.abort()
+
+    # ---- as a Handler
+
+    def connected(self, connection: Connection) -> None:
+        self._connection = cast(Stream, connection)
+        self.faults.gates[self] = None
+        if self._handler is not None:
+            self._handler.connected(self)
+        self.changed()
+
+    def received(self, data: bytes) -> None:
+        self._in.put(self.faults.delay, lambda: self._deliver(data))
+
+    def _deliver(self, data: bytes) -> None:
+        if self._handler is None or self._connection is None:
+            return
+        try:
+            self._handler.received(data)
+        except Exception as error:
+            self._connection.failed(error)
+
+    def writing_paused(self) -> None:
+        if self._handler is not None:
+            self._handler.writing_paused()
+
+    def writing_resumed(self) -> None:
+        if self._handler is not None:
+            self._handler.writing_resumed()
+
+    def closed(self, reason: str) -> None:
+        if self._connection is None:
+            self._end(reason)
+        else:
+            self._in.put(self.faults.delay, lambda: self._end(reason))
+
+    def _end(self, reason: str) -> None:
+        self.faults.gates.pop(self, None)
+        self._connection = None
+        handler, self._handler = self._handler, None
+        if handler is not None:
+            handler.closed(reason)
+
+    # ---- as a Connection
+
+    @property
+    def peer(self) -> tuple[str, int]:
+        return ("?", 0) if self._connection is None else self._connection.peer
+
+    @property
+    def local(self) -> tuple[str, int]:
+        return ("?", 0) if self._connection is None else self._connection.local
+
+    @property
+    def certificate(self) -> bytes:
+        return b"" if self._connection is None else self._connection.certificate
+
+    def _say(self, action: Callable[[Stream], None], size: int = 0) -> None:
+        """Members hear late what we say, because they have a delay of their own; clients have none."""
+
+        def say() -> None:
+            if self._connection is not None:
+                action(self._connection)
+
+        self._out.put(self.faults.delay if self._port == _CLIENT else 0.0, say, size)
+
+    def write(self, data: bytes) -> None:
+        self._say(lambda connection: connection.write(data), len(data))
+
+    def send_file(self, file: File, offset: int, length: int) -> None:
+        self._say(lambda connection: connection.send_file(file, offset, length), length)
+
+    def close(self) -> None:
+        self._say(lambda connection: connection.close())
+
+    def abort(self) -> None:
+        """The other end hears of it when the cut has healed."""
+        handler, self._handler = self._handler, None
+        if handler is not None:
+            self.faults.loop.call_soon(handler.closed, "dropped here")
+        if self._connection is not None and not self.cut:
+            self._connection.abort()
+
+    def pause_reading(self) -> None:
+        self._reading = False
+        if self._connection is not None:
+            self._connection.pause_reading()
+
+    def resume_reading(self) -> None:
+        self._reading = True
+        if self._connection is not None and not self.cut:
+            self._connection.resume_reading()
+
+    def queued(self) -> int:
+        return self._out.size + (0 if self._connection is None else self._connection.queued())
+
+
+class FaultyEnvironment(AsyncioEnvironment):
+    """What ``runtime.loop`` uses for a process that has ``runtime.process.sd_notify.FAULTS``."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        super().__init__(loop)
+        line = socket.socket(fileno=int(os.environ.pop(FAULTS)))
+        line.set_inheritable(False)
+        self.faults = Faults(self, line)
+
+    def wall_ms(self) -> int:
+        return super().wall_ms() + self.faults.advanced_ms
+
+    def listen(
+        self, host: str, port: int, accept: Callable[[], Handler], backlog: int = 0, *, members: bool = False
+    ) -> _Listener:
+        def gated() -> Handler:
+            return _Gate(self.faults, accept(), _CLIENT)
+
+        return super().listen(host, port, accept if members else gated, backlog, members=members)
+
+    def connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
+        if self.faults.cut(port):
+            late = f"no connection within {timeout_ms} ms"
+            self.loop.call_later(timeout_ms / 1000, handler.closed, late)
+        else:
+            super().connect(host, port, _Gate(self.faults, handler, port), timeout_ms)

@@ -1,0 +1,137 @@
+"""Host name look-ups that cannot delay one another, and that survive an outage of DNS.
+
+The system's ``getaddrinfo`` blocks for up to a minute and cannot be cancelled. Event loops run it in a small shared
+thread pool, so a few look-ups that hang hold up all others, and the end of the process. Here each name has at most one
+look-up at a time, in its own daemon thread. The last addresses of a name are used while its look-up is slow or fails.
+
+The state belongs to the process; the coroutines work on any event loop.
+"""
+
+import asyncio
+import os
+import socket
+import threading
+import time
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from typing import Final, NamedTuple, TypeVar
+
+from quorate.common.address import is_address
+
+GRACE_SECONDS: Final = 0.05
+"""How long after the start of a look-up a connection waits for it, if the name has last known addresses."""
+THREADS_MAX: Final = 1024
+"""Names that are looked up at the same time. The look-up of one more fails temporarily."""
+NAMES_MAX: Final = 10_000
+"""Names whose last addresses are kept; the oldest is forgotten first."""
+_NO_SUCH_NAME: Final = (socket.EAI_NONAME, socket.EAI_NODATA)
+
+Connected = TypeVar("Connected")
+
+
+class Resolved(NamedTuple):
+    """The result of a look-up: IP addresses in the system's order of preference, or none and an error."""
+
+    addresses: list[str]
+    error: OSError | None = None
+
+    @property
+    def temporary(self) -> bool:
+        """The look-up failed without saying whether the name exists."""
+        return self.error is not None and self.error.errno not in _NO_SUCH_NAME
+
+
+class _Lookup(NamedTuple):
+    began: float
+    result: Future[Resolved]
+
+
+class _Names:
+    """The running look-ups and the last addresses. Thread-safe."""
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        self._lock = threading.Lock()
+        self._running: dict[str, _Lookup] = {}
+        self.known: dict[str, list[str]] = {}
+
+    def look_up(self, host: str) -> _Lookup:
+        """Start a look-up of ``host``, or join the one that runs."""
+        with self._lock:
+            lookup = self._running.get(host)
+            if lookup is not None:
+                return lookup
+            lookup = self._running[host] = _Lookup(time.monotonic(), Future())
+            lookup.result.set_running_or_notify_cancel()  # one caller's timeout must not cancel it for the others
+            full = len(self._running) > THREADS_MAX
+        try:
+            if full:
+                raise RuntimeError(f"{THREADS_MAX} other names are being looked up")
+            threading.Thread(target=lambda: self._finish(host, _ask_system(host)), name="resolver", daemon=True).start()
+        except RuntimeError as error:
+            self._finish(host, Resolved([], socket.gaierror(socket.EAI_AGAIN, str(error))))
+        return lookup
+
+    def _finish(self, host: str, resolved: Resolved) -> None:
+        with self._lock:
+            lookup = self._running.pop(host)
+            if not resolved.temporary:
+                self.known.pop(host, None)
+            if resolved.addresses:
+                self.known[host] = resolved.addresses
+            if len(self.known) > NAMES_MAX:
+                del self.known[next(iter(self.known))]
+        lookup.result.set_result(resolved)
+
+
+_names: Final = _Names()
+os.register_at_fork(after_in_child=_names.reset)
+
+
+def _ask_system(host: str) -> Resolved:
+    try:
+        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except OSError as error:
+        return Resolved([], error)
+    except ValueError:
+        return Resolved([], socket.gaierror(socket.EAI_NONAME, "not a valid host name"))
+    return Resolved(list(dict.fromkeys(str(address[0]) for *_, address in found)))
+
+
+async def resolve(host: str) -> Resolved:
+    """The system's current answer for ``host``, however long that takes."""
+    return await asyncio.wrap_future(_names.look_up(host).result)
+
+
+async def connect(host: str, attempt: Callable[[str], Awaitable[Connected]]) -> Connected:
+    """Call ``attempt`` with each IP address of ``host`` until one call succeeds, and return its result.
+
+    Raises:
+        OSError: The name has no address, or every attempt failed (the error of the last one).
+    """
+    *others, last = [host] if is_address(host) else await _addresses(host)
+    for address in others:
+        try:
+            return await attempt(address)
+        except OSError:
+            continue
+    return await attempt(last)
+
+
+async def _addresses(host: str) -> list[str]:
+    """Raises OSError."""
+    known = _names.known.get(host)
+    lookup = _names.look_up(host)
+    grace = None if known is None else lookup.began + GRACE_SECONDS - time.monotonic()
+    try:
+        resolved = await asyncio.wait_for(asyncio.wrap_future(lookup.result), grace)
+    except TimeoutError:
+        assert known is not None
+        return known
+    if resolved.error is None:
+        return resolved.addresses
+    if resolved.temporary and known is not None:
+        return known
+    raise type(resolved.error)(*resolved.error.args)

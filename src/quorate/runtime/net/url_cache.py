@@ -1,0 +1,70 @@
+"""What is at an address or in a file that others keep up to date: read when the process starts, and anew from time to time, beside the event loop."""
+
+import logging
+from http.client import HTTPException
+from urllib.request import urlopen
+
+from quorate.common.environment import MILLISECOND
+from quorate.errors import UsageError
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.runtime.process.worker import Worker
+
+_log = logging.getLogger(__name__)
+
+_PATIENCE_S = 10.0
+_SIZE_MAX = 1 << 20
+_PAUSE = 10_000 * MILLISECOND
+"""Between two times that somebody asks for it, and after a failure."""
+
+
+class Fetched:
+    """``data``: as it was read last. Raises UsageError if it cannot be read at first, which is waited for."""
+
+    def __init__(self, env: AsyncioEnvironment, url: str, interval_ms: int) -> None:
+        """``url``: ``http:``, ``https:`` with the authorities that the system trusts, or ``file:``."""
+        try:
+            self.data = _read(url)
+        except (OSError, HTTPException, ValueError) as error:
+            raise UsageError(f"{url} cannot be read: {error}") from None
+        self._env = env
+        self._url = url
+        self._interval = max(interval_ms * MILLISECOND, _PAUSE)
+        self._worker = Worker(env.loop, "fetching")
+        self._read_at = env.now()
+        self._reading = False
+        self._timer = env.call_at(self._read_at + self._interval, self._begin)
+
+    def again(self) -> None:
+        """Read it now, unless that was done a moment ago."""
+        if self._env.now() - self._read_at >= _PAUSE:
+            self._begin()
+
+    def _begin(self) -> None:
+        if not self._reading:
+            self._reading = True
+            self._timer.cancel()
+            self._worker.do(self._try, self._end)
+
+    def _try(self) -> bytes | Exception:
+        try:
+            return _read(self._url)
+        except (OSError, HTTPException, ValueError) as error:
+            return error
+
+    def _end(self, found: bytes | Exception) -> None:
+        self._reading = False
+        self._read_at = now = self._env.now()
+        if isinstance(found, bytes):
+            self.data = found
+        else:
+            _log.warning("%s cannot be read, and what was there before stays in use: %s", self._url, found)
+        self._timer = self._env.call_at(now + (self._interval if isinstance(found, bytes) else _PAUSE), self._begin)
+
+
+def _read(url: str) -> bytes:
+    """Raises OSError, HTTPException, ValueError."""
+    with urlopen(url, timeout=_PATIENCE_S) as answer:
+        data: bytes = answer.read(_SIZE_MAX + 1)
+    if len(data) > _SIZE_MAX:
+        raise ValueError(f"more than {_SIZE_MAX} bytes")
+    return data

@@ -1,0 +1,64 @@
+"""Reports to the program that started this process: whether the process serves, and in which role.
+
+The protocol is systemd's (sd_notify(3), sd_watchdog_enabled(3)): datagrams to the unix socket that ``NOTIFY_SOCKET``
+names. ``quorate up`` listens to its members in this way. So does a systemd unit with ``Type=notify`` and
+``WatchdogSec=``.
+"""
+
+import os
+import socket
+
+from quorate.common.environment import Environment, Timer
+
+SOCKET = "NOTIFY_SOCKET"
+WATCHDOG = "WATCHDOG_USEC"
+FAULTS = "QUORATE_FAULTS"
+"""Not systemd's: the descriptor on which a process hears the faults that tests want (``runtime.net.faults``)."""
+_WATCHDOG_PID = "WATCHDOG_PID"
+_MICROSECOND = 1_000
+ELECTING = "electing"
+"""The role of a member that serves no clients yet."""
+
+
+class ServiceManager:
+    """What it is told goes nowhere if no program listens. ``environment`` loses what was meant for this process alone."""
+
+    def __init__(self, env: Environment, environment: "os._Environ[str]" = os.environ) -> None:
+        self._env = env
+        self._address = environment.pop(SOCKET, "")
+        if self._address.startswith("@"):
+            self._address = "\0" + self._address[1:]
+        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) if self._address else None
+        if self._socket is not None:
+            self._socket.setblocking(False)
+        self._timer: Timer | None = None
+        microseconds = environment.pop(WATCHDOG, "")
+        if environment.pop(_WATCHDOG_PID, str(os.getpid())) == str(os.getpid()) and microseconds.isdigit():
+            # as often again as is asked for: one may be late
+            self._pause = int(microseconds) * _MICROSECOND // 2
+            self._beat()
+
+    def role(self, role: str) -> None:
+        """The process serves in this role from now on; with ELECTING it does not."""
+        self._tell(f"STATUS={role}" if role == ELECTING else f"READY=1\nSTATUS={role}")
+
+    def _beat(self) -> None:
+        """That the loop turns. A process that hangs does not."""
+        self._tell("WATCHDOG=1")
+        self._timer = self._env.call_at(self._env.now() + self._pause, self._beat)
+
+    def _tell(self, text: str) -> None:
+        if self._socket is None:
+            return
+        try:
+            self._socket.sendto(text.encode(), self._address)
+        except OSError:
+            return  # the listener is gone or busy, which is no reason to stop serving
+
+    def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._socket is not None:
+            self._tell("STOPPING=1")
+            self._socket.close()
+            self._socket = None

@@ -1,0 +1,1 @@
+"""TLS contexts, Java key stores and encrypted streams."""

@@ -1,0 +1,236 @@
+"""TLS for the ports of a process: its certificate, the certificates that it trusts, and new files without a restart.
+
+An environment that is ``secured`` listens and connects with TLS and is otherwise the same. So no protocol needs to know
+about TLS.
+"""
+
+import logging
+import os
+import ssl
+from collections.abc import Callable, Sequence
+from ipaddress import ip_address
+from typing import Any, Protocol
+
+from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.errors import UsageError
+
+_log = logging.getLogger(__name__)
+
+_LOOK = 1000 * MILLISECOND
+_HOSTS = ("DNS", "IP Address")
+"""Names in a certificate that are hosts'."""
+NONE, OPTIONAL, REQUIRED = "none", "optional", "required"
+"""Whether clients show a certificate."""
+_MODES = {NONE: ssl.CERT_NONE, OPTIONAL: ssl.CERT_OPTIONAL, REQUIRED: ssl.CERT_REQUIRED}
+
+
+class Source(Protocol):
+    """Files with a certificate, its key, and the authorities that this process believes."""
+
+    @property
+    def paths(self) -> Sequence[str]: ...
+
+    def load(self, context: ssl.SSLContext) -> None:
+        """Raises UsageError, which names the file."""
+
+
+class Files:
+    """PEM files. ``certificate``: the member's own and those between it and the authority; ``authority``: those that sign members and clients."""
+
+    def __init__(self, certificate: str, key: str, authority: str) -> None:
+        self.paths = (certificate, key, authority)
+
+    def load(self, context: ssl.SSLContext) -> None:
+        certificate, key, authority = self.paths
+        path = authority
+        try:
+            context.load_verify_locations(authority)
+            path = certificate
+            context.load_cert_chain(certificate, key, _no_password)
+        except OSError as error:
+            raise mistake(error, path) from None
+
+
+class Tls:
+    """The TLS contexts of a process, all with the certificates of one source."""
+
+    def __init__(self, source: Source, refused: Callable[[], None] = lambda: None) -> None:
+        """``refused`` is called for each connection that is refused during its handshake."""
+        self._source = source
+        self._seen = self._look()
+        self._contexts: list[_Context] = []
+        self._timer: Timer | None = None
+        self._refused = refused
+
+    def context(self, make: Callable[[], ssl.SSLContext], clients: frozenset[str] = frozenset()) -> ssl.SSLContext:
+        """What ``make`` returns, with the certificates. It follows them when the files change. Raises UsageError.
+
+        ``clients``: hosts of which a client's certificate must name one; empty if it may name anything.
+        """
+
+        def filled() -> ssl.SSLContext:
+            context = make()
+            self._source.load(context)
+            if context.protocol == ssl.PROTOCOL_TLS_SERVER:
+                context.sslobject_class = type("_Accepted", (_Accepted,), {"port": self, "clients": clients})
+            return context
+
+        context = _Context(filled)
+        self._contexts.append(context)
+        return context
+
+    def refused(self, reason: str) -> None:
+        _log.warning("a connection is refused during the TLS handshake: %s", reason)
+        self._refused()
+
+    def _look(self) -> list[tuple[int, int]]:
+        """Changes when a file does, or its permissions."""
+        found = []
+        for path in self._source.paths:
+            try:
+                status = os.stat(path)
+                found.append((status.st_ctime_ns, status.st_ino))
+            except OSError:
+                found.append((0, 0))
+        return found
+
+    def follow(self, env: Environment) -> None:
+        """Take up the files when they change, for the connections from then on."""
+        seen = self._look()
+        if seen != self._seen:
+            self._seen = seen
+            try:
+                renewed = [context.make() for context in self._contexts]
+            except UsageError as error:
+                _log.error("the certificates changed and are not taken up: %s", error)
+            else:
+                for context, current in zip(self._contexts, renewed, strict=True):
+                    context.current = current
+                _log.info("new certificates are in use")
+        self._timer = env.call_at(env.now() + _LOOK, lambda: self.follow(env))
+
+    def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+
+class _Context(ssl.SSLContext):
+    """Stands for ``current``, which is replaced when the certificates change: a listener keeps the context that it began with."""
+
+    make: Callable[[], ssl.SSLContext]
+    current: ssl.SSLContext
+
+    def __new__(cls, make: Callable[[], ssl.SSLContext]) -> "_Context":
+        context = super().__new__(cls, ssl.PROTOCOL_TLS_SERVER)
+        context.make = make
+        context.current = make()
+        return context
+
+    def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
+        return self.current.wrap_bio(*arguments, **options)
+
+
+class _Accepted(ssl.SSLObject):
+    """A connection that was accepted. It reports a handshake that fails."""
+
+    port: Tls
+    clients: frozenset[str]
+
+    def do_handshake(self) -> None:
+        try:
+            super().do_handshake()
+        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+            raise
+        except ssl.SSLError as error:
+            self.port.refused(phrase(error))
+            raise
+        certificate = self.getpeercert()
+        if not self.clients or not certificate:
+            return
+        names = _hosts_of(certificate)
+        if not any(_same_host(host.lower(), name) for host in self.clients for name in names):
+            reason = f"the certificate is for {', '.join(names) or 'no host'}, expected one of {', '.join(sorted(self.clients))}"
+            self.port.refused(reason)
+            refusal = ssl.SSLError(reason)
+            refusal.reason = reason
+            raise refusal
+
+
+def _hosts_of(certificate: dict[str, Any]) -> list[str]:
+    """The common name counts only in a certificate that has no alternative name of a host."""
+    names = [name for kind, name in certificate.get("subjectAltName", ()) if kind in _HOSTS]
+    common = [name for part in certificate.get("subject", ()) for kind, name in part if kind == "commonName"]
+    return [name.lower() for name in names or common[-1:]]
+
+
+def _same_host(host: str, name: str) -> bool:
+    """``name`` is that of a certificate. It may begin with ``*`` for one label of a host's name, but not for a part of an address."""
+    address = _address(host)
+    if address:
+        return address == _address(name)
+    domain = host.partition(".")[2]
+    return name == host or (bool(domain) and name == f"*.{domain}")
+
+
+def _address(text: str) -> bytes:
+    """Empty if ``text`` is not an IP address."""
+    try:
+        return ip_address(text).packed
+    except ValueError:
+        return b""
+
+
+def accepting(client_certificates: str = NONE) -> ssl.SSLContext:
+    """For a port. ``client_certificates``: NONE, OPTIONAL or REQUIRED."""
+    context = _plain_context(ssl.PROTOCOL_TLS_SERVER)
+    context.verify_mode = _MODES[client_certificates]
+    return context
+
+
+def connecting() -> ssl.SSLContext:
+    """For connections to other members. The system's authorities are not believed."""
+    return _plain_context(ssl.PROTOCOL_TLS_CLIENT)
+
+
+def _plain_context(protocol: int) -> ssl.SSLContext:
+    context = ssl.SSLContext(protocol)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    # a certificate that the files name is believed, whether or not they name its issuer
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context
+
+
+def client_context(authority: str = "", certificate: str = "", key: str = "") -> ssl.SSLContext:
+    """For a client: the authorities that it trusts (the system's if none is named), and the certificate that it shows.
+
+    Raises UsageError.
+    """
+    path = authority
+    try:
+        context = ssl.create_default_context(cafile=authority or None)
+        if certificate:
+            path = certificate
+            context.load_cert_chain(certificate, key or None, _no_password)
+    except OSError as error:
+        raise mistake(error, path) from None
+    return context
+
+
+def _no_password() -> str:
+    """Instead of OpenSSL's question on the terminal."""
+    return ""
+
+
+def mistake(error: OSError, path: str) -> UsageError:
+    if not isinstance(error, ssl.SSLError):
+        return UsageError(f"{path} or its key: {(error.strerror or str(error)).lower()}")
+    return UsageError(f"{path}: {phrase(error) or 'holds no PEM that OpenSSL can read'}")
+
+
+def phrase(error: ssl.SSLError) -> str:
+    """OpenSSL's word for it."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"the certificate is not accepted: {error.verify_message.lower()}"
+    if error.reason == "KEY_VALUES_MISMATCH":
+        return "the key is another certificate's"
+    return (error.reason or "").replace("_", " ").lower()

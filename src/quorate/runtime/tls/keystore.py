@@ -1,0 +1,265 @@
+"""TLS as Java programs are told of it: key stores and trust stores, names of protocols and of cipher suites.
+
+A store is a file of type JKS, PKCS12 or PEM. Java reads JKS and PKCS12 under either name, since ``keytool`` writes PKCS12 into
+files that are called ``.jks``; so does this module. PKCS12 needs the package ``cryptography``.
+
+Sources: sun.security.provider.JavaKeyStore and KeyProtector (the format JKS), KeyStoreFileType and PemReader of Apache ZooKeeper.
+"""
+
+import hmac
+import re
+import ssl
+from base64 import b64encode
+from collections.abc import Sequence
+from hashlib import sha1
+from typing import NamedTuple
+
+from quorate.errors import UsageError
+from quorate.runtime.tls.context import mistake
+from quorate.security.der import elements
+
+JKS, PKCS12, PEM = "JKS", "PKCS12", "PEM"
+_JKS_MAGIC = b"\xfe\xed\xfe\xed"
+_MAX_BYTES = 16 << 20
+_SHA1_BYTES = 20
+
+TLS_1_2, TLS_1_3 = "TLSv1.2", "TLSv1.3"
+PROTOCOLS = (TLS_1_2, TLS_1_3)
+SUITES_1_3 = frozenset(("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"))
+_SUITE = re.compile(r"TLS_(?:(?P<exchange>\w+?)_)?WITH_(?P<cipher>\w+)_(?P<hash>SHA\d*)")
+
+
+class StoreFile(NamedTuple):
+    """``password_file`` holds the password if it is not empty; ``kind`` is JKS, PKCS12 or PEM."""
+
+    path: str
+    kind: str
+    password: str = ""
+    password_file: str = ""
+
+
+class _Content(NamedTuple):
+    key: bytes
+    """PEM: the private key and its chain of certificates; empty if there is none."""
+    trusted: bytes
+    """DER: the certificates that the owner of the file believes, one after the other."""
+
+
+class Stores:
+    """A key store and a trust store. A :class:`quorate.runtime.tls.context.Source`."""
+
+    def __init__(self, keys: StoreFile, trusted: StoreFile | None) -> None:
+        self._keys = keys
+        self._trusted = trusted
+        files = [keys] if trusted is None else [keys, trusted]
+        self.paths = [path for file in files for path in (file.path, file.password_file) if path]
+
+    def load(self, context: ssl.SSLContext) -> None:
+        password = _password(self._keys)
+        key = _read(self._keys, password).key
+        if not key:
+            raise UsageError(f"{self._keys.path}: holds no private key")
+        _load_key(context, key, password, self._keys.path)
+        if self._trusted is not None:
+            trusted = _read(self._trusted, _password(self._trusted)).trusted
+            if not trusted:
+                raise UsageError(f"{self._trusted.path}: holds no trusted certificate")
+            try:
+                context.load_verify_locations(cadata=trusted)
+            except ssl.SSLError as error:
+                raise mistake(error, self._trusted.path) from None
+
+
+def _load_key(context: ssl.SSLContext, pem: bytes, password: str, path: str) -> None:
+    """OpenSSL takes keys from files only. This one is in memory, belongs to this process and has no name on any disk."""
+    from quorate.runtime.process import syscalls  # it loads ctypes, which reading a configuration does not need
+
+    try:
+        with syscalls.memory_file(pem) as chain, syscalls.memory_file(pem) as key:
+            context.load_cert_chain(chain, key, lambda: password)
+    except OSError as error:
+        raise mistake(error, path) from None
+    except ValueError:
+        raise UsageError(f"{path}: the password is too long for OpenSSL") from None
+
+
+def _bytes(path: str) -> bytes:
+    try:
+        with open(path, "rb") as file:
+            return file.read(_MAX_BYTES)
+    except OSError as error:
+        raise UsageError(f"{path}: {(error.strerror or str(error)).lower()}") from None
+
+
+def _password(file: StoreFile) -> str:
+    """As Apache ZooKeeper's SecretUtils reads it: one newline at the end does not count."""
+    if not file.password_file:
+        return file.password
+    return _bytes(file.password_file).decode("utf-8", "replace").removesuffix("\n")
+
+
+def _read(file: StoreFile, password: str) -> _Content:
+    """Raises UsageError."""
+    data = _bytes(file.path)
+    if file.kind == PEM:
+        return _Content(data, _certificates(data, file.path))
+    if not data.startswith(_JKS_MAGIC):
+        return _read_pkcs12(data, password, file.path)
+    try:
+        return _read_jks(data, password)
+    except (ValueError, IndexError) as error:
+        raise UsageError(f"{file.path}: {error}") from None
+
+
+def _certificates(pem: bytes, path: str) -> bytes:
+    blocks = re.findall(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", pem, re.DOTALL)
+    try:
+        return b"".join([ssl.PEM_cert_to_DER_cert(block.decode("ascii")) for block in blocks])
+    except ValueError:
+        raise UsageError(f"{path}: holds a certificate that is no PEM") from None
+
+
+def _pem(label: str, der: bytes) -> bytes:
+    text = b64encode(der)
+    lines = [text[start : start + 64] for start in range(0, len(text), 64)]
+    return b"\n".join([f"-----BEGIN {label}-----".encode(), *lines, f"-----END {label}-----\n".encode()])
+
+
+# ---- PKCS12
+
+
+def _read_pkcs12(data: bytes, password: str, path: str) -> _Content:
+    try:
+        from cryptography.hazmat.primitives import serialization
+        from cryptography.hazmat.primitives.serialization import pkcs12
+    except ImportError:
+        raise UsageError(
+            f"{path}: a PKCS12 store needs the package cryptography (pip install cryptography); PEM files need none"
+        ) from None
+    try:
+        store = pkcs12.load_pkcs12(data, password.encode())
+    except ValueError:
+        raise UsageError(f"{path}: the password is wrong, or the file is neither PKCS12 nor JKS") from None
+    der, pem = serialization.Encoding.DER, serialization.Encoding.PEM
+    others = store.additional_certs
+    if store.key is None or store.cert is None:
+        return _Content(b"", b"".join([other.certificate.public_bytes(der) for other in others]))
+    key = store.key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    # certificates of the key's chain have no name of their own; to show them is not to believe them
+    chain = [store.cert, *[other for other in others if other.friendly_name is None]]
+    named = [other for other in others if other.friendly_name is not None]
+    return _Content(
+        key + b"".join([each.certificate.public_bytes(pem) for each in chain]),
+        b"".join([each.certificate.public_bytes(der) for each in named]),
+    )
+
+
+# ---- JKS
+
+
+class _JksReader:
+    """Fields of Java's DataOutputStream."""
+
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+        self._at = 0
+
+    def take(self, size: int) -> bytes:
+        start, self._at = self._at, self._at + size
+        if self._at > len(self._data):
+            raise ValueError(f"the file ends early, at byte {len(self._data)}")
+        return self._data[start : self._at]
+
+    def number(self) -> int:
+        return int.from_bytes(self.take(4))
+
+    def text(self) -> bytes:
+        return self.take(int.from_bytes(self.take(2)))
+
+    def certificate(self, version: int) -> bytes:
+        if version > 1 and self.text() != b"X.509":
+            raise ValueError("holds a certificate that is not X.509")
+        return self.take(self.number())
+
+
+def _read_jks(data: bytes, password: str) -> _Content:
+    """Raises ValueError."""
+    secret = password.encode("utf-16-be")
+    content, digest = data[:-_SHA1_BYTES], data[-_SHA1_BYTES:]
+    if not hmac.compare_digest(sha1(secret + b"Mighty Aphrodite" + content).digest(), digest):
+        raise ValueError("the password is wrong, or the file is damaged")
+    reader = _JksReader(content)
+    reader.take(len(_JKS_MAGIC))
+    version = reader.number()
+    key, trusted = b"", b""
+    for _ in range(reader.number()):
+        is_key = reader.number() == 1
+        reader.text()  # its alias
+        reader.take(8)  # and when it was made
+        if not is_key:
+            trusted += reader.certificate(version)
+            continue
+        protected = reader.take(reader.number())
+        chain = [reader.certificate(version) for _ in range(reader.number())]
+        if not key:
+            key = _pem("PRIVATE KEY", _unprotected(protected, secret))
+            key += b"".join([_pem("CERTIFICATE", certificate) for certificate in chain])
+    return _Content(key, trusted)
+
+
+def _unprotected(protected: bytes, secret: bytes) -> bytes:
+    """The key, which is hidden by a stream of digests that begins with a salt."""
+    data = elements(elements(protected)[0].content)[1].content
+    salt, hidden, check = data[:_SHA1_BYTES], data[_SHA1_BYTES:-_SHA1_BYTES], data[-_SHA1_BYTES:]
+    stream, digest = b"", salt
+    while len(stream) < len(hidden):
+        digest = sha1(secret + digest).digest()
+        stream += digest
+    size = len(hidden)
+    key = (int.from_bytes(hidden) ^ int.from_bytes(stream[:size])).to_bytes(size)
+    if not hmac.compare_digest(sha1(secret + key).digest(), check):
+        raise ValueError("the private key has another password than the store")
+    return key
+
+
+# ---- protocols and cipher suites
+
+
+def restricted(context: ssl.SSLContext, protocols: Sequence[str], suites: Sequence[str]) -> ssl.SSLContext:
+    """``context``, which from now on offers no more than these. ``protocols``: of PROTOCOLS. ``suites``: Java's names; OpenSSL's choice if there are none.
+
+    Raises UsageError if no suite is left.
+    """
+    allowed = list(protocols)
+    if suites:
+        others = [openssl_suite(suite) for suite in suites if suite not in SUITES_1_3]
+        # Python cannot choose among the suites of TLS 1.3: it is offered if all of them are wanted
+        if not SUITES_1_3.issubset(suites) and TLS_1_3 in allowed:
+            allowed.remove(TLS_1_3)
+        try:
+            context.set_ciphers(":".join(others) or "!ALL")
+        except ssl.SSLError:
+            if TLS_1_2 in allowed:
+                allowed.remove(TLS_1_2)
+    if not allowed:
+        raise UsageError(
+            f"the cipher suites (ssl.ciphersuites) leave none for {' and '.join(protocols)}; TLS 1.3 needs all of {', '.join(sorted(SUITES_1_3))}"
+        )
+    context.minimum_version = ssl.TLSVersion.TLSv1_2 if TLS_1_2 in allowed else ssl.TLSVersion.TLSv1_3
+    context.maximum_version = ssl.TLSVersion.TLSv1_3 if TLS_1_3 in allowed else ssl.TLSVersion.TLSv1_2
+    return context
+
+
+def openssl_suite(name: str) -> str:
+    """OpenSSL's name of a suite: ECDHE-RSA-AES128-GCM-SHA256 for TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256. Empty if ``name`` is none."""
+    if name in SUITES_1_3:
+        return name
+    match = _SUITE.fullmatch(name)
+    if match is None:
+        return ""
+    exchange = (match["exchange"] or "").replace("_", "-")
+    cipher = re.sub(r"AES_(\d+)", r"AES\1", match["cipher"]).replace("_CBC", "").replace("_", "-")
+    parts = ["" if exchange == "RSA" else exchange, cipher]
+    if not cipher.endswith("POLY1305"):
+        parts.append(match["hash"])
+    return "-".join([part for part in parts if part])

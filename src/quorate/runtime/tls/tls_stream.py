@@ -1,0 +1,230 @@
+"""A connection with TLS. OpenSSL speaks the protocol (``ssl.SSLObject``); this module moves its bytes over a plain transport.
+
+The event loop's own TLS is not used. It tells of a connection after the handshake, which is too late to refuse one too many.
+It also costs more for each request: see docs/decisions/0033.
+"""
+
+import asyncio
+import contextlib
+import ssl
+from collections.abc import Callable
+from typing import Final
+
+from quorate.common.environment import Handler
+from quorate.net.limits import Admission
+from quorate.runtime.net.stream import Stream, explain
+
+HANDSHAKE_SECONDS = 10.0
+"""A client whose handshake takes longer is dropped."""
+_HANDSHAKE: Final = b"\x16"
+"""The first byte of every connection with TLS."""
+_RECORD: Final = 1 << 14
+"""Bytes of plain text in one record, at most (RFC 8446, 5.1). A read of so many leaves none behind in OpenSSL."""
+_PIECE: Final = 8 * _RECORD
+"""So much is encrypted at once. A connection's buffer in OpenSSL stays as large as its largest piece."""
+
+
+class SecureStream(Stream):
+    """The handler gets it after the handshake."""
+
+    __slots__ = (
+        "_context",
+        "_incoming",
+        "_outgoing",
+        "_peer_closed",
+        "_plain_too",
+        "_server",
+        "_settled",
+        "_tls",
+    )
+
+    def __init__(
+        self,
+        accept: Callable[[], Handler],
+        context: ssl.SSLContext,
+        *,
+        server: str | None = None,
+        admission: Admission | None = None,
+        plain_too: bool = False,
+    ) -> None:
+        """``server``: the host that we connect to; None if we accept. ``plain_too``: the client may do without TLS."""
+        super().__init__(accept, admission)
+        self._context = context
+        self._server = server
+        self._plain_too = plain_too
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls: ssl.SSLObject | None = None
+        """None before the first byte, and with a client that does without TLS."""
+        self._peer_closed = False
+        """Its close_notify came while reading was paused. As without TLS, the handler first finishes the requests that it holds."""
+        self._settled = asyncio.Event()
+        """The handshake is over, well or badly."""
+
+    @property
+    def encrypted(self) -> bool:
+        return self._tls is not None
+
+    # ---- the handshake
+
+    def _begin(self, transport: asyncio.Transport) -> None:
+        if self._server is None:
+            self._timer = self._loop.call_later(HANDSHAKE_SECONDS, self.abort)
+        else:
+            self._shake_hands(b"")
+
+    async def ready(self) -> None:
+        await self._settled.wait()
+        if not self.made:
+            raise ConnectionError(self.reason or "closed during the handshake")
+
+    def _shake_hands(self, data: bytes) -> None:
+        assert self._transport is not None
+        if self._tls is None and self._plain_too and not data.startswith(_HANDSHAKE):
+            self._settle()
+            self._open(self._transport.write)
+            self._incoming.write(data)
+            self._catch_up()
+            return
+        self._incoming.write(data)
+        try:
+            if self._tls is None:
+                self._tls = self._context.wrap_bio(self._incoming, self._outgoing, self._server is None, self._server)
+            self._tls.do_handshake()
+        except ssl.SSLWantReadError:
+            self._flush()
+        except (ssl.SSLError, ValueError) as error:
+            self._broken(error)
+        else:
+            self._flush()
+            self._settle()
+            self.certificate = self._tls.getpeercert(binary_form=True) or b""
+            self._open(self._encrypt)
+            self._catch_up()
+
+    def _settle(self) -> None:
+        self._settled.set()
+        self._cancel_timer()
+
+    # ---- in
+
+    def data_received(self, data: bytes) -> None:
+        tls, incoming = self._tls, self._incoming
+        if not self.made:
+            if not self._closed:
+                self._shake_hands(data)
+            return
+        if tls is None:
+            Stream.data_received(self, incoming.read() + data)
+            return
+        incoming.write(data)
+        records = []
+        ended = False
+        try:
+            while incoming.pending and not ended:
+                record = tls.read(_RECORD)
+                records.append(record)
+                ended = not record
+        except ssl.SSLWantReadError:
+            self._flush()
+        except ssl.SSLZeroReturnError:
+            ended = True
+        except ssl.SSLError as error:
+            self._deliver_last(b"".join(records), error)
+            return
+        if text := b"".join(records):
+            Stream.data_received(self, text)
+        if ended and (self._reading or self._closed):
+            self._ended()
+        elif ended:
+            self._peer_closed = True
+
+    def _deliver_last(self, text: bytes, error: ssl.SSLError) -> None:
+        """The handler gets the good records before ``error``, as if they had come in an earlier read. It cannot answer them."""
+        # the alert and the reason come first, because the handler may close the connection
+        self._flush()
+        self.reason = self.reason or explain(error)
+        self._stop_sending()
+        if text:
+            Stream.data_received(self, text)
+        self._broken(error)
+
+    def resume_reading(self) -> None:
+        super().resume_reading()
+        if self._incoming.pending or self._peer_closed:
+            self._loop.call_soon(self._catch_up)
+
+    def _catch_up(self) -> None:
+        """Deliver the bytes that came with the end of the handshake, or the end that came during a pause."""
+        if not self._reading or self._closed:
+            return
+        if self._peer_closed:
+            self._ended()
+        elif self._incoming.pending:
+            self.data_received(b"")
+
+    # ---- out
+
+    def _encrypt(self, data: bytes) -> None:
+        tls, transport = self._tls, self._transport
+        assert tls is not None
+        assert transport is not None
+        try:
+            if len(data) <= _PIECE:
+                tls.write(data)
+                transport.write(self._outgoing.read())
+                return
+            # all of it before the transport gets any: the handler may write again when it is told to pause
+            pieces, view = [], memoryview(data)
+            for start in range(0, len(view), _PIECE):
+                tls.write(view[start : start + _PIECE])
+                pieces.append(self._outgoing.read())
+            transport.writelines(pieces)
+        except ssl.SSLError as error:
+            self._broken(error)
+
+    def _flush(self) -> None:
+        """Send what OpenSSL has to say by itself."""
+        if self._outgoing.pending and self._transport is not None and not self._transport.is_closing():
+            self._transport.write(self._outgoing.read())
+
+    # ---- the end
+
+    def _finish(self, transport: asyncio.Transport) -> None:
+        """The socket stays open until the peer answers. A close with unread bytes, such as session tickets, would drop what is still to be sent."""
+        if self._tls is None or transport.is_closing():
+            transport.close()
+            return
+        self._notify_close()
+        transport.resume_reading()
+
+    def _notify_close(self) -> None:
+        assert self._tls is not None
+        # OpenSSL takes unread records for an error here
+        unread = self._incoming.read()
+        with contextlib.suppress(ssl.SSLError):
+            self._tls.unwrap()
+        self._incoming.write(unread)
+        self._flush()
+        self._linger()
+
+    def _ended(self) -> None:
+        """The peer has closed it."""
+        self._notify_close()
+        self._hang_up("closed by the peer")
+
+    def _broken(self, error: Exception) -> None:
+        """The peer gets OpenSSL's alert, which tells it what was wrong."""
+        self._flush()
+        self._hang_up(explain(error))
+
+    def _hang_up(self, reason: str) -> None:
+        assert self._transport is not None
+        self.reason = self.reason or reason
+        self._closed = True
+        self._stop_sending()
+        self._linger()
+        self._transport.close()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._settle()
+        super().connection_lost(exc)

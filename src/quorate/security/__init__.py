@@ -1,0 +1,1 @@
+"""Certificates, SASL mechanisms and login configuration. Nothing here does I/O."""

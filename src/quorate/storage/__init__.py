@@ -1,1 +1,0 @@
-"""Durable state, seen through the small :class:`~quorate.storage.disk.Disk`."""
