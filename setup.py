@@ -25,7 +25,7 @@ COMPILED = {
         consensus/batching
         consensus/contract
         consensus/driver
-        consensus/zab/claims
+        consensus/zab/validation
         consensus/zab/history
         consensus/zab/leader
         consensus/zab/learner
@@ -65,7 +65,7 @@ COMPILED = {
     """,
     "store": """
         consensus/paxos/acceptor
-        consensus/paxos/claims
+        consensus/paxos/validation
         consensus/paxos/journal
         consensus/paxos/leader
         consensus/paxos/links

@@ -20,7 +20,7 @@ from quorate.common.disk import Done, Operation
 from quorate.common.environment import Environment, Handler
 from quorate.consensus.paxos.host import Host, HostSettings
 from quorate.consensus.paxos.members import PEER, PaxosMember
-from quorate.consensus.replicated import LogReplica
+from quorate.consensus.state_machine import LogReplica
 from quorate.kv import commands, wire
 from quorate.kv.commands import PUT, Write
 from quorate.kv.front import Front

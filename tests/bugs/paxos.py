@@ -8,9 +8,9 @@ from tests.bugs import Bug, Catalogue, Patch
 
 from quorate.common.disk import Disk, Done, Sync
 from quorate.consensus.contract import Outbox
-from quorate.consensus.paxos import claims, snapshots
 from quorate.consensus.paxos import journal as journals
 from quorate.consensus.paxos import peer as peers
+from quorate.consensus.paxos import snapshots, validation
 from quorate.consensus.paxos.acceptor import Acceptor
 from quorate.consensus.paxos.group import Group
 from quorate.consensus.paxos.journal import Journal
@@ -302,7 +302,7 @@ BUGS: Final = Catalogue(
     _bug("lock-delay-ignored", "a lock that was lost with its lease can be taken at once", Patch(Machine, "_free", _free_at_once), options=_HELD),
     _bug("unreadable-is-empty", "a segment of the journal that cannot be read is taken for a new one", Patch(journals._Reader, "__init__", _unreadable_is_empty), faults=("failing_read",)),
     _bug("lesser-waits", "of two members the lesser waits until the greater dials, who may know nothing of it", Patch(Links, "_redial", _lesser_waits), faults=("members", "hand_over"), options=_THREE),
-    _bug("numbers-believed", "a member believes whatever numbers another one sends", Patch(claims, "check", _believe), faults=("liar",), options=_THREE),
+    _bug("numbers-believed", "a member believes whatever numbers another one sends", Patch(validation, "check", _believe), faults=("liar",), options=_THREE),
 )  # fmt: skip
 
 __getattr__ = BUGS.attribute

@@ -14,7 +14,7 @@ from tests.fuzz.recording import Streams, recorded
 from tests.fuzz.waves import Line, Steps, Target
 
 from quorate.cli.datafolder import CONTROL
-from quorate.consensus.paxos.greeting import NONCE_SIZE, Greeting
+from quorate.consensus.paxos.handshake import NONCE_SIZE, Greeting
 from quorate.consensus.paxos.host import HostSettings
 from quorate.kv import coordinators, wire
 from quorate.kv.admin import SOCKET

@@ -9,7 +9,7 @@ from crc32c import crc32c
 from tests.support.kafkanodes import CONTROLLER_PORT, PORT, Client, Nodes
 from tests.unit.kafka.protocol.arbitrary import message
 
-from quorate.consensus.paxos.greeting import MAGIC
+from quorate.consensus.paxos.handshake import MAGIC
 from quorate.kafka.protocol import Api, ErrorCode, encode_request, read_header
 from quorate.kafka.protocol.batches import CRC_FROM, LENGTH_END, Record, batches, build
 from quorate.kafka.protocol.schema import schema

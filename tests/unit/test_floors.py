@@ -106,7 +106,7 @@ LOGGING_DRIVERS = (
     "consensus/zab/quorum_auth.py",
     "consensus/zab/quorum_links.py",
     "consensus/paxos/links.py",
-    "consensus/paxos/transfer.py",
+    "consensus/paxos/snapshot_transfer.py",
     "consensus/paxos/group.py",
     "consensus/paxos/host.py",
 )

@@ -20,7 +20,7 @@ from quorate.cli.member import Cluster, Connection, sockets
 from quorate.cli.visiting import ask, session
 from quorate.common.disk import Done, Operation
 from quorate.consensus.paxos import snapshots
-from quorate.consensus.paxos.transfer import CHUNK
+from quorate.consensus.paxos.snapshot_transfer import CHUNK
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.admin import PREFIX, SNAPSHOT
 from quorate.runtime.disk.file_disk import FileDisk

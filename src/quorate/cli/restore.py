@@ -16,7 +16,7 @@ from typing import Final
 
 from quorate.cli.backup import opened, sync, write
 from quorate.consensus import watermark
-from quorate.consensus.paxos import journal, snapshots, stopped
+from quorate.consensus.paxos import journal, offline, snapshots
 from quorate.consensus.paxos.members import PEER
 from quorate.errors import StorageError, UsageError
 from quorate.kv import config as kvconfig
@@ -142,7 +142,7 @@ def _kv(file: str, backup: str, times: int) -> str:
         logs = journal.Journal(disk, folder=f"{backup}/").recover(durable)[0] if has_journal else {}
         for number in range(1, len(config.shards) + 1):
             restorer = Restorer()
-            index, _, commands = stopped.read(
+            index, _, commands = offline.read(
                 disk, number, logs.get(number, journal.GroupLog()), restorer, f"{backup}/"
             )
             if not index and not snapshots.indices(disk, number):

@@ -23,7 +23,7 @@ from quorate.common.environment import MILLISECOND
 from quorate.common.toml import is_address
 from quorate.consensus.paxos.host import Host
 from quorate.consensus.paxos.members import PEER, PaxosMember
-from quorate.consensus.paxos.transfer import REQUEST
+from quorate.consensus.paxos.snapshot_transfer import REQUEST
 from quorate.errors import LocalProtocolError, QuorateError, RemoteProtocolError, UsageError
 from quorate.kv.config import ADDRESSES
 from quorate.kv.service import KvService

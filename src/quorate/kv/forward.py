@@ -12,7 +12,7 @@ from typing import Any
 
 from quorate.common.callbacks import recursive
 from quorate.common.environment import MILLISECOND, Connection, Environment
-from quorate.consensus.paxos.greeting import Keys, no_key
+from quorate.consensus.paxos.handshake import Keys, no_key
 from quorate.consul.blocking import HOLD, PAUSE
 from quorate.kv import coordinators, wire
 from quorate.kv.config import split

@@ -10,7 +10,7 @@ from typing import Any
 from quorate.common import internal_errors
 from quorate.common.address import is_loopback
 from quorate.common.environment import Environment
-from quorate.consensus.paxos.greeting import Keys, no_key
+from quorate.consensus.paxos.handshake import Keys, no_key
 from quorate.errors import RemoteProtocolError
 from quorate.kv import checks, commands, coordinators, items, results, wire
 from quorate.kv.checks import Range

@@ -12,8 +12,8 @@ from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.consensus.batching import Batching
-from quorate.consensus.replicated import LogReplica
-from quorate.consensus.replicated import Restorer as AnyRestorer
+from quorate.consensus.state_machine import LogReplica
+from quorate.consensus.state_machine import Restorer as AnyRestorer
 from quorate.kv import checks, commands
 from quorate.kv.commands import Command
 from quorate.kv.expiry import Expiry

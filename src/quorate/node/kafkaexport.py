@@ -13,7 +13,7 @@ from collections.abc import Sequence
 
 from quorate.common.disk import Operation, Remove, Rename, Sync, Write
 from quorate.consensus import watermark
-from quorate.consensus.paxos import stopped
+from quorate.consensus.paxos import offline
 from quorate.consensus.paxos.journal import GroupLog, Journal
 from quorate.errors import StorageError, UsageError
 from quorate.kafka.config.server import ServerConfig
@@ -111,7 +111,7 @@ def _read(disk: FileDisk, cluster_id: str, config: ServerConfig) -> tuple[Image,
     logs, _ = Journal(disk, folder=f"{disk.root}/").recover(watermark.read(disk, 0, f"{disk.root}/"))
     found = logs.get(GROUP, GroupLog())
     restorer = Restorer(cluster_id)
-    _, members, commands = stopped.read(disk, GROUP, found, restorer, f"{disk.root}/")
+    _, members, commands = offline.read(disk, GROUP, found, restorer, f"{disk.root}/")
     image = restorer.image
     for payload in commands:
         replay_entry(image, payload)

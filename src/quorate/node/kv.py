@@ -6,10 +6,10 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from quorate.common.environment import MILLISECOND, Environment, Listener
-from quorate.consensus.paxos.greeting import Keys, no_key
 from quorate.consensus.paxos.group import Limits
+from quorate.consensus.paxos.handshake import Keys, no_key
 from quorate.consensus.paxos.host import Host, HostSettings
-from quorate.consensus.replicated import LogReplica
+from quorate.consensus.state_machine import LogReplica
 from quorate.consul import acl
 from quorate.consul.access import OPEN, Access
 from quorate.consul.router import Router

@@ -15,7 +15,7 @@ from quorate.common.environment import MILLISECOND, Environment, Listener
 from quorate.consensus.batching import Batching
 from quorate.consensus.contract import NEVER
 from quorate.consensus.driver import Driver
-from quorate.consensus.zab import claims
+from quorate.consensus.zab import validation
 from quorate.consensus.zab.election_links import ElectionLinks
 from quorate.consensus.zab.messages import (
     Diff,
@@ -459,7 +459,7 @@ class ZooKeeperMember(Driver):
 
     def _notified(self, sid: int, notification: Notification) -> None:
         assert self.peer is not None
-        claims.check(notification, self.env.wall_ms())
+        validation.check(notification, self.env.wall_ms())
         try:
             self._membership.check_vote(sid, notification.config)
         except MembershipError as error:
@@ -498,7 +498,7 @@ class ZooKeeperMember(Driver):
         wall_ms = self.env.wall_ms()
         try:
             for packet in packets:
-                claims.check(packet, wall_ms)
+                validation.check(packet, wall_ms)
                 learner = peer.learner
                 if learner is not None and learner.link == link:
                     self._inspect(learner.leader, packet)

@@ -5,7 +5,7 @@ from typing import Final
 
 from tests.bugs import Bug, Patch
 
-from quorate.consensus.zab import claims
+from quorate.consensus.zab import validation
 from quorate.consensus.zab.learner import Learner
 from quorate.simulation.zookeeper.run import SIMULATION
 from quorate.zookeeper import member
@@ -18,7 +18,7 @@ def _believed(*arguments: object) -> None:
 _bug = partial(Bug, SIMULATION, options={"enabled": ["liar"], "faults": 100, "requests": 50})
 
 BUGS: Final = (
-    _bug("epochs-believed", "A member believes any epoch.", Patch(claims, "check", _believed)),
+    _bug("epochs-believed", "A member believes any epoch.", Patch(validation, "check", _believed)),
     _bug("proposals-of-any-epoch", "A learner logs proposals of any epoch.", Patch(Learner, "_check_epoch", _believed)),
     _bug(
         "proposals-not-read",

@@ -2,7 +2,6 @@
 
 import pytest
 
-from quorate.consensus.zab.claims import check
 from quorate.consensus.zab.election import NO_VOTE
 from quorate.consensus.zab.messages import (
     AckEpoch,
@@ -20,6 +19,7 @@ from quorate.consensus.zab.messages import (
     ZabEntry,
     first_zxid,
 )
+from quorate.consensus.zab.validation import check
 from quorate.errors import RemoteProtocolError
 
 NOW = 1_798_000_000_000

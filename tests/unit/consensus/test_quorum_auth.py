@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from quorate.common.disk import File
-from quorate.consensus.zab.lobby import Lobby
+from quorate.consensus.zab.limits import Lobby
 from quorate.consensus.zab.quorum_auth import IncomingLogin, OutgoingLogin, QuorumSasl
 from quorate.errors import RemoteProtocolError
 

@@ -7,9 +7,7 @@ from typing import Protocol
 from quorate.common.callbacks import recursive
 from quorate.common.disk import Disk
 from quorate.common.environment import Environment
-from quorate.consensus.paxos import members, snapshots, transfer, wire
-from quorate.consensus.paxos.claims import Bounds
-from quorate.consensus.paxos.joining import Ended, Joining, shown
+from quorate.consensus.paxos import members, snapshot_transfer, snapshots, wire
 from quorate.consensus.paxos.members import Members, PaxosMember
 from quorate.consensus.paxos.messages import (
     Chosen,
@@ -22,7 +20,9 @@ from quorate.consensus.paxos.messages import (
     RoleChange,
 )
 from quorate.consensus.paxos.peer import Drained, Peer
-from quorate.consensus.replicated import Restorer, StateMachine
+from quorate.consensus.paxos.reconfiguration import Ended, Joining, shown
+from quorate.consensus.paxos.validation import Bounds
+from quorate.consensus.state_machine import Restorer, StateMachine
 from quorate.errors import (
     CorruptionError,
     LocalProtocolError,
@@ -111,13 +111,13 @@ class Group:
         """Since the last snapshot was begun."""
         self._logged = 0
         """Bytes, ever."""
-        self._holds = transfer.Holds(limits.held_bytes)
+        self._holds = snapshot_transfer.Holds(limits.held_bytes)
         self._backups: list[tuple[int, Callable[[int], None]]] = []
         """What their snapshots must reach, and whom to tell."""
         self._snapshot = 0
         """The index of the newest snapshot."""
         self._writer: snapshots.Writer | None = None
-        self._incoming: transfer.Incoming | None = None
+        self._incoming: snapshot_transfer.Incoming | None = None
         self._joining: Joining | None = None
         self._handing: tuple[int, Ended] | None = None
 
@@ -290,7 +290,7 @@ class Group:
         self.read_snapshot(sid, body, lambda chunk: self._owner.send_item(sid, self.group, wire.SNAPSHOT_CHUNK, chunk))
 
     def read_snapshot(self, sid: int, body: bytes, told: Callable[[list[bytes]], None]) -> None:
-        """``told`` gets the chunk that ``body`` asks for, see ``transfer``. The snapshot is held for ``sid``; 0 stands for a backup. Raises RemoteProtocolError."""
+        """``told`` gets the chunk that ``body`` asks for, see ``snapshot_transfer``. The snapshot is held for ``sid``; 0 stands for a backup. Raises RemoteProtocolError."""
 
         def done(chunk: list[bytes] | StorageError) -> None:
             if isinstance(chunk, StorageError):
@@ -300,7 +300,7 @@ class Group:
 
         disk, base = self._owner.snapshot_disk, self.peer.acceptor.log.base
         try:
-            index, size = transfer.serve(disk, self.group, body, self._limits.chunk_bytes, base, done)
+            index, size = snapshot_transfer.serve(disk, self.group, body, self._limits.chunk_bytes, base, done)
         except StorageError as error:
             done(error)
             return
@@ -325,7 +325,7 @@ class Group:
             incoming.end()
         log.info("group %d: fetching a snapshot from member %d", self.group, event.source)
         owner = self._owner
-        self._incoming = transfer.Incoming(
+        self._incoming = snapshot_transfer.Incoming(
             owner.snapshot_disk,
             self.group,
             event.source,

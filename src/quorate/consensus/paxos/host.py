@@ -14,19 +14,19 @@ from quorate.common.disk import Disk
 from quorate.common.environment import Environment
 from quorate.common.toml import is_address
 from quorate.consensus.driver import Driver
-from quorate.consensus.paxos import claims, snapshots, wire
-from quorate.consensus.paxos.changes import ADD, LEAD, REMOVE, Change, Changes
-from quorate.consensus.paxos.claims import Bounds
-from quorate.consensus.paxos.greeting import Keys, no_key
+from quorate.consensus.paxos import snapshots, validation, wire
 from quorate.consensus.paxos.group import Group, Limits
-from quorate.consensus.paxos.joining import Ended
+from quorate.consensus.paxos.handshake import Keys, no_key
 from quorate.consensus.paxos.journal import GroupLog, Journal
 from quorate.consensus.paxos.links import Links
 from quorate.consensus.paxos.members import PEER, Members, PaxosMember
 from quorate.consensus.paxos.messages import Heartbeat, HeartbeatReply, Install, Message, Write
 from quorate.consensus.paxos.peer import Drained, Peer
+from quorate.consensus.paxos.reconfiguration import Ended
+from quorate.consensus.paxos.reconfiguration_requests import ADD, LEAD, REMOVE, Change, Changes
 from quorate.consensus.paxos.settings import MILLISECOND, PaxosSettings
-from quorate.consensus.replicated import ServiceFactory
+from quorate.consensus.paxos.validation import Bounds
+from quorate.consensus.state_machine import ServiceFactory
 from quorate.consensus.watermark import Watermark
 from quorate.errors import CorruptionError, RemoteProtocolError, UsageError
 
@@ -367,7 +367,7 @@ class Host(Driver):
     def _deliver(self, now: int, sid: int, number: int, message: Message, bounds: Bounds) -> None:
         group = self.groups.get(number)
         if group is not None:  # else it is a group that this member does not have yet
-            group.check(claims.check(message, sid, self.settings.sid, bounds))
+            group.check(validation.check(message, sid, self.settings.sid, bounds))
             group.peer.tick(now)
             group.peer.receive(sid, message)
             self.touch(group)

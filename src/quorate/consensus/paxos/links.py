@@ -17,8 +17,9 @@ from collections.abc import Callable, Mapping
 from typing import Protocol
 
 from quorate.common.environment import MILLISECOND, Connection, Environment, Handler, Listener, Timer
-from quorate.consensus.paxos import greeting, wire
-from quorate.consensus.paxos.greeting import Greeting, Keys, Refused
+from quorate.consensus.paxos import handshake as greeting
+from quorate.consensus.paxos import wire
+from quorate.consensus.paxos.handshake import Greeting, Keys, Refused
 
 log = logging.getLogger(__name__)
 

@@ -18,7 +18,7 @@ from quorate.common.disk import Disk, Done, Operation, Remove, Rename, Sync
 from quorate.common.environment import Environment
 from quorate.consensus.paxos import members
 from quorate.consensus.paxos.members import Members
-from quorate.consensus.replicated import Restorer
+from quorate.consensus.state_machine import Restorer
 from quorate.errors import CorruptionError, RemoteProtocolError, StorageError, UsageError
 
 MAGIC = b"QUORSNAP"

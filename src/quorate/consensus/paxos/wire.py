@@ -1,6 +1,6 @@
 """Messages between members, as bytes: many groups over one connection.
 
-A connection begins with a greeting (``greeting``). Then come frames: ``u32 length`` and items, each ``u32 group, u8 kind, u32 length, body``. All that
+A connection begins with a greeting (``handshake``). Then come frames: ``u32 length`` and items, each ``u32 group, u8 kind, u32 length, body``. All that
 is sent to a member in one batch is one frame. Heartbeats and their answers, which all groups send at the same instants, are joined: the
 item's group is 0, and its body is one fixed row for each group.
 

@@ -12,7 +12,7 @@ from logging import getLogger
 
 from quorate.common.environment import MILLISECOND, Connection, Environment, Listener, Timer
 from quorate.common.jute import INT
-from quorate.consensus.zab.lobby import NAMED_MAX, UNNAMED_MAX, Lobby
+from quorate.consensus.zab.limits import NAMED_MAX, UNNAMED_MAX, Lobby
 from quorate.consensus.zab.messages import Message, Notification
 from quorate.consensus.zab.quorum_auth import IncomingLogin, OutgoingLogin, QuorumSasl
 from quorate.consensus.zab.wire import (

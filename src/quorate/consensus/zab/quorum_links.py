@@ -12,7 +12,7 @@ from logging import getLogger
 from typing import Protocol
 
 from quorate.common.environment import MILLISECOND, Connection, Environment, Listener, Timer
-from quorate.consensus.zab.lobby import NAMED_MAX, UNNAMED_MAX, Lobby
+from quorate.consensus.zab.limits import NAMED_MAX, UNNAMED_MAX, Lobby
 from quorate.consensus.zab.messages import Message, Packet, Snap
 from quorate.consensus.zab.quorum_auth import IncomingLogin, OutgoingLogin, QuorumSasl
 from quorate.consensus.zab.wire import SNAPSHOT_SIGNATURE, PacketDecoder, SnapshotParser, encode, packet_count

@@ -11,7 +11,7 @@ from quorate.common.environment import MILLISECOND, Environment
 from quorate.consensus.paxos.group import Limits
 from quorate.consensus.paxos.host import Host, HostSettings
 from quorate.consensus.paxos.members import PEER, PaxosMember
-from quorate.consensus.replicated import LogReplica
+from quorate.consensus.state_machine import LogReplica
 from quorate.errors import UsageError
 from quorate.kafka.controller import legacy
 from quorate.kafka.controller.channel import Channel

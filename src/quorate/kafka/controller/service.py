@@ -11,8 +11,8 @@ from collections.abc import Callable, Hashable, Iterator, Mapping
 from typing import Any
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
-from quorate.consensus.replicated import LogReplica
-from quorate.consensus.replicated import Restorer as AnyRestorer
+from quorate.consensus.state_machine import LogReplica
+from quorate.consensus.state_machine import Restorer as AnyRestorer
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.kafka.controller import brokers, partitions
 from quorate.kafka.controller.bootstrap import first_records

@@ -1,7 +1,7 @@
 """A new member for every group, at the end of a run, when all is calm: whoever leads by then and whatever happened before, it can be added."""
 
 from quorate.consensus.paxos.host import Host
-from quorate.consensus.paxos.joining import Ended
+from quorate.consensus.paxos.reconfiguration import Ended
 from quorate.errors import QuorateError
 from quorate.simulation.paxos.world import World
 

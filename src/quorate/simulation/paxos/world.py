@@ -17,8 +17,8 @@ from quorate.consensus.paxos.host import Host, HostSettings
 from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.consensus.paxos.messages import Accepted, Adopt, Message, Promise, round_of
 from quorate.consensus.paxos.peer import Drained
-from quorate.consensus.paxos.transfer import REQUEST
-from quorate.consensus.replicated import LogReplica, Restorer
+from quorate.consensus.paxos.snapshot_transfer import REQUEST
+from quorate.consensus.state_machine import LogReplica, Restorer
 from quorate.kv.service import KvService
 from quorate.simulation import trace as kinds
 from quorate.simulation.cluster import Cluster

@@ -12,7 +12,7 @@ from quorate.consensus.paxos.group import Limits
 from quorate.consensus.paxos.host import Host, HostSettings
 from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.consensus.paxos.settings import MILLISECOND
-from quorate.consensus.replicated import LogReplica, Restorer
+from quorate.consensus.state_machine import LogReplica, Restorer
 from quorate.errors import CorruptionError, QuorateError
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment

@@ -5,7 +5,7 @@ from itertools import count
 
 import pytest
 
-from quorate.consensus.paxos.greeting import NONCE_SIZE, Greeting, Refused
+from quorate.consensus.paxos.handshake import NONCE_SIZE, Greeting, Refused
 
 CLUSTER = 7
 KEY, OTHER = b"k" * 64, b"o" * 64

@@ -8,9 +8,9 @@ import pytest
 from tests.unit.consensus.paxos.hosts import Hosts
 
 from quorate.common.disk import Disk
-from quorate.consensus.paxos import snapshots, transfer, wire
+from quorate.consensus.paxos import snapshot_transfer, snapshots, wire
 from quorate.consensus.paxos.group import Limits
-from quorate.consensus.paxos.transfer import Chunk
+from quorate.consensus.paxos.snapshot_transfer import Chunk
 from quorate.errors import QuorateError, StorageError
 
 
@@ -133,7 +133,7 @@ def test_a_snapshot_that_is_being_fetched_is_held_though_newer_ones_are_made(
             leader = await hosts.leader()
             hosts.keep_leader()
             group = leader.groups[1]
-            serve = transfer.serve
+            serve = snapshot_transfer.serve
             asked = 0
             of: set[int] = set()
             withheld: list[list[bytes] | StorageError] = []
@@ -143,11 +143,11 @@ def test_a_snapshot_that_is_being_fetched_is_held_though_newer_ones_are_made(
                 nonlocal asked
                 asked += 1
                 if asked >= 3:
-                    of.add(transfer.REQUEST.unpack(body)[0])
+                    of.add(snapshot_transfer.REQUEST.unpack(body)[0])
                 return serve(disk, number, body, size, base, done if asked < 3 or len(made) > 3 else withheld.append)
 
             made: set[int] = set()
-            monkeypatch.setattr(transfer, "serve", serving)
+            monkeypatch.setattr(snapshot_transfer, "serve", serving)
             # one that is being written now may still remove what is asked for first
             await hosts.until(lambda: group._writer is None)
             hosts.start(away)

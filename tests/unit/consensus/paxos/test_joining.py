@@ -6,9 +6,9 @@ from pathlib import Path
 
 from tests.unit.consensus.paxos.hosts import Hosts
 
-from quorate.consensus.paxos.joining import Joining
 from quorate.consensus.paxos.members import PaxosMember
 from quorate.consensus.paxos.peer import Drained
+from quorate.consensus.paxos.reconfiguration import Joining
 from quorate.consensus.paxos.settings import MILLISECOND
 from quorate.errors import QuorateError, UsageError
 

@@ -8,7 +8,7 @@ from tests.unit.simulation.worlds import TwoMachines
 
 from quorate.common.environment import MILLISECOND, Connection
 from quorate.consensus.paxos import wire
-from quorate.consensus.paxos.greeting import Greeting
+from quorate.consensus.paxos.handshake import Greeting
 from quorate.consensus.paxos.links import Links
 from quorate.simulation.machine import Machine, SimulatedEnvironment
 

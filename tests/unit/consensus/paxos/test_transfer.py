@@ -7,7 +7,7 @@ from struct import pack, unpack_from
 
 import pytest
 
-from quorate.consensus.paxos import snapshots, transfer
+from quorate.consensus.paxos import snapshot_transfer, snapshots
 from quorate.errors import RemoteProtocolError, StorageError
 from quorate.runtime.disk.file_disk import FileDisk
 
@@ -32,7 +32,7 @@ def with_files(
 def served(disk: FileDisk, index: int, offset: int, base: int = 0) -> tuple[int, int, int, bytes]:
     """Index, size and offset of the chunk, and what is in it."""
     chunks: list[list[bytes] | StorageError] = []
-    told = transfer.serve(disk, 1, transfer.REQUEST.pack(index, offset), 8, base, chunks.append)
+    told = snapshot_transfer.serve(disk, 1, snapshot_transfer.REQUEST.pack(index, offset), 8, base, chunks.append)
     while not chunks:
         disk._loop.run_until_complete(asyncio.sleep(0))
     (pieces,) = chunks
@@ -56,7 +56,7 @@ def test_the_newest_or_the_one_asked_for(tmp_path: Path) -> None:
         with pytest.raises(RemoteProtocolError, match="offset 41 of a snapshot of 40 bytes"):
             served(disk, 5, 41)
         with pytest.raises(RemoteProtocolError, match="3 bytes"):
-            transfer.serve(disk, 1, b"abc", 8, 0, print)
+            snapshot_transfer.serve(disk, 1, b"abc", 8, 0, print)
 
     with_files(tmp_path, [5, 9], work)
     with_files(tmp_path / "empty", [], _nothing)
@@ -92,7 +92,7 @@ def test_one_that_cannot_be_read_is_an_error(tmp_path: Path) -> None:
 
 
 def test_what_is_held_and_how_long() -> None:
-    holds = transfer.Holds(800)
+    holds = snapshot_transfer.Holds(800)
     assert holds.indices(0) == set()
     holds.ask(2, 50, 200, now=0, logged=0)
     holds.ask(3, 70, 200, now=0, logged=500)
@@ -107,7 +107,7 @@ def test_what_is_held_and_how_long() -> None:
 
 
 def test_whoever_is_slower_than_the_log_grows_is_not_waited_for(caplog: pytest.LogCaptureFixture) -> None:
-    holds = transfer.Holds(800)
+    holds = snapshot_transfer.Holds(800)
     holds.ask(2, 50, 200, now=0, logged=0)
     holds.ask(2, 50, 200, now=1, logged=900)
     assert holds.indices(1000) == {50}
@@ -122,10 +122,10 @@ def test_whoever_is_slower_than_the_log_grows_is_not_waited_for(caplog: pytest.L
 
 
 def test_however_large_a_snapshot_is_the_log_after_it_has_to_go_into_a_message() -> None:
-    holds = transfer.Holds(800)
+    holds = snapshot_transfer.Holds(800)
     holds.ask(2, 80, 1 << 40, now=0, logged=0)
-    assert holds.indices(transfer.HELD_MAX) == {80}
-    assert holds.indices(transfer.HELD_MAX + 1) == set()
+    assert holds.indices(snapshot_transfer.HELD_MAX) == {80}
+    assert holds.indices(snapshot_transfer.HELD_MAX + 1) == set()
 
 
 def test_whoever_reads_what_came_goes_on_asking_so_that_it_is_held(tmp_path: Path) -> None:
@@ -136,12 +136,12 @@ def test_whoever_reads_what_came_goes_on_asking_so_that_it_is_held(tmp_path: Pat
         came = asyncio.Event()
 
         def ask(source: int, body: bytes) -> None:
-            asked.append((source, *transfer.REQUEST.unpack(body)))
+            asked.append((source, *snapshot_transfer.REQUEST.unpack(body)))
 
         def failed(error: StorageError) -> None:
             raise error
 
-        incoming = transfer.Incoming(disk, 1, 3, ask, lambda path: came.set(), failed)
+        incoming = snapshot_transfer.Incoming(disk, 1, 3, ask, lambda path: came.set(), failed)
         incoming.request()
         incoming.chunk(3, pack(">QQQ", 9, 4, 0) + b"0009")
         await came.wait()

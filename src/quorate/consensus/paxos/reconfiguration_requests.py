@@ -10,8 +10,8 @@ from struct import Struct
 
 from quorate.consensus.paxos import members, wire
 from quorate.consensus.paxos.group import Group
-from quorate.consensus.paxos.joining import Ended
 from quorate.consensus.paxos.members import PaxosMember
+from quorate.consensus.paxos.reconfiguration import Ended
 from quorate.errors import LocalProtocolError, QuorateError, RemoteProtocolError, UsageError
 
 ADD, REMOVE, LEAD = range(1, 4)

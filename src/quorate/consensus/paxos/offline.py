@@ -5,7 +5,7 @@ from quorate.consensus.paxos import snapshots
 from quorate.consensus.paxos.journal import GroupLog
 from quorate.consensus.paxos.members import Members
 from quorate.consensus.paxos.messages import Kind
-from quorate.consensus.replicated import Restorer
+from quorate.consensus.state_machine import Restorer
 from quorate.errors import CorruptionError
 
 

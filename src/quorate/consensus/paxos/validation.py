@@ -1,4 +1,4 @@
-"""What another member may say. A member is known (``greeting``), but it may be broken, or not be ours any more.
+"""What another member may say. A member is known (``handshake``), but it may be broken, or not be ours any more.
 
 Paxos is safe if members fail by silence. A member that lies can harm what only it and a leader hold, and nothing here changes that. But nothing that it says may
 stop another member, stay on another one's disk as a number that ends the cluster's life, or pass for another member's word:
