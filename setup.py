@@ -38,30 +38,30 @@ COMPILED = {
         runtime/disk/file_operations
         runtime/disk/file_disk
         common/disk
-        zookeeper/acl
-        zookeeper/auth
-        zookeeper/bodies
-        zookeeper/changes
-        zookeeper/connection
-        zookeeper/digest
-        zookeeper/member
-        zookeeper/node
-        zookeeper/paths
-        zookeeper/prepare
-        zookeeper/quota
-        zookeeper/reads
-        zookeeper/replies
-        zookeeper/request
-        zookeeper/server
-        zookeeper/sessions
-        zookeeper/snapshot
-        zookeeper/stats
-        zookeeper/store
-        zookeeper/timings
-        zookeeper/tree
-        zookeeper/txnlog
-        zookeeper/txns
-        zookeeper/watches
+        zookeeper/protocol/acl
+        zookeeper/server/auth
+        zookeeper/protocol/requests
+        zookeeper/server/outstanding_changes
+        zookeeper/server/connection
+        zookeeper/tree/digest
+        zookeeper/server/member
+        zookeeper/tree/data_node
+        zookeeper/protocol/paths
+        zookeeper/server/prep_request_processor
+        zookeeper/tree/quota
+        zookeeper/server/reads
+        zookeeper/server/responses
+        zookeeper/server/request
+        zookeeper/server/server
+        zookeeper/server/session_tracker
+        zookeeper/persistence/snapshot
+        zookeeper/server/stats
+        zookeeper/persistence/store
+        zookeeper/server/timings
+        zookeeper/tree/data_tree
+        zookeeper/persistence/txn_log
+        zookeeper/protocol/txns
+        zookeeper/tree/watches
     """,
     "store": """
         consensus/paxos/acceptor

@@ -30,7 +30,7 @@ from quorate.common.jute import pack_buffer
 from quorate.kafka.protocol import Api, encode_request
 from quorate.kv import commands, wire
 from quorate.sentinel.resp import command
-from quorate.zookeeper.constants import Op
+from quorate.zookeeper.protocol.constants import Op
 
 PATIENCE = 60.0
 HOST = "127.0.0.1"

@@ -19,7 +19,7 @@ from tests.support.processes import wait_until
 from tests.support.raw import Closed, RawClient, create_body, path_watch_body, set_body
 
 from benchmarks.zookeeper.generator import ROOT, Generator, LoadError, Numbers
-from quorate.zookeeper.constants import Op
+from quorate.zookeeper.protocol.constants import Op
 
 VERSION = "3.9.6"
 """Of Apache ZooKeeper, as scripts/zookeeper fetches it."""

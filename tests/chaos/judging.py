@@ -11,8 +11,8 @@ from quorate.simulation.zookeeper.requests import described
 from quorate.verification import zookeeper
 from quorate.verification.history import History
 from quorate.zookeeper.client.requests import unpack_stat
-from quorate.zookeeper.txnlog import LogReader, log_files
-from quorate.zookeeper.txns import unpack_txn
+from quorate.zookeeper.persistence.txn_log import LogReader, log_files
+from quorate.zookeeper.protocol.txns import unpack_txn
 
 
 class _Folder:

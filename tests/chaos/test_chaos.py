@@ -39,7 +39,7 @@ from tests.support.raw import RawClient, create_body, path_watch_body
 from tests.support.trees import assert_equal_trees, metrics
 
 from quorate.common.jute import Reader, pack_string
-from quorate.zookeeper.constants import Op
+from quorate.zookeeper.protocol.constants import Op
 
 ROUNDS = int(os.environ.get("QUORATE_CHAOS_ROUNDS", "10"))
 ROUND_SECONDS = 5.0

@@ -20,7 +20,7 @@ from tests.support.processes import TimedOut, wait_until
 from tests.support.raw import NO_PASSWORD, Closed, RawClient, create_body
 from tests.support.trees import assert_equal_trees
 
-from quorate.zookeeper.constants import Code, Op
+from quorate.zookeeper.protocol.constants import Code, Op
 
 KILLS = int(os.environ.get("QUORATE_FAILOVER_KILLS", "5"))
 CUTS = int(os.environ.get("QUORATE_FAILOVER_CUTS", "3"))

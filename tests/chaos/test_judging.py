@@ -23,7 +23,7 @@ from tests.support.trees import Tree, assert_equal_trees
 
 from quorate.verification import zookeeper
 from quorate.verification.history import History, Operation
-from quorate.zookeeper.constants import Op
+from quorate.zookeeper.protocol.constants import Op
 
 Told = tuple[History, zookeeper.Log, Tree]
 

@@ -26,7 +26,7 @@ from quorate.simulation.zookeeper import requests
 from quorate.verification.history import History, Operation
 from quorate.zookeeper.client.requests import HEADER, read_event
 from quorate.zookeeper.client.watches import Watches
-from quorate.zookeeper.constants import SET_WATCHES_XID, Code
+from quorate.zookeeper.protocol.constants import SET_WATCHES_XID, Code
 
 PATIENCE = 2.0
 HANDSHAKE_PATIENCE = 0.25

@@ -15,7 +15,7 @@ from tests.support.javacli import CommandLine, command_line
 from tests.support.processes import four_letter_word, why_no_apache
 from tests.support.raw import RawClient, create_body, path_version_body, set_body
 
-from quorate.zookeeper.constants import Op
+from quorate.zookeeper.protocol.constants import Op
 
 pytestmark = pytest.mark.skipif(bool(why_no_apache()) and not os.environ.get("CI"), reason=why_no_apache())
 

@@ -17,7 +17,7 @@ from tests.support.ensembles import Ensemble
 from tests.support.processes import wait_until
 from tests.support.raw import RawClient, create_body
 
-from quorate.zookeeper.constants import EPHEMERAL, Op
+from quorate.zookeeper.protocol.constants import EPHEMERAL, Op
 
 WORKERS = 4
 PATIENCE = 60.0

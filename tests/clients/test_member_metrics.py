@@ -13,7 +13,7 @@ from tests.support.processes import free_ports, wait_until
 from tests.support.raw import RawClient, create_body, path_watch_body, set_body
 from tests.support.trees import metrics
 
-from quorate.zookeeper.constants import EPHEMERAL, Op
+from quorate.zookeeper.protocol.constants import EPHEMERAL, Op
 
 WRITES = 50
 

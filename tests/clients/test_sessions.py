@@ -11,7 +11,7 @@ from tests.support.ensembles import OURS, Ensemble, Member
 from tests.support.processes import wait_until
 from tests.support.raw import RawClient
 
-from quorate.zookeeper.constants import Op
+from quorate.zookeeper.protocol.constants import Op
 
 PATIENCE = 60.0
 SETTINGS = {"tickTime": "500", "initLimit": "40", "syncLimit": "10"}

@@ -9,7 +9,7 @@ from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import wait_until
 from tests.support.raw import Closed, RawClient, create_body, path_version_body, path_watch_body
 
-from quorate.zookeeper.constants import CONTAINER, PERSISTENT_WITH_TTL, Code, Op
+from quorate.zookeeper.protocol.constants import CONTAINER, PERSISTENT_WITH_TTL, Code, Op
 
 
 def test_a_leader_may_be_kept_free_of_clients(tmp_path: Path) -> None:

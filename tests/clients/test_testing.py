@@ -26,7 +26,7 @@ from quorate.errors import UsageError
 from quorate.node.services import SERVICES
 from quorate.testing import Cluster, ClusterError
 from quorate.testing.parts import PARTS
-from quorate.zookeeper.constants import EPHEMERAL, PERSISTENT_WITH_TTL, Op
+from quorate.zookeeper.protocol.constants import EPHEMERAL, PERSISTENT_WITH_TTL, Op
 
 PATIENCE = 60.0
 

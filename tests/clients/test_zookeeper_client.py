@@ -9,9 +9,9 @@ from tests.support import snippets
 from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
 
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.zookeeper.acl import AclEntry
 from quorate.zookeeper.client import Client, Reply, Request, WatchedEvent, requests
-from quorate.zookeeper.constants import ALL, Code, Event, KeeperState
+from quorate.zookeeper.protocol.acl import AclEntry
+from quorate.zookeeper.protocol.constants import ALL, Code, Event, KeeperState
 
 PATIENCE = 60
 

@@ -24,7 +24,7 @@ from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.transactions.drivers.ensemble import create
 from quorate.transactions.drivers.zookeeper import Address
 from quorate.zookeeper.client import Client, Reply, WatchedEvent, requests
-from quorate.zookeeper.constants import AUTH_XID, PING_XID, Code, KeeperState, Op
+from quorate.zookeeper.protocol.constants import AUTH_XID, PING_XID, Code, KeeperState, Op
 
 PATIENCE = 60.0
 USERS = {"bob": 'bob\'s "secret"', "eve": "eve-secret", "root": "root-secret", "jaasuser": "jaas_password"}

@@ -12,7 +12,7 @@ from tests.support.processes import wait_until
 from tests.support.raw import Closed, RawClient, create_body, path_watch_body
 
 from quorate.common.jute import Reader
-from quorate.zookeeper.constants import Op
+from quorate.zookeeper.protocol.constants import Op
 
 LOG_HEADER = b"ZKLG\0\0\0\2" + bytes(8)
 

@@ -18,7 +18,7 @@ from tests.support.raw import RawClient, create_body
 
 from quorate.kafka.protocol import Api, encode_request
 from quorate.runtime.disk.secret_files import make_key
-from quorate.zookeeper.constants import Op
+from quorate.zookeeper.protocol.constants import Op
 
 HOST = "127.0.0.1"
 SECRET = "a-secret-of-the-annex"

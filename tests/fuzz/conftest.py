@@ -9,7 +9,7 @@ from tests.support.ensembles import OURS, Ensemble, Member
 from tests.support.processes import wait_until
 from tests.support.raw import RawClient, create_body, path_version_body, path_watch_body
 
-from quorate.zookeeper.constants import Op
+from quorate.zookeeper.protocol.constants import Op
 
 MEBIBYTE = 1 << 20
 SETTINGS = {"maxClientCnxns": "0", "minSessionTimeout": "2000"}

@@ -35,7 +35,7 @@ from quorate.consensus.zab.messages import (
     Vote,
 )
 from quorate.consensus.zab.wire import UNKNOWN_OBSERVER, encode, encode_notification, greeting
-from quorate.zookeeper.constants import Op
+from quorate.zookeeper.protocol.constants import Op
 
 EDGES = (-(2**31), -65536, -2, -1, 0, 1, 7, 8, 1024, 65536, 2**20, 2**20 + 1, 2**24, 2**31 - 1)
 """Lengths and counts that decoders get wrong."""

@@ -11,7 +11,7 @@ from tests.support.kvcluster import PATIENCE, KvCluster
 from tests.support.processes import wait_until
 from tests.support.raw import RawClient, create_body, set_body
 
-from quorate.zookeeper.constants import Op
+from quorate.zookeeper.protocol.constants import Op
 
 IDLE = 300
 LIMITS = (64, 128, 256)

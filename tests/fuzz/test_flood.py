@@ -14,7 +14,7 @@ from tests.support.processes import wait_until
 from tests.support.raw import Closed, RawClient, create_body, multi_body, path_watch_body, set_body
 
 from quorate.common.jute import pack_buffer, pack_string
-from quorate.zookeeper.constants import Code, Op
+from quorate.zookeeper.protocol.constants import Code, Op
 
 LARGE = 100_000
 READS = 20_000

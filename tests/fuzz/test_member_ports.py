@@ -12,7 +12,7 @@ from tests.support.raw import Closed, RawClient, create_body
 
 from quorate.common.jute import pack_buffer, pack_string
 from quorate.consensus.zab.wire import greeting
-from quorate.zookeeper.constants import AUTH_XID, Op
+from quorate.zookeeper.protocol.constants import AUTH_XID, Op
 
 PATIENCE = 30.0
 FLOOD = 300

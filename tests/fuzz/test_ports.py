@@ -35,7 +35,7 @@ from quorate.kv.admin import SOCKET
 from quorate.runtime.net import unix_socket
 from quorate.sentinel.resp import command as resp
 from quorate.testing import Cluster
-from quorate.zookeeper.constants import Op
+from quorate.zookeeper.protocol.constants import Op
 
 SEED = soaking.seed("QUORATE_FUZZ_SEED")
 INPUTS = int(os.environ.get("QUORATE_FUZZ_INPUTS") or soaking.count(2000, hourly=1_000_000))

@@ -9,7 +9,7 @@ from tests.support.ensembles import OURS, Ensemble
 from tests.support.raw import RawClient, create_body
 
 from quorate.zookeeper.client import requests
-from quorate.zookeeper.constants import Op
+from quorate.zookeeper.protocol.constants import Op
 
 SETTINGS = {
     "tickTime": "250",

@@ -14,7 +14,7 @@ from tests.measurement.recorder import toml_keys
 from quorate.kafka.config import definitions, security, serverfile
 from quorate.kafka.config.served import SERVED
 from quorate.sentinel import directives, statements
-from quorate.zookeeper import tlscfg
+from quorate.zookeeper.config import tls
 
 DOCS = Path(__file__).parents[2] / "docs"
 
@@ -25,7 +25,7 @@ def documented() -> dict[str, set[str]]:
     sentinel = (DOCS / "sentinel.md").read_text().partition("## Settings")[2].partition("### Our own")[0]
     by_hand = re.findall(r'name == "([\w-]+)"', Path(statements.__file__).read_text())
     return {
-        "zoo.cfg": {*_first_column(zookeeper), *tlscfg.MEMBER_KEYS},
+        "zoo.cfg": {*_first_column(zookeeper), *tls.MEMBER_KEYS},
         "server.properties": {
             *SERVED,
             *security.TLS,

@@ -20,7 +20,7 @@ from tests.support.raw import Closed, RawClient, create_body, path_watch_body, s
 from tests.support.sockets import TIMEOUT_S, is_closed_by_peer, listeners, negotiated, tls_client
 from tests.support.stores import PASSWORD, Holder, pkcs12_trust_store
 
-from quorate.zookeeper.constants import Code, Op
+from quorate.zookeeper.protocol.constants import Code, Op
 
 JAVA_SUITE, SUITE = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", "ECDHE-ECDSA-AES128-GCM-SHA256"
 LOGIN_MODULE = "org.apache.zookeeper.server.auth.DigestLoginModule required"

@@ -22,7 +22,7 @@ from tests.support.raw import (
 from tests.support.scripts import Script, Step
 
 from quorate.common.jute import pack_buffer, pack_string
-from quorate.zookeeper.constants import AUTH_XID, SET_WATCHES_XID, Op
+from quorate.zookeeper.protocol.constants import AUTH_XID, SET_WATCHES_XID, Op
 
 # ---- short words for steps
 

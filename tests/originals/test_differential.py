@@ -9,7 +9,7 @@ from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.raw import RawClient
 from tests.support.scripts import Run, handshake
 
-from quorate.zookeeper.constants import Op
+from quorate.zookeeper.protocol.constants import Op
 
 Server = tuple[str, int]
 

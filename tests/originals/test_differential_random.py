@@ -18,7 +18,7 @@ from tests.support.raw import OPEN, RawClient, create_body
 from tests.support.scripts import Run, Script, Step
 
 from quorate.common.jute import pack_string
-from quorate.zookeeper.constants import Op
+from quorate.zookeeper.protocol.constants import Op
 
 Server = tuple[str, int]
 

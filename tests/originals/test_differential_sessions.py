@@ -13,7 +13,7 @@ from tests.support.processes import wait_until
 from tests.support.raw import Closed, RawClient, create_body, path_watch_body, set_body, strings_body
 
 from quorate.common.jute import pack_string
-from quorate.zookeeper.constants import Code, Op
+from quorate.zookeeper.protocol.constants import Code, Op
 
 SETTINGS = {"tickTime": "500", "initLimit": "40", "syncLimit": "10"}
 Told = list[str]

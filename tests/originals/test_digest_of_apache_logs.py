@@ -23,12 +23,12 @@ from tests.support.processes import QUICK_JAVA
 from tests.support.trees import STAT
 
 from quorate.common.jute import INT, LONG, pack_buffer, pack_string
-from quorate.zookeeper.acl import PACKED_OPEN_ACL
-from quorate.zookeeper.constants import Op
-from quorate.zookeeper.node import Node
-from quorate.zookeeper.snapshot import load_snapshot_file, snapshot_file
-from quorate.zookeeper.tree import DataTree
-from quorate.zookeeper.txns import Multi, Txn, unpack_txn
+from quorate.zookeeper.persistence.snapshot import load_snapshot_file, snapshot_file
+from quorate.zookeeper.protocol.acl import PACKED_OPEN_ACL
+from quorate.zookeeper.protocol.constants import Op
+from quorate.zookeeper.protocol.txns import Multi, Txn, unpack_txn
+from quorate.zookeeper.tree.data_node import Node
+from quorate.zookeeper.tree.data_tree import DataTree
 
 JAR = Path("/usr/share/java/zookeeper.jar")
 JAVA = shutil.which("java")

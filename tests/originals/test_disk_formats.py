@@ -22,9 +22,9 @@ from tests.support.processes import QUICK_JAVA, free_ports
 from tests.unit.zookeeper.folders import FOLDER, Session, apply, recover, small
 
 from quorate.consensus.zab.messages import ZabEntry
-from quorate.zookeeper.acl import OPEN_ACL
-from quorate.zookeeper.constants import Op
-from quorate.zookeeper.txns import Create, CreateSession, Record, SetData, Txn, unpack_txn
+from quorate.zookeeper.protocol.acl import OPEN_ACL
+from quorate.zookeeper.protocol.constants import Op
+from quorate.zookeeper.protocol.txns import Create, CreateSession, Record, SetData, Txn, unpack_txn
 
 JAR = "/usr/share/java/zookeeper.jar"
 CLASSPATH = f"/etc/zookeeper/conf:{JAR}:/usr/share/java/slf4j-nop.jar"

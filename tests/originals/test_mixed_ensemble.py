@@ -14,7 +14,7 @@ from tests.support.raw import RawClient, create_body, path_version_body, path_wa
 from tests.support.tails import append_uncommitted_create
 from tests.support.trees import assert_equal_trees, metrics
 
-from quorate.zookeeper.constants import Code, Op
+from quorate.zookeeper.protocol.constants import Code, Op
 
 PROPERTIES = {"zookeeper.snapshotSizeFactor": "-1"}
 """Apache's leader sends what its memory no longer has as a SNAP, never from its log files."""

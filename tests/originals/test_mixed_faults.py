@@ -16,12 +16,12 @@ from tests.support.processes import four_letter_word, wait_until
 from tests.support.raw import RawClient, create_body
 from tests.support.trees import assert_equal_trees
 
-from quorate.zookeeper.constants import Op
+from quorate.zookeeper.protocol.constants import Op
 
 TAIL = [f"/tail-{number}" for number in range(5)]
 PATIENCE = 30.0
 CUT = "cutting the log"
-REPLACED = "quorate.zookeeper.store: snapshot 0x2"
+REPLACED = "quorate.zookeeper.persistence.store: snapshot 0x2"
 """A snapshot of the second epoch is installed: taken from the leader."""
 
 

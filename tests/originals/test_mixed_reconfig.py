@@ -1,4 +1,4 @@
-"""A reconfig by an Apache leader stops our members, and never splits the ensemble (``zookeeper.membership``)."""
+"""A reconfig by an Apache leader stops our members, and never splits the ensemble (``zookeeper.server.membership``)."""
 
 import shutil
 from collections.abc import Iterator
@@ -12,8 +12,8 @@ from tests.support.processes import free_ports, wait_until
 from tests.support.raw import RawClient, path_watch_body
 
 from quorate.common.jute import LONG, Reader, pack_buffer
-from quorate.zookeeper.constants import CONFIG_NODE, Op
-from quorate.zookeeper.txnlog import FOLDER
+from quorate.zookeeper.persistence.txn_log import FOLDER
+from quorate.zookeeper.protocol.constants import CONFIG_NODE, Op
 
 RECONFIG = {**SETTINGS, "reconfigEnabled": "true", "skipACL": "yes", "preAllocSize": "64"}
 

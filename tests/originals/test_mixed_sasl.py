@@ -9,7 +9,7 @@ from tests.support.processes import wait_until
 from tests.support.raw import RawClient, create_body
 from tests.support.trees import assert_equal_trees
 
-from quorate.zookeeper.constants import Op
+from quorate.zookeeper.protocol.constants import Op
 
 PATIENCE = 60.0
 MODULE = "org.apache.zookeeper.server.auth.DigestLoginModule"

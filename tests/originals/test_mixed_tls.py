@@ -11,7 +11,7 @@ from tests.support.raw import RawClient, create_body
 from tests.support.stores import PASSWORD, Holder, trust_store
 from tests.support.trees import assert_equal_trees
 
-from quorate.zookeeper.constants import Op
+from quorate.zookeeper.protocol.constants import Op
 
 PATIENCE = 60.0
 

@@ -12,7 +12,7 @@ from tests.support.processes import four_letter_word
 from tests.support.raw import RawClient, create_body, multi_body, path_version_body
 
 from quorate.common.jute import Reader
-from quorate.zookeeper.constants import Op
+from quorate.zookeeper.protocol.constants import Op
 
 _DIGEST = "admin:" + b64encode(sha1(b"admin:secret").digest()).decode()
 _SETTINGS = {

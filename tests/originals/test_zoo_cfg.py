@@ -17,8 +17,8 @@ import pytest
 from tests.support.processes import JAVA_FOLDER, QUICK_JAVA, classpath, why_no_apache
 
 from quorate.errors import ConfigError
-from quorate.zookeeper import zoocfg
-from quorate.zookeeper.config import MemberConfig
+from quorate.zookeeper.config import parser
+from quorate.zookeeper.config.member_config import MemberConfig
 
 PROBE = Path(__file__).parents[1] / "support" / "ApacheConfig.java"
 
@@ -213,7 +213,7 @@ def verdicts(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Verdicts]:
 
 def read(path: Path) -> dict[str, str]:
     try:
-        config = zoocfg.load(os.fspath(path))
+        config = parser.load(os.fspath(path))
     except ConfigError as error:
         return {"error": str(error)}
     return {key: shown(value) for key, value in values(config).items()}

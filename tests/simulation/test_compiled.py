@@ -11,7 +11,7 @@ from tests.support.processes import ROOT
 PURE = ROOT / "src"
 COMPILED = ROOT / "build" / "compiled"
 SEEDS = range(1, 13)
-MODULES = {"zab": "quorate.zookeeper.server", "paxos": "quorate.kv.machine", "shards": "quorate.kv.intents"}
+MODULES = {"zab": "quorate.zookeeper.server.server", "paxos": "quorate.kv.machine", "shards": "quorate.kv.intents"}
 """Of each protocol's simulation a module that is compiled."""
 
 

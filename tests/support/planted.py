@@ -40,7 +40,7 @@ def plant(command: str) -> None:
 
         patch(Dispatcher, "run", lambda _, request: request.frame)
     elif command == "zookeeper":
-        from quorate.zookeeper.reads import QUICK, READS
+        from quorate.zookeeper.server.reads import QUICK, READS
 
         for table in (QUICK, READS):
             table[4] = planted(table[4], lambda _, body, __: body)

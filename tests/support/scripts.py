@@ -19,7 +19,7 @@ from tests.support.raw import (
 
 from quorate.common.jute import Reader
 from quorate.errors import RemoteProtocolError
-from quorate.zookeeper.constants import Event, KeeperState, Op
+from quorate.zookeeper.protocol.constants import Event, KeeperState, Op
 
 
 class Step(NamedTuple):

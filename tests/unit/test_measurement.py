@@ -56,10 +56,14 @@ main(["zookeeper", {str(member.config)!r}])
 """
     member.process.command = [sys.executable, "-c", program]
     with ensemble:
-        wait_until(lambda: "zookeeper/fourletter.py" in report.Measurement([tmp_path]).lines, 60, "lines are saved")
+        wait_until(
+            lambda: "zookeeper/admin/four_letter_words.py" in report.Measurement([tmp_path]).lines,
+            60,
+            "lines are saved",
+        )
         member.kill()
     measurement = report.Measurement([tmp_path])
     assert "tickTime" in measurement.options["zoo.cfg"]
-    executed = {name for file, name in measurement.deletions if file == "zookeeper/recovery.py"}
+    executed = {name for file, name in measurement.deletions if file == "zookeeper/persistence/recovery.py"}
     assert any("Rename" in name for name in executed)
     assert not any("name}" in name for name in executed), "a comprehension over nothing has deleted nothing"

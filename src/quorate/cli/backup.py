@@ -17,7 +17,6 @@ from contextlib import contextmanager
 from typing import Final
 
 from quorate.cli.member import Cluster, Connection, sockets
-from quorate.cli.visiting import ask, session
 from quorate.common.disk import Done, Operation
 from quorate.consensus.paxos import snapshots
 from quorate.consensus.paxos.snapshot_transfer import CHUNK
@@ -26,13 +25,14 @@ from quorate.kv.admin import PREFIX, SNAPSHOT
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import keep_private, unusable
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.zookeeper import zoocfg
-from quorate.zookeeper.backup import Files
 from quorate.zookeeper.client import requests
-from quorate.zookeeper.config import WILDCARD, MemberConfig
-from quorate.zookeeper.recovery import snapshot_paths
-from quorate.zookeeper.snapshot import snapshot_file
-from quorate.zookeeper.tree import DataTree
+from quorate.zookeeper.client.oneshot import ask, session
+from quorate.zookeeper.config import parser as zoocfg
+from quorate.zookeeper.config.member_config import WILDCARD, MemberConfig
+from quorate.zookeeper.persistence.backup import Files
+from quorate.zookeeper.persistence.recovery import snapshot_paths
+from quorate.zookeeper.persistence.snapshot import snapshot_file
+from quorate.zookeeper.tree.data_tree import DataTree
 
 _PATIENCE: Final = 30.0
 """Seconds in which a member has to answer, and to log what it has answered."""

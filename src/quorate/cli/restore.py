@@ -28,9 +28,9 @@ from quorate.node import config as nodeconfig
 from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
 from quorate.runtime.disk.secret_files import act_for_owner, keep_private
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.zookeeper import zoocfg
-from quorate.zookeeper.backup import Files
-from quorate.zookeeper.txnlog import FOLDER
+from quorate.zookeeper.config import parser as zoocfg
+from quorate.zookeeper.persistence.backup import Files
+from quorate.zookeeper.persistence.txn_log import FOLDER
 
 _PROBE_SECONDS: Final = 2.0
 _RESTORES: Final = 50

@@ -17,7 +17,7 @@ from quorate.cli.datafolder import recorded_ports
 from quorate.cli.table import table
 from quorate.errors import UsageError
 from quorate.node.services import HOST, SERVICES, Service
-from quorate.zookeeper.zoocfg import parse_address
+from quorate.zookeeper.config.parser import parse_address
 
 if TYPE_CHECKING:
     import ssl

@@ -5,7 +5,7 @@ import logging
 
 from quorate.cli import logs
 from quorate.runtime.disk.secret_files import serve_privately
-from quorate.zookeeper import zoocfg
+from quorate.zookeeper.config import parser as zoocfg
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:

@@ -24,17 +24,17 @@ from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.sd_notify import ELECTING
 from quorate.runtime.tls.context import NONE, REQUIRED, Tls, accepting, connecting
 from quorate.runtime.tls.keystore import Stores, restricted
-from quorate.zookeeper.admin import AdminCommands
-from quorate.zookeeper.config import WILDCARD, MemberConfig
-from quorate.zookeeper.fourletter import answer
-from quorate.zookeeper.member import Ports, ZooKeeperMember
-from quorate.zookeeper.metrics import MetricsEndpoint
-from quorate.zookeeper.purge import Purger
-from quorate.zookeeper.report import MemberReport
-from quorate.zookeeper.stats import Histogram, ServerStats
-from quorate.zookeeper.store import Store, StoreSettings
-from quorate.zookeeper.tlscfg import SecurePort
-from quorate.zookeeper.watermark import HistoryWatermark
+from quorate.zookeeper.admin.commands import AdminCommands
+from quorate.zookeeper.admin.four_letter_words import answer
+from quorate.zookeeper.admin.member_status import MemberReport
+from quorate.zookeeper.admin.metrics import MetricsEndpoint
+from quorate.zookeeper.config.member_config import WILDCARD, MemberConfig
+from quorate.zookeeper.config.tls import SecurePort
+from quorate.zookeeper.persistence.purge import Purger
+from quorate.zookeeper.persistence.store import Store, StoreSettings
+from quorate.zookeeper.persistence.watermark import HistoryWatermark
+from quorate.zookeeper.server.member import Ports, ZooKeeperMember
+from quorate.zookeeper.server.stats import Histogram, ServerStats
 
 log = logging.getLogger(__name__)
 

@@ -22,7 +22,7 @@ from quorate.registry.mirror import Found
 from quorate.registry.records import CRITICAL, Instance, Key, Node, encode_name
 from quorate.zookeeper.client import Reply, Unsent, requests
 from quorate.zookeeper.client.requests import Request, Stat
-from quorate.zookeeper.constants import Code
+from quorate.zookeeper.protocol.constants import Code
 
 log = logging.getLogger(__name__)
 

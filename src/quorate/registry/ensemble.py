@@ -6,11 +6,11 @@ from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.registry.mirror import Found, Mirror
-from quorate.zookeeper.acl import OPEN_ACL, AclEntry, intern_acl
 from quorate.zookeeper.client import Client, Reply, Unsent, WatchedEvent, requests
 from quorate.zookeeper.client.requests import Request
 from quorate.zookeeper.client.session import Done
-from quorate.zookeeper.constants import ALL, Event, KeeperState
+from quorate.zookeeper.protocol.acl import OPEN_ACL, AclEntry, intern_acl
+from quorate.zookeeper.protocol.constants import ALL, Event, KeeperState
 
 log = logging.getLogger(__name__)
 

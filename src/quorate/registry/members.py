@@ -12,7 +12,7 @@ from quorate.common.environment import MILLISECOND, Environment
 from quorate.registry.ensemble import Ensemble
 from quorate.registry.records import Instance, Node, encode_name
 from quorate.zookeeper.client import Reply, Unsent, requests
-from quorate.zookeeper.constants import Code
+from quorate.zookeeper.protocol.constants import Code
 
 log = logging.getLogger(__name__)
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from quorate.zookeeper.client import Reply, Unsent, requests
 from quorate.zookeeper.client.requests import Request, Stat, WatchedEvent
 from quorate.zookeeper.client.session import Done
-from quorate.zookeeper.constants import Code
+from quorate.zookeeper.protocol.constants import Code
 
 log = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ from quorate.registry.catalogue import Catalogue
 from quorate.registry.ensemble import Ensemble
 from quorate.registry.mirror import Found
 from quorate.zookeeper.client import Reply, Unsent, requests
-from quorate.zookeeper.constants import Code
+from quorate.zookeeper.protocol.constants import Code
 
 log = logging.getLogger(__name__)
 

@@ -15,7 +15,7 @@ from quorate.registry.guards import Guards
 from quorate.registry.records import Instance, Node, pack
 from quorate.zookeeper.client import Reply, Unsent, requests
 from quorate.zookeeper.client.requests import Request
-from quorate.zookeeper.constants import Code
+from quorate.zookeeper.protocol.constants import Code
 
 UNKNOWN: Final = "there is no such instance, node or check"
 UNAVAILABLE: Final = "the ensemble of the registry cannot be reached"

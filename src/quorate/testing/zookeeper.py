@@ -3,11 +3,11 @@
 from typing import Any, Final
 
 from quorate.cli.supervised import ClusterError
-from quorate.cli.visiting import ask, session
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.testing.members import Service
 from quorate.zookeeper.client import Client, requests
-from quorate.zookeeper.constants import Code
+from quorate.zookeeper.client.oneshot import ask, session
+from quorate.zookeeper.protocol.constants import Code
 
 _KEPT: Final = ("zookeeper", "quorate")
 """Nodes at the root that are the servers' own, or the registry's."""

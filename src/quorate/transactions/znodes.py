@@ -21,7 +21,7 @@ from quorate.transactions.drivers.ensemble import (
 from quorate.transactions.flow import Flow, call
 from quorate.transactions.riding import ZnodeRider
 from quorate.transactions.shells import aio, blocking
-from quorate.zookeeper.constants import Code
+from quorate.zookeeper.protocol.constants import Code
 
 
 def look(ensemble: Ensemble, rider: ZnodeRider, path: str) -> Flow[Any]:

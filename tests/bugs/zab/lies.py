@@ -8,7 +8,7 @@ from tests.bugs import Bug, Patch
 from quorate.consensus.zab import validation
 from quorate.consensus.zab.learner import Learner
 from quorate.simulation.zookeeper.run import SIMULATION
-from quorate.zookeeper import member
+from quorate.zookeeper.server import member
 
 
 def _believed(*arguments: object) -> None:

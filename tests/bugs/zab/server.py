@@ -10,27 +10,28 @@ from tests.bugs.zab.runs import LAGGING_FOLLOWERS, SLOW_WRITES
 from quorate.common.jute import LONG
 from quorate.consensus.zab.peer import Peer
 from quorate.simulation.zookeeper.run import SIMULATION
-from quorate.zookeeper import connection, prepare, reads, watches
-from quorate.zookeeper.acl import Acl
-from quorate.zookeeper.changes import Change
-from quorate.zookeeper.connection import ClientConnection, Pending
-from quorate.zookeeper.constants import PERSISTENT_SEQUENTIAL, Code, Op
-from quorate.zookeeper.handshake import ConnectRequest, decode_connect_request
-from quorate.zookeeper.member import ZooKeeperMember
-from quorate.zookeeper.paths import parent_path
-from quorate.zookeeper.prepare import Preparer
-from quorate.zookeeper.reads import READS, ReadClient
-from quorate.zookeeper.request import Request, RequestError
-from quorate.zookeeper.server import HERE, Server
-from quorate.zookeeper.snapshot import snapshot_stream
-from quorate.zookeeper.tree import DataTree, TxnResult
-from quorate.zookeeper.txns import Create, Multi, SetData, Txn
-from quorate.zookeeper.watches import Watcher, Watches, WatchTable
+from quorate.zookeeper.persistence.snapshot import snapshot_stream
+from quorate.zookeeper.protocol.acl import Acl
+from quorate.zookeeper.protocol.constants import PERSISTENT_SEQUENTIAL, Code, Op
+from quorate.zookeeper.protocol.handshake import ConnectRequest, decode_connect_request
+from quorate.zookeeper.protocol.paths import parent_path
+from quorate.zookeeper.protocol.txns import Create, Multi, SetData, Txn
+from quorate.zookeeper.server import connection, prep_request_processor, reads
+from quorate.zookeeper.server.connection import ClientConnection, Pending
+from quorate.zookeeper.server.member import ZooKeeperMember
+from quorate.zookeeper.server.outstanding_changes import Change
+from quorate.zookeeper.server.prep_request_processor import Preparer
+from quorate.zookeeper.server.reads import READS, ReadClient
+from quorate.zookeeper.server.request import Request, RequestError
+from quorate.zookeeper.server.server import HERE, Server
+from quorate.zookeeper.tree import watches
+from quorate.zookeeper.tree.data_tree import DataTree, TxnResult
+from quorate.zookeeper.tree.watches import Watcher, Watches, WatchTable
 
 _create = Preparer._create
 _set_data = Preparer._set_data
 _take_back = Preparer._take_back
-_next_version = prepare._next_version
+_next_version = prep_request_processor._next_version
 _process = Server._process
 _route = Server._route
 _request = ClientConnection._request
@@ -204,7 +205,7 @@ BUGS: Final = (
     _bug(
         "version-ignored",
         "A version that a client expects is not compared.",
-        Patch(prepare, "_next_version", _any_version),
+        Patch(prep_request_processor, "_next_version", _any_version),
     ),
     _bug(
         "version-of-applied",

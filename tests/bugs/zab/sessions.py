@@ -10,16 +10,17 @@ from tests.bugs.zab.runs import SLOW_WRITES
 from quorate.common.environment import MILLISECOND
 from quorate.consensus.zab.messages import Message
 from quorate.simulation.zookeeper.run import SIMULATION
-from quorate.zookeeper import member, snapshot
-from quorate.zookeeper.connection import ClientConnection
-from quorate.zookeeper.constants import Op
-from quorate.zookeeper.member import ZooKeeperMember
-from quorate.zookeeper.prepare import Preparer
-from quorate.zookeeper.request import Request
-from quorate.zookeeper.server import HERE, Replication, Server
-from quorate.zookeeper.sessions import SessionIds, SessionTracker
-from quorate.zookeeper.tree import DataTree
-from quorate.zookeeper.txns import CloseSession, Txn
+from quorate.zookeeper.persistence import snapshot
+from quorate.zookeeper.protocol.constants import Op
+from quorate.zookeeper.protocol.txns import CloseSession, Txn
+from quorate.zookeeper.server import member
+from quorate.zookeeper.server.connection import ClientConnection
+from quorate.zookeeper.server.member import ZooKeeperMember
+from quorate.zookeeper.server.prep_request_processor import Preparer
+from quorate.zookeeper.server.request import Request
+from quorate.zookeeper.server.server import HERE, Replication, Server
+from quorate.zookeeper.server.session_tracker import SessionIds, SessionTracker
+from quorate.zookeeper.tree.data_tree import DataTree
 
 _lead = Server.lead
 _gone = Server.gone

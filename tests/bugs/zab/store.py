@@ -11,19 +11,19 @@ from quorate.common.disk import Disk, Done, Operation, Remove, Rename, Sync, Tru
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import CorruptionError, StorageError
 from quorate.simulation.zookeeper.run import SIMULATION
-from quorate.zookeeper import purge, recovery, snapshot, snapshotwriter, store, txnlog
-from quorate.zookeeper.installation import Installation, Step
-from quorate.zookeeper.member import ZooKeeperMember
-from quorate.zookeeper.node import Node
-from quorate.zookeeper.recovery import Recovery
-from quorate.zookeeper.store import Store
-from quorate.zookeeper.tree import DataTree
-from quorate.zookeeper.txnlog import FOLDER, LogReader, LogTail, TxnLog
+from quorate.zookeeper.persistence import purge, recovery, snapshot, snapshot_writer, store, txn_log
+from quorate.zookeeper.persistence.recovery import Recovery
+from quorate.zookeeper.persistence.snapshot_install import Installation, Step
+from quorate.zookeeper.persistence.store import Store
+from quorate.zookeeper.persistence.txn_log import FOLDER, LogReader, LogTail, TxnLog
+from quorate.zookeeper.server.member import ZooKeeperMember
+from quorate.zookeeper.tree.data_node import Node
+from quorate.zookeeper.tree.data_tree import DataTree
 
 _pack = TxnLog._pack
-_cut_after = txnlog.cut_after
-_files_from = txnlog.files_from
-_read_tail = txnlog.read_tail
+_cut_after = txn_log.cut_after
+_files_from = txn_log.files_from
+_read_tail = txn_log.read_tail
 _recover = Recovery.__init__
 _unneeded = purge.unneeded
 _take_snapshot = Store.take_snapshot
@@ -145,8 +145,8 @@ def _recover_without_sync(
 
 def _purge_by_name(log_disk: Disk, data_disk: Disk, keep: int) -> tuple[list[str], list[str]]:
     _, snapshots = _unneeded(log_disk, data_disk, keep)
-    newest = max([txnlog.zxid_of(name, txnlog.SNAPSHOT_PREFIX) for name in data_disk.list(FOLDER)], default=-1)
-    return [path for first, path in txnlog.log_files(log_disk) if first <= newest], snapshots
+    newest = max([txn_log.zxid_of(name, txn_log.SNAPSHOT_PREFIX) for name in data_disk.list(FOLDER)], default=-1)
+    return [path for first, path in txn_log.log_files(log_disk) if first <= newest], snapshots
 
 
 # ---- the driver
@@ -216,7 +216,7 @@ BUGS: Final = (
     _bug(
         "snapshot-not-synced",
         "A snapshot's file is renamed into place without a sync of its contents.",
-        Patch(snapshotwriter, "Sync", _sync_the_folder_instead),
+        Patch(snapshot_writer, "Sync", _sync_the_folder_instead),
         faults=("power", "wipe"),
         options={"commit_log": 1, "snap_count": 4},
     ),
@@ -242,7 +242,7 @@ BUGS: Final = (
     _bug(
         "checksum-ignored",
         "Recovery accepts log records whose checksum is wrong.",
-        Patch(txnlog, "adler32", _unchecked),
+        Patch(txn_log, "adler32", _unchecked),
         faults=("bit_flip", "crash"),
     ),
     _bug(
@@ -260,7 +260,7 @@ BUGS: Final = (
     _bug(
         "one-log-read",
         "Recovery reads only the log file that begins before the snapshot, not those after it.",
-        Patch(txnlog, "files_from", _first_file_only),
+        Patch(txn_log, "files_from", _first_file_only),
     ),
     _bug(
         "last-record-dropped",

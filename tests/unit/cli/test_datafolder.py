@@ -15,7 +15,7 @@ from quorate.cli.datafolder import LOCK, MARKER, PORTS_SPANNED, DataFolder, Port
 from quorate.errors import UsageError
 from quorate.kv import config as kv_config
 from quorate.sentinel import conffile as sentinel_conf
-from quorate.zookeeper import zoocfg
+from quorate.zookeeper.config import parser
 
 OFFSETS = (0, 10, 20, 30, 40, 50, 60, 70, 80, 90, 100, 110)
 """Of each port of a first member behind --port-base."""
@@ -52,7 +52,7 @@ def test_members_files_are_what_apache_expects(tmp_path: Path) -> None:
     ports = written(path, 5)
     assert len(set(all_of(ports))) == 60
     for number in range(1, 6):
-        config = zoocfg.load(str(path / "zookeeper" / str(number) / "zoo.cfg"))
+        config = parser.load(str(path / "zookeeper" / str(number) / "zoo.cfg"))
         assert config.warnings == []
         assert config.my_id == number
         assert config.data_dir == str(path / "zookeeper" / str(number))
@@ -65,7 +65,7 @@ def test_members_files_are_what_apache_expects(tmp_path: Path) -> None:
 
 def test_one_member_is_standalone(tmp_path: Path) -> None:
     written(tmp_path, 1)
-    config = zoocfg.load(str(tmp_path / "zookeeper" / "1" / "zoo.cfg"))
+    config = parser.load(str(tmp_path / "zookeeper" / "1" / "zoo.cfg"))
     assert config.standalone
     assert config.servers == ()
 
@@ -73,7 +73,7 @@ def test_one_member_is_standalone(tmp_path: Path) -> None:
 def test_a_relative_folder_gives_absolute_paths(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     written(Path("data"))
-    assert zoocfg.load("data/zookeeper/3/zoo.cfg").data_dir == str(tmp_path / "data" / "zookeeper" / "3")
+    assert parser.load("data/zookeeper/3/zoo.cfg").data_dir == str(tmp_path / "data" / "zookeeper" / "3")
 
 
 def test_ports_and_size_are_kept(tmp_path: Path) -> None:

@@ -98,7 +98,7 @@ def imported(*words: str) -> set[str]:
 def test_a_command_loads_no_other_command() -> None:
     """Start-up time: a member must not pay for what it does not use."""
     member = imported("zookeeper", "/dev/null/zoo.cfg")
-    assert "quorate.zookeeper.zoocfg" in member
+    assert "quorate.zookeeper.config.parser" in member
     assert not member & {"quorate.cli.up", "quorate.cli.status", "ctypes", "subprocess", "json", "difflib"}
     status = imported("status", "localhost:x")
     assert "quorate.cli.status" in status

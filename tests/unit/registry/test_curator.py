@@ -13,7 +13,7 @@ from quorate.registry.curator import CURATOR
 from quorate.registry.records import CRITICAL, PASSING, Check, Instance, Key
 from quorate.registry.registry import Registry
 from quorate.zookeeper.client import Client, requests
-from quorate.zookeeper.constants import Code
+from quorate.zookeeper.protocol.constants import Code
 
 WEB = Instance("web", "w1", address="10.0.0.5", port=80, checks=(Check("c", status=PASSING),), source="consul")
 THEIR_KEY = Key("db", "d1", CURATOR)

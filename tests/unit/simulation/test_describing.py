@@ -32,13 +32,13 @@ from quorate.consensus.zab.messages import (
 )
 from quorate.consensus.zab.wire import SNAPSHOT_SIGNATURE, encode, encode_notification, greeting
 from quorate.simulation.describing import Describer, Kind
-from quorate.zookeeper.acl import OPEN_ACL, pack_acl
-from quorate.zookeeper.constants import Code, Event, Op
-from quorate.zookeeper.handshake import encode_connect_response, encode_refusal
-from quorate.zookeeper.snapshot import snapshot_stream
-from quorate.zookeeper.tree import DataTree
-from quorate.zookeeper.txns import Create, CreateSession, Error, Multi, Record, SetData, Txn
-from quorate.zookeeper.watches import event_frame
+from quorate.zookeeper.persistence.snapshot import snapshot_stream
+from quorate.zookeeper.protocol.acl import OPEN_ACL, pack_acl
+from quorate.zookeeper.protocol.constants import Code, Event, Op
+from quorate.zookeeper.protocol.handshake import encode_connect_response, encode_refusal
+from quorate.zookeeper.protocol.txns import Create, CreateSession, Error, Multi, Record, SetData, Txn
+from quorate.zookeeper.tree.data_tree import DataTree
+from quorate.zookeeper.tree.watches import event_frame
 
 E1 = 1 << 32
 SESSION = 0x1000000000A0001

@@ -19,10 +19,10 @@ from quorate.simulation.disk.device import VirtualDisk
 from quorate.simulation.disk.files import VirtualFiles
 from quorate.simulation.machine import SimulatedEnvironment
 from quorate.simulation.scheduler import MICROSECOND, MILLISECOND, Stream
-from quorate.zookeeper.recovery import Recovery
-from quorate.zookeeper.store import Store, StoreSettings
-from quorate.zookeeper.tree import DataTree
-from quorate.zookeeper.txnlog import HEADER, SECTOR
+from quorate.zookeeper.persistence.recovery import Recovery
+from quorate.zookeeper.persistence.store import Store, StoreSettings
+from quorate.zookeeper.persistence.txn_log import HEADER, SECTOR
+from quorate.zookeeper.tree.data_tree import DataTree
 
 History = tuple[tuple[int, bytes], ...]
 """(zxid, data) of every node there is; the one with zxid n is /n<zxid>."""

@@ -12,7 +12,7 @@ from quorate.simulation.zookeeper.run import Run
 from quorate.verification.history import History, Operation
 from quorate.verification.zookeeper import Replay, check, differences
 from quorate.verification.zookeeper.order import zxid_of
-from quorate.zookeeper.txns import Create, CreateSession, Error, SetData, Txn, unpack_txn
+from quorate.zookeeper.protocol.txns import Create, CreateSession, Error, SetData, Txn, unpack_txn
 
 Log = list[tuple[int, Txn]]
 

@@ -9,11 +9,11 @@ from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import StorageError
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.zookeeper.acl import OPEN_ACL
-from quorate.zookeeper.constants import Op
-from quorate.zookeeper.store import Recovered, Store, StoreSettings
-from quorate.zookeeper.tree import DataTree
-from quorate.zookeeper.txns import Create, SetData, Txn, unpack_txn
+from quorate.zookeeper.persistence.store import Recovered, Store, StoreSettings
+from quorate.zookeeper.protocol.acl import OPEN_ACL
+from quorate.zookeeper.protocol.constants import Op
+from quorate.zookeeper.protocol.txns import Create, SetData, Txn, unpack_txn
+from quorate.zookeeper.tree.data_tree import DataTree
 
 FOLDER = "version-2"
 

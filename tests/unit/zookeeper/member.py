@@ -3,9 +3,9 @@
 from collections.abc import Collection, Mapping, Sequence
 
 from quorate.runtime.process.usage import ProcessUsage
-from quorate.zookeeper.constants import Op
-from quorate.zookeeper.stats import ConnectionStats, ServerStats
-from quorate.zookeeper.view import (
+from quorate.zookeeper.protocol.constants import Op
+from quorate.zookeeper.server.stats import ConnectionStats, ServerStats
+from quorate.zookeeper.server.status import (
     ConnectionInfo,
     EnsembleMember,
     LearnerInfo,

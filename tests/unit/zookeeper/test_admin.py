@@ -8,8 +8,8 @@ from tests.unit.zookeeper.member import FIRST, SECOND, WALL, Member
 
 from quorate import __version__
 from quorate.net.http.message import Request, Response
-from quorate.zookeeper.admin import COMMANDS, AdminCommands, run
-from quorate.zookeeper.view import Phase, Role
+from quorate.zookeeper.admin.commands import COMMANDS, AdminCommands, run
+from quorate.zookeeper.server.status import Phase, Role
 
 VERSION = f"3.8.0-quorate-{__version__}, built on 11/23/2026 00:00 UTC"
 SIZES = {"last_buffer_size": -1, "min_buffer_size": -1, "max_buffer_size": -1}

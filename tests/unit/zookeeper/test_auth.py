@@ -2,11 +2,20 @@
 
 import pytest
 
-from quorate.zookeeper.acl import OPEN_ACL, READ_ACL, Acl, AclEntry, Id
-from quorate.zookeeper.auth import SUPER, authenticate, digest_id, fix_acl, ip_identity, mask_acl, permitted, user_name
-from quorate.zookeeper.constants import ADMIN, ALL, CREATE, DELETE, READ, WRITE, Code
-from quorate.zookeeper.request import RequestError
-from quorate.zookeeper.settings import RequestSettings
+from quorate.zookeeper.config.request_settings import RequestSettings
+from quorate.zookeeper.protocol.acl import OPEN_ACL, READ_ACL, Acl, AclEntry, Id
+from quorate.zookeeper.protocol.constants import ADMIN, ALL, CREATE, DELETE, READ, WRITE, Code
+from quorate.zookeeper.server.auth import (
+    SUPER,
+    authenticate,
+    digest_id,
+    fix_acl,
+    ip_identity,
+    mask_acl,
+    permitted,
+    user_name,
+)
+from quorate.zookeeper.server.request import RequestError
 
 LOCAL = Id("ip", "127.0.0.1")
 ALICE = Id("digest", digest_id("alice:secret"))

@@ -10,8 +10,13 @@ from quorate.errors import RemoteProtocolError
 from quorate.zookeeper.client import Reply, Unsent, WatchedEvent, requests
 from quorate.zookeeper.client.session import OPEN_BYTES_MAX, Session
 from quorate.zookeeper.client.watches import Watches
-from quorate.zookeeper.constants import PING_XID, Event, KeeperState, Op
-from quorate.zookeeper.handshake import NO_PASSWORD, decode_connect_request, encode_connect_response, encode_refusal
+from quorate.zookeeper.protocol.constants import PING_XID, Event, KeeperState, Op
+from quorate.zookeeper.protocol.handshake import (
+    NO_PASSWORD,
+    decode_connect_request,
+    encode_connect_response,
+    encode_refusal,
+)
 
 
 class Core(Session):

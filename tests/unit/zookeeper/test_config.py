@@ -13,11 +13,18 @@ from quorate.common import properties
 from quorate.errors import ConfigError
 from quorate.node.zookeeper import open_ports
 from quorate.runtime.tls.keystore import StoreFile
-from quorate.zookeeper import logincfg, tlscfg, zoocfg
-from quorate.zookeeper.apache_keys import CLIENT_TLS_UNDONE, MEMBER_TLS_UNDONE, REFUSE, UNDONE, UNDONE_PREFIXES, Undone
-from quorate.zookeeper.config import Address, MemberConfig, PeerType, ServerSpec
-from quorate.zookeeper.fourletter import FOUR_LETTER_WORDS
-from quorate.zookeeper.tlscfg import SecurePort
+from quorate.zookeeper.admin.four_letter_words import FOUR_LETTER_WORDS
+from quorate.zookeeper.config import parser, sasl, tls
+from quorate.zookeeper.config.member_config import Address, MemberConfig, PeerType, ServerSpec
+from quorate.zookeeper.config.tls import SecurePort
+from quorate.zookeeper.config.unsupported_keys import (
+    CLIENT_TLS_UNDONE,
+    MEMBER_TLS_UNDONE,
+    REFUSE,
+    UNDONE,
+    UNDONE_PREFIXES,
+    Undone,
+)
 
 THREE = """
 server.1=a:2888:3888
@@ -33,7 +40,7 @@ def read(text: str, myid: str | None = None, **files: str) -> MemberConfig:
     contents = {name.replace("_", "."): content.encode() for name, content in files.items()}
     if myid is not None:
         contents["/data/myid"] = myid.encode()
-    return zoocfg.parse(
+    return parser.parse(
         b"dataDir=/data\nclientPort=2181\n" + text.encode(), "zoo.cfg", contents.__getitem__, contents.__contains__
     )
 
@@ -105,7 +112,7 @@ def test_escaped_values_are_read_back(value: str) -> None:
 
 def outcome(data: bytes) -> str:
     try:
-        return zoocfg.parse(data, "zoo.cfg", lambda path: b"1", lambda path: True).file
+        return parser.parse(data, "zoo.cfg", lambda path: b"1", lambda path: True).file
     except ConfigError as error:
         return str(error)
 
@@ -425,10 +432,10 @@ def test_what_an_ensemble_needs() -> None:
 
 def test_data_dir_and_client_port() -> None:
     with pytest.raises(ConfigError, match=r"^f: dataDir is not set"):
-        zoocfg.parse(b"clientPort=1", "f", lambda path: b"", lambda path: False)
+        parser.parse(b"clientPort=1", "f", lambda path: b"", lambda path: False)
     with pytest.raises(ConfigError, match=r"^f:2: clientPortAddress is set but clientPort is not"):
-        zoocfg.parse(b"dataDir=/d\nclientPortAddress=::1", "f", lambda path: b"", lambda path: False)
-    config = zoocfg.parse(b"dataDir=d", "f", lambda path: b"", lambda path: False)
+        parser.parse(b"dataDir=/d\nclientPortAddress=::1", "f", lambda path: b"", lambda path: False)
+    config = parser.parse(b"dataDir=d", "f", lambda path: b"", lambda path: False)
     assert config.client_address is None
     assert [str(warning) for warning in config.warnings] == [
         "f:1: dataDir is relative, so it depends on where the member is started",
@@ -504,9 +511,9 @@ def test_every_undone_key_is_warned_of_or_refused_unless_it_asks_for_nothing() -
 
 
 def test_done_and_undone_do_not_overlap() -> None:
-    assert set(zoocfg._DONE).isdisjoint(UNDONE)
-    assert tlscfg.CLIENT_KEYS.isdisjoint(CLIENT_TLS_UNDONE)
-    assert tlscfg.MEMBER_KEYS.isdisjoint(MEMBER_TLS_UNDONE)
+    assert set(parser._DONE).isdisjoint(UNDONE)
+    assert tls.CLIENT_KEYS.isdisjoint(CLIENT_TLS_UNDONE)
+    assert tls.MEMBER_KEYS.isdisjoint(MEMBER_TLS_UNDONE)
 
 
 # The secure port
@@ -635,13 +642,13 @@ def test_load_reads_the_files(tmp_path: Path) -> None:
     (data / "myid").write_text("2\n")
     path = tmp_path / "zoo.cfg"
     path.write_text(f"dataDir={properties.escape(str(data))}\nclientPort=2181\n{THREE}")
-    config = zoocfg.load(str(path))
+    config = parser.load(str(path))
     assert config.my_id == 2
     assert config.data_dir == str(data)
     with pytest.raises(ConfigError, match=r"the file cannot be read \(No such file or directory\)"):
-        zoocfg.load(str(tmp_path / "absent"))
+        parser.load(str(tmp_path / "absent"))
     with pytest.raises(ConfigError, match=r"the file cannot be read \(Is a directory\)"):
-        zoocfg.load(os.fspath(tmp_path))
+        parser.load(os.fspath(tmp_path))
 
 
 def test_the_sample_of_apache(tmp_path: Path) -> None:
@@ -656,7 +663,7 @@ def test_the_sample_of_apache(tmp_path: Path) -> None:
 
 def test_every_field_is_used_by_the_server() -> None:
     """A key that is called done and that nobody reads would be ignored without a word."""
-    root = Path(zoocfg.__file__).parents[1]
+    root = Path(parser.__file__).parents[1]
     own = {"config.py", "zoocfg.py", "view.py"}
     text = "\n".join(path.read_text(encoding="utf-8") for path in root.rglob("*.py") if path.name not in own)
     # the first is read by MemberConfig.standalone
@@ -666,7 +673,7 @@ def test_every_field_is_used_by_the_server() -> None:
 
 def test_the_page_names_every_key() -> None:
     text = (Path(__file__).parents[3] / "docs" / "zookeeper.md").read_text(encoding="utf-8")
-    done = [*zoocfg._DONE, *logincfg.KEYS, *tlscfg.CLIENT_KEYS, "ssl.quorum.…"]
+    done = [*parser._DONE, *sasl.KEYS, *tls.CLIENT_KEYS, "ssl.quorum.…"]
     undone = {**UNDONE, **CLIENT_TLS_UNDONE}
     named = [*done, *undone, *(prefix + "…" for prefix in UNDONE_PREFIXES)]
     assert [key for key in named if f"`{key}`" not in text] == []

@@ -8,9 +8,9 @@ from kazoo.client import ENVI_VERSION, ENVI_VERSION_KEY
 from tests.unit.zookeeper.member import Member
 
 from quorate import __version__
-from quorate.zookeeper.config import MemberConfig
-from quorate.zookeeper.fourletter import FOUR_LETTER_WORDS, answer, java_date
-from quorate.zookeeper.view import Phase, Role
+from quorate.zookeeper.admin.four_letter_words import FOUR_LETTER_WORDS, answer, java_date
+from quorate.zookeeper.config.member_config import MemberConfig
+from quorate.zookeeper.server.status import Phase, Role
 
 TESTDATA = Path(__file__).parent / "testdata"
 

@@ -7,14 +7,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.errors import RemoteProtocolError
-from quorate.zookeeper.handshake import (
+from quorate.zookeeper.protocol.handshake import (
     MAX_REQUEST_BYTES,
     decode_connect_request,
     encode_connect_response,
     encode_refusal,
     negotiate_timeout,
 )
-from quorate.zookeeper.password import password_matches, session_password
+from quorate.zookeeper.server.session_password import password_matches, session_password
 
 FROM_APACHE = [
     (0x100001C91150002, "7bb24134da68041afdac48e14c6d09f4"),

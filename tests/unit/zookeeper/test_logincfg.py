@@ -6,9 +6,9 @@ import pytest
 
 from quorate.errors import ConfigError
 from quorate.security import jaas
-from quorate.zookeeper import zoocfg
-from quorate.zookeeper.config import MemberConfig
-from quorate.zookeeper.logincfg import BUILT_IN, SASL_PROVIDER, ClientSasl, Logins
+from quorate.zookeeper.config import parser
+from quorate.zookeeper.config.member_config import MemberConfig
+from quorate.zookeeper.config.sasl import BUILT_IN, SASL_PROVIDER, ClientSasl, Logins
 
 MODULE = jaas.DIGEST
 
@@ -72,7 +72,7 @@ MEMBERS = f"{PLAIN}initLimit=5\nsyncLimit=5\nserver.1=a:1:2\nserver.2=b:1:2\nser
 
 
 def read(text: str) -> MemberConfig:
-    return zoocfg.parse(text.encode(), "zoo.cfg", lambda path: FILES[path].encode(), FILES.__contains__)
+    return parser.parse(text.encode(), "zoo.cfg", lambda path: FILES[path].encode(), FILES.__contains__)
 
 
 def test_clients() -> None:

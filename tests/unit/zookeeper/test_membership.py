@@ -9,10 +9,10 @@ from quorate.common.jute import INT, LONG, pack_buffer
 from quorate.consensus.zab.messages import Commits, Proposals, ZabEntry
 from quorate.consensus.zab.wire import COMMITANDACTIVATE, INFORMANDACTIVATE, PacketDecoder
 from quorate.errors import RemoteProtocolError
-from quorate.zookeeper.constants import CONFIG_NODE, Op
-from quorate.zookeeper.membership import Membership, MembershipError, MembershipGuard, parse
-from quorate.zookeeper.tree import DataTree
-from quorate.zookeeper.txns import Multi, SetData, Txn, unpack_proposed
+from quorate.zookeeper.protocol.constants import CONFIG_NODE, Op
+from quorate.zookeeper.protocol.txns import Multi, SetData, Txn, unpack_proposed
+from quorate.zookeeper.server.membership import Membership, MembershipError, MembershipGuard, parse
+from quorate.zookeeper.tree.data_tree import DataTree
 
 INITIAL, RECONFIG, LATER = 0x100000000, 0x100000005, 0x200000001
 THREE, FOUR, FIVE = (1, 2, 3), (1, 2, 3, 4), (1, 2, 3, 4, 5)

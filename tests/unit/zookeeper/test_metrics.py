@@ -8,9 +8,9 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.unit.zookeeper.member import Member
 
 from quorate.net.http.message import Request
-from quorate.zookeeper.metrics import CONTENT_TYPE, MetricsEndpoint, exposition
-from quorate.zookeeper.stats import COUNTERS
-from quorate.zookeeper.view import Phase, Role
+from quorate.zookeeper.admin.metrics import CONTENT_TYPE, MetricsEndpoint, exposition
+from quorate.zookeeper.server.stats import COUNTERS
+from quorate.zookeeper.server.status import Phase, Role
 
 Samples = dict[tuple[str, tuple[tuple[str, str], ...]], float]
 
@@ -135,7 +135,7 @@ def test_the_endpoint_serves_metrics_only() -> None:
 
 def test_the_client_library_is_not_loaded_before_the_first_scrape() -> None:
     code = (
-        "import sys, quorate.zookeeper.admin, quorate.zookeeper.fourletter, quorate.net.http.server\n"
+        "import sys, quorate.zookeeper.admin.commands, quorate.zookeeper.admin.four_letter_words, quorate.net.http.server\n"
         "sys.exit(any(name in sys.modules for name in ('prometheus_client', 'h11')))"
     )
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0

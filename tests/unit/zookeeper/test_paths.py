@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.zookeeper.paths import parent_path, split_path, valid_name, valid_path
+from quorate.zookeeper.protocol.paths import parent_path, split_path, valid_name, valid_path
 
 
 def java_rule(path: str) -> bool:

@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 
 from quorate.common.jute import INT, LONG, pack_buffer, pack_string
 from quorate.consensus.zab.standalone import Standalone
-from quorate.zookeeper.acl import (
+from quorate.zookeeper.config.request_settings import RequestSettings
+from quorate.zookeeper.protocol.acl import (
     INTERNED_MAX,
     OPEN_ACL,
     PACKED_OPEN_ACL,
@@ -21,15 +22,8 @@ from quorate.zookeeper.acl import (
     intern_acl,
     pack_acl,
 )
-from quorate.zookeeper.auth import SUPER, digest_id
-from quorate.zookeeper.constants import CONTAINER_OWNER, MAX_TTL, TTL_OWNER_MASK, Code, Op
-from quorate.zookeeper.digest import node_digest
-from quorate.zookeeper.prepare import RECORD_SLACK, Preparer
-from quorate.zookeeper.request import Request
-from quorate.zookeeper.server import Server
-from quorate.zookeeper.settings import RequestSettings
-from quorate.zookeeper.tree import VERSIONS_SKIPPED, DataTree, TxnResult
-from quorate.zookeeper.txns import (
+from quorate.zookeeper.protocol.constants import CONTAINER_OWNER, MAX_TTL, TTL_OWNER_MASK, Code, Op
+from quorate.zookeeper.protocol.txns import (
     Check,
     CloseSession,
     Create,
@@ -42,6 +36,12 @@ from quorate.zookeeper.txns import (
     Txn,
     unpack_txn,
 )
+from quorate.zookeeper.server.auth import SUPER, digest_id
+from quorate.zookeeper.server.prep_request_processor import RECORD_SLACK, Preparer
+from quorate.zookeeper.server.request import Request
+from quorate.zookeeper.server.server import Server
+from quorate.zookeeper.tree.data_tree import VERSIONS_SKIPPED, DataTree, TxnResult
+from quorate.zookeeper.tree.digest import node_digest
 
 LOCAL = Id("ip", "127.0.0.1")
 ALICE = Id("digest", digest_id("alice:secret"))

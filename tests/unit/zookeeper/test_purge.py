@@ -6,7 +6,7 @@ from pathlib import Path
 from tests.unit.zookeeper.folders import FOLDER, Session, apply, create, recover, zxids
 
 from quorate.errors import StorageError
-from quorate.zookeeper.purge import Purger, looks_whole
+from quorate.zookeeper.persistence.purge import Purger, looks_whole
 
 
 def fill(path: Path) -> None:

@@ -4,9 +4,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.zookeeper.acl import OPEN_ACL
-from quorate.zookeeper.constants import Op
-from quorate.zookeeper.quota import (
+from quorate.zookeeper.protocol.acl import OPEN_ACL
+from quorate.zookeeper.protocol.constants import Op
+from quorate.zookeeper.protocol.txns import Create, Delete, Record, SetData, Txn
+from quorate.zookeeper.tree.data_tree import DataTree
+from quorate.zookeeper.tree.quota import (
     covering,
     exceeds,
     format_stats,
@@ -16,8 +18,6 @@ from quorate.zookeeper.quota import (
     parse_stats,
     stats_path,
 )
-from quorate.zookeeper.tree import DataTree
-from quorate.zookeeper.txns import Create, Delete, Record, SetData, Txn
 
 
 class Story:

@@ -3,12 +3,9 @@
 import pytest
 
 from quorate.common.jute import INT, pack_string
-from quorate.zookeeper.acl import OPEN_ACL
-from quorate.zookeeper.constants import Code, Op
-from quorate.zookeeper.replies import reply_body, sync_body
-from quorate.zookeeper.request import RequestError
-from quorate.zookeeper.tree import DataTree, TxnResult
-from quorate.zookeeper.txns import (
+from quorate.zookeeper.protocol.acl import OPEN_ACL
+from quorate.zookeeper.protocol.constants import Code, Op
+from quorate.zookeeper.protocol.txns import (
     Check,
     CloseSession,
     Create,
@@ -21,6 +18,9 @@ from quorate.zookeeper.txns import (
     SetData,
     Txn,
 )
+from quorate.zookeeper.server.request import RequestError
+from quorate.zookeeper.server.responses import reply_body, sync_body
+from quorate.zookeeper.tree.data_tree import DataTree, TxnResult
 
 END = b"\xff\xff\xff\xff\x01\xff\xff\xff\xff"
 

@@ -6,8 +6,8 @@ from hypothesis import strategies as st
 
 from quorate.consensus.contract import NEVER
 from quorate.errors import RemoteProtocolError
-from quorate.zookeeper.constants import Code
-from quorate.zookeeper.sessions import LearnerSessions, SessionIds, SessionTracker, parse_touches
+from quorate.zookeeper.protocol.constants import Code
+from quorate.zookeeper.server.session_tracker import LearnerSessions, SessionIds, SessionTracker, parse_touches
 
 MS = 1_000_000
 TICK = 2000

@@ -22,19 +22,19 @@ from tests.unit.zookeeper.test_tree import (
 
 from quorate.common.jute import INT, LONG, pack_buffer, pack_string
 from quorate.errors import CorruptionError, RemoteProtocolError
-from quorate.zookeeper.acl import OPEN_ACL, PACKED_OPEN_ACL, READ_ACL, Acl, AclEntry, intern_acl, pack_acl
-from quorate.zookeeper.compression import SNAPPY, compress
-from quorate.zookeeper.constants import CONTAINER_OWNER, Op
-from quorate.zookeeper.quota import stats_path
-from quorate.zookeeper.snapshot import (
+from quorate.zookeeper.persistence.compression import SNAPPY, compress
+from quorate.zookeeper.persistence.snapshot import (
     MalformedSnapshot,
     SnapshotParser,
     load_snapshot_file,
     snapshot_file,
     snapshot_stream,
 )
-from quorate.zookeeper.tree import DataTree
-from quorate.zookeeper.txns import CreateSession, Delete, SetAcl, SetData, Txn
+from quorate.zookeeper.protocol.acl import OPEN_ACL, PACKED_OPEN_ACL, READ_ACL, Acl, AclEntry, intern_acl, pack_acl
+from quorate.zookeeper.protocol.constants import CONTAINER_OWNER, Op
+from quorate.zookeeper.protocol.txns import CreateSession, Delete, SetAcl, SetData, Txn
+from quorate.zookeeper.tree.data_tree import DataTree
+from quorate.zookeeper.tree.quota import stats_path
 
 
 def whole(tree: DataTree) -> bytes:

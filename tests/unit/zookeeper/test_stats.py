@@ -3,8 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.zookeeper.constants import Op
-from quorate.zookeeper.stats import (
+from quorate.zookeeper.protocol.constants import Op
+from quorate.zookeeper.server.stats import (
     AMOUNTS,
     COUNTERS,
     LATENCIES,

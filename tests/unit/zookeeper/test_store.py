@@ -24,8 +24,8 @@ from quorate.common.disk import Done, Operation, Sync
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import CorruptionError, StorageError, UsageError
 from quorate.runtime.disk.file_disk import FileDisk
-from quorate.zookeeper.store import Recovered, Store, StoreSettings
-from quorate.zookeeper.tree import DataTree
+from quorate.zookeeper.persistence.store import Recovered, Store, StoreSettings
+from quorate.zookeeper.tree.data_tree import DataTree
 
 EPOCH = 1 << 32
 

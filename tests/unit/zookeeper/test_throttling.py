@@ -9,10 +9,10 @@ from tests.support.line import Line
 from tests.support.raw import path_watch_body, set_body
 
 from quorate.common.jute import pack_buffer, pack_string
-from quorate.zookeeper.connection import PENDING_MAX, ClientConnection
-from quorate.zookeeper.constants import Op
-from quorate.zookeeper.server import Replication, Server
-from quorate.zookeeper.settings import RequestSettings
+from quorate.zookeeper.config.request_settings import RequestSettings
+from quorate.zookeeper.protocol.constants import Op
+from quorate.zookeeper.server.connection import PENDING_MAX, ClientConnection
+from quorate.zookeeper.server.server import Replication, Server
 
 
 def request(op: int, body: bytes) -> bytes:

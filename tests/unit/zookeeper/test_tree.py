@@ -8,13 +8,9 @@ from hypothesis import strategies as st
 from tests.support.fields import fields_of
 from tests.support.trees import STAT
 
-from quorate.zookeeper.acl import OPEN_ACL, READ_ACL, Acl, AclEntry, Id, intern_acl
-from quorate.zookeeper.constants import CONTAINER_OWNER, Code, Event, Op
-from quorate.zookeeper.digest import node_digest
-from quorate.zookeeper.node import Node
-from quorate.zookeeper.quota import limits_path, stats_path
-from quorate.zookeeper.tree import DataTree, TxnResult
-from quorate.zookeeper.txns import (
+from quorate.zookeeper.protocol.acl import OPEN_ACL, READ_ACL, Acl, AclEntry, Id, intern_acl
+from quorate.zookeeper.protocol.constants import CONTAINER_OWNER, Code, Event, Op
+from quorate.zookeeper.protocol.txns import (
     Check,
     CloseSession,
     Create,
@@ -27,6 +23,10 @@ from quorate.zookeeper.txns import (
     SetData,
     Txn,
 )
+from quorate.zookeeper.tree.data_node import Node
+from quorate.zookeeper.tree.data_tree import DataTree, TxnResult
+from quorate.zookeeper.tree.digest import node_digest
+from quorate.zookeeper.tree.quota import limits_path, stats_path
 
 SESSION = 0x100000000000001
 OTHER = 0x100000000000002

@@ -14,7 +14,7 @@ from quorate.common.disk import Allocate, Done, Operation, Write
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import CorruptionError, LocalProtocolError, StorageError, UsageError
 from quorate.runtime.disk.file_disk import FileDisk
-from quorate.zookeeper.txnlog import (
+from quorate.zookeeper.persistence.txn_log import (
     SECTOR,
     UNSYNCED_LIMIT,
     LogReader,

@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from quorate.common.jute import INT, Reader
-from quorate.zookeeper.acl import OPEN_ACL, READ_ACL, Acl, AclEntry, Id
-from quorate.zookeeper.constants import Event, WatcherType
-from quorate.zookeeper.watches import Watches, event_frame
+from quorate.zookeeper.protocol.acl import OPEN_ACL, READ_ACL, Acl, AclEntry, Id
+from quorate.zookeeper.protocol.constants import Event, WatcherType
+from quorate.zookeeper.tree.watches import Watches, event_frame
 
 
 class Client:

@@ -50,7 +50,7 @@ class QuorumEvents(Protocol):
     def link_closed(self, link: int, reason: str) -> None: ...
 
     def snapshot_stream(self) -> tuple[int, Iterator[bytes]]:
-        """The service's state: its zxid and stream (see zookeeper/snapshot.py), to be taken while the service goes on."""
+        """The service's state: its zxid and stream (see zookeeper/persistence/snapshot.py), to be taken while the service goes on."""
 
 
 class QuorumLinks:

@@ -10,7 +10,7 @@ bytes whole or not at all:
   is missing reads as zeros (never as somebody else's old blocks, which ``data=ordered`` rules out).
 - The journal keeps order: of a truncation that is not there nothing that was written after it is there either.
 
-Zookeeper's log relies on just this (see ``zookeeper.txnlog``: "What a crash explains").
+Zookeeper's log relies on just this (see ``zookeeper.persistence.txn_log``: "What a crash explains").
 """
 
 from typing import Final

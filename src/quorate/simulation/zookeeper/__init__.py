@@ -3,4 +3,4 @@
 from quorate.common.mypyc import prefer_sources
 
 # the watchers replace calls of the member
-prefer_sources("quorate.zookeeper.member")
+prefer_sources("quorate.zookeeper.server.member")

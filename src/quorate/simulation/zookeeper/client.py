@@ -15,7 +15,7 @@ from quorate.simulation.zookeeper import requests
 from quorate.verification.history import History, Operation
 from quorate.zookeeper import client
 from quorate.zookeeper.client.requests import Reply, WatchedEvent
-from quorate.zookeeper.constants import Event, KeeperState
+from quorate.zookeeper.protocol.constants import Event, KeeperState
 
 BACK_OFF = 20 * MILLISECOND
 """Typical pause after all servers have been tried."""

@@ -8,8 +8,8 @@ from quorate.simulation.disk.files import Flip, VirtualFiles
 from quorate.simulation.disk.volumes import WatermarkedVolumes
 from quorate.simulation.machine import Machine
 from quorate.simulation.scheduler import Stream
-from quorate.zookeeper.recovery import Recovery
-from quorate.zookeeper.txnlog import FOLDER, LOG_PREFIX, SNAPSHOT_PREFIX, zxid_of
+from quorate.zookeeper.persistence.recovery import Recovery
+from quorate.zookeeper.persistence.txn_log import FOLDER, LOG_PREFIX, SNAPSHOT_PREFIX, zxid_of
 
 if TYPE_CHECKING:
     from quorate.simulation.zookeeper.world import World

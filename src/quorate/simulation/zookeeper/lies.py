@@ -30,9 +30,9 @@ from quorate.consensus.zab.peer import Peer
 from quorate.consensus.zab.replica import Append, InstallSnapshot, StoreAcceptedEpoch, StoreCurrentEpoch, WriteRequest
 from quorate.simulation.lying import ABSURD_32, ABSURD_64
 from quorate.simulation.scheduler import Stream
-from quorate.zookeeper.acl import OPEN_ACL
-from quorate.zookeeper.constants import Op
-from quorate.zookeeper.txns import HEADER, Create, CreateSession, Multi, Txn
+from quorate.zookeeper.protocol.acl import OPEN_ACL
+from quorate.zookeeper.protocol.constants import Op
+from quorate.zookeeper.protocol.txns import HEADER, Create, CreateSession, Multi, Txn
 
 _SHARE: Final = 0.1
 """Of the liar's messages. Most lies end their link, and a link must last long enough to reach every phase."""

@@ -18,15 +18,15 @@ from quorate.simulation import trace as kinds
 from quorate.simulation.machine import SimulatedEnvironment
 from quorate.simulation.scheduler import MILLISECOND, Stream
 from quorate.simulation.zookeeper import lies
-from quorate.zookeeper.config import Address, MemberConfig, PeerType, ServerSpec
-from quorate.zookeeper.fourletter import answer
-from quorate.zookeeper.member import ZooKeeperMember
-from quorate.zookeeper.purge import Purger
-from quorate.zookeeper.report import MemberReport
-from quorate.zookeeper.server import Server
-from quorate.zookeeper.store import Store, StoreSettings
-from quorate.zookeeper.tree import DataTree
-from quorate.zookeeper.watermark import HistoryWatermark
+from quorate.zookeeper.admin.four_letter_words import answer
+from quorate.zookeeper.admin.member_status import MemberReport
+from quorate.zookeeper.config.member_config import Address, MemberConfig, PeerType, ServerSpec
+from quorate.zookeeper.persistence.purge import Purger
+from quorate.zookeeper.persistence.store import Store, StoreSettings
+from quorate.zookeeper.persistence.watermark import HistoryWatermark
+from quorate.zookeeper.server.member import ZooKeeperMember
+from quorate.zookeeper.server.server import Server
+from quorate.zookeeper.tree.data_tree import DataTree
 
 if TYPE_CHECKING:
     from quorate.simulation.zookeeper.world import World

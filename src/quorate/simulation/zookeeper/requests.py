@@ -6,7 +6,7 @@ from typing import Any, Final
 from quorate.verification.history import Completion
 from quorate.zookeeper.client import requests
 from quorate.zookeeper.client.requests import Reply, Request, Stat
-from quorate.zookeeper.constants import Event
+from quorate.zookeeper.protocol.constants import Event
 
 EVENTS: Final[dict[int, str]] = {
     Event.CREATED: "created",

@@ -16,7 +16,7 @@ from quorate.simulation.zookeeper.requests import described
 from quorate.simulation.zookeeper.world import World
 from quorate.verification import zookeeper as guarantees
 from quorate.zookeeper.client.requests import unpack_stat
-from quorate.zookeeper.txns import unpack_txn
+from quorate.zookeeper.protocol.txns import unpack_txn
 
 _LOOKS_A_TICK = 50
 

@@ -30,7 +30,7 @@ from quorate.consensus.zab.replica import (
 from quorate.simulation.result import Result
 from quorate.simulation.zookeeper.run import Run
 from quorate.verification.zab_trace import Step
-from quorate.zookeeper.member import ZooKeeperMember
+from quorate.zookeeper.server.member import ZooKeeperMember
 
 
 class _Disk:

@@ -14,11 +14,11 @@ from quorate.simulation.machine import SimulatedEnvironment
 from quorate.simulation.zookeeper.disks import MemberDisks
 from quorate.simulation.zookeeper.member import CLIENT_PORT, ELECTION_PORT, QUORUM_PORT, Life, Promises, address_of
 from quorate.verification.agreement import LogAgreement
-from quorate.zookeeper.tree import DataTree
+from quorate.zookeeper.tree.data_tree import DataTree
 
 if TYPE_CHECKING:
     from quorate.simulation.zookeeper.spec_trace import SpecTrace
-    from quorate.zookeeper.member import ZooKeeperMember
+    from quorate.zookeeper.server.member import ZooKeeperMember
 
 _SPOKEN: Final[dict[int, Kind]] = {CLIENT_PORT: "client", QUORUM_PORT: "quorum", ELECTION_PORT: "election"}
 

@@ -13,7 +13,7 @@ from quorate.errors import UsageError
 from quorate.runtime.process import fork
 from quorate.transactions.drivers.ensemble import EnsembleError, Operation, Request
 from quorate.zookeeper.client import Reply, Stat
-from quorate.zookeeper.constants import Code
+from quorate.zookeeper.protocol.constants import Code
 
 
 class Kazoo:

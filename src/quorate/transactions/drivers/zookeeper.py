@@ -10,9 +10,9 @@ from quorate.errors import UsageError
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process import fork
 from quorate.transactions.drivers.ensemble import EnsembleError, Operation, Request, check_path
-from quorate.zookeeper.acl import OPEN_ACL, AclEntry
 from quorate.zookeeper.client import Client, Reply, Unsent, WatchedEvent, requests
-from quorate.zookeeper.constants import Event, KeeperState
+from quorate.zookeeper.protocol.acl import OPEN_ACL, AclEntry
+from quorate.zookeeper.protocol.constants import Event, KeeperState
 
 SCHEME = "zookeeper://"
 _PORT = 2181

@@ -42,7 +42,7 @@ from quorate.transactions.flow import Flow, call
 from quorate.transactions.gtid import Gtid, check_space
 from quorate.transactions.log import presumed_abort
 from quorate.transactions.records import Record, merged, unpack
-from quorate.zookeeper.constants import Code
+from quorate.zookeeper.protocol.constants import Code
 
 ROOT = "/quorate/txn"
 REQUEST_MAX = 1_000_000

@@ -11,8 +11,18 @@ from quorate.verification.history import History, Operation
 from quorate.verification.zookeeper.order import WRITES, told, zxid_of
 from quorate.verification.zookeeper.tree import CannotApply, Node, Tree, parent_of, sequential_name
 from quorate.verification.zookeeper.watches import Changes
-from quorate.zookeeper.constants import Code
-from quorate.zookeeper.txns import CloseSession, Create, CreateSession, Delete, Error, Multi, Record, SetData, Txn
+from quorate.zookeeper.protocol.constants import Code
+from quorate.zookeeper.protocol.txns import (
+    CloseSession,
+    Create,
+    CreateSession,
+    Delete,
+    Error,
+    Multi,
+    Record,
+    SetData,
+    Txn,
+)
 
 _READS = frozenset(("get", "exists", "children"))
 _OF_SESSIONS = (Code.SESSION_EXPIRED, Code.SESSION_MOVED)

@@ -7,8 +7,8 @@ Data Model" and "ZooKeeper Stat Structure"; PrepRequestProcessor.java for which 
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from quorate.zookeeper.constants import CONTAINER_OWNER, Code, Op
-from quorate.zookeeper.txns import (
+from quorate.zookeeper.protocol.constants import CONTAINER_OWNER, Code, Op
+from quorate.zookeeper.protocol.txns import (
     Check,
     CloseSession,
     Create,

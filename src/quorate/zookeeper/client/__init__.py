@@ -1,7 +1,7 @@
-"""A client for ZooKeeper's protocol, for Apache's servers and ours: ``requests`` makes the requests, ``session`` is the core, ``shell`` runs it."""
+"""A client for ZooKeeper's protocol, for Apache's servers and ours: ``requests`` makes the requests, ``session`` is the core, ``connection`` runs it."""
 
+from quorate.zookeeper.client.connection import Client
 from quorate.zookeeper.client.requests import Reply, Request, Stat, WatchedEvent
 from quorate.zookeeper.client.session import Unsent
-from quorate.zookeeper.client.shell import Client
 
 __all__ = ["Client", "Reply", "Request", "Stat", "Unsent", "WatchedEvent"]

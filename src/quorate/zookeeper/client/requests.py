@@ -18,8 +18,8 @@ from typing import Any, Final, NamedTuple
 
 from quorate.common.jute import BOOL, INT, LONG, Reader, pack_buffer, pack_string
 from quorate.errors import RemoteProtocolError
-from quorate.zookeeper.acl import OPEN_ACL, Acl, pack_acl
-from quorate.zookeeper.constants import (
+from quorate.zookeeper.protocol.acl import OPEN_ACL, Acl, pack_acl
+from quorate.zookeeper.protocol.constants import (
     CONTAINER,
     EPHEMERAL,
     PERSISTENT_SEQUENTIAL,

@@ -20,7 +20,7 @@ from quorate.errors import QuorateError, RemoteProtocolError
 from quorate.security.digest_md5 import Caller
 from quorate.zookeeper.client.requests import HEADER, Reply, Request, WatchedEvent, read_event
 from quorate.zookeeper.client.watches import Watches
-from quorate.zookeeper.constants import (
+from quorate.zookeeper.protocol.constants import (
     AUTH_XID,
     NOTIFICATION_XID,
     PING_XID,
@@ -30,7 +30,7 @@ from quorate.zookeeper.constants import (
     KeeperState,
     Op,
 )
-from quorate.zookeeper.handshake import NO_PASSWORD, SASL_SERVICE
+from quorate.zookeeper.protocol.handshake import NO_PASSWORD, SASL_SERVICE
 
 MAX_BUFFER: Final = 0xFFFFF
 """Bytes of a request; jute.maxbuffer of servers that do not set it."""

@@ -5,7 +5,7 @@ from typing import Final
 
 from quorate.common.jute import INT, LONG, pack_string
 from quorate.zookeeper.client.requests import Request
-from quorate.zookeeper.constants import Event, Op
+from quorate.zookeeper.protocol.constants import Event, Op
 
 _CHUNK_BYTES = 128 * 1024
 """Of paths in one request; more would exceed what a server takes."""

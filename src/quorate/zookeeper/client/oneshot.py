@@ -1,0 +1,60 @@
+"""A session for a few requests: for commands and tests, which ask and leave."""
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+
+from quorate.errors import QuorateError
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.zookeeper.client import Client, Reply, WatchedEvent, requests
+from quorate.zookeeper.protocol.constants import Event, KeeperState
+
+
+@asynccontextmanager
+async def session(
+    env: AsyncioEnvironment,
+    hosts: str,
+    id: int = 0,
+    password: bytes = b"",
+    credentials: Sequence[tuple[str, bytes]] = (),
+) -> AsyncIterator[Client]:
+    """A client that is connected to one of ``hosts`` (``host:port,…``); the session of another client if it is named. The session ends with the block.
+
+    Raises QuorateError if the named session has ended, or the ``credentials`` are refused. Waits for a member without limit.
+    """
+    loop = asyncio.get_running_loop()
+    connected: asyncio.Future[None] = loop.create_future()
+    ended: asyncio.Future[None] = loop.create_future()
+
+    def tell(event: WatchedEvent) -> None:
+        if event.state == KeeperState.SYNC_CONNECTED and not connected.done():
+            connected.set_result(None)
+        elif event.state == KeeperState.EXPIRED and not connected.done():
+            connected.set_exception(QuorateError(f"the session {id:#x} has ended already, or its password is wrong"))
+        elif event.state == KeeperState.AUTH_FAILED and not connected.done():
+            connected.set_exception(QuorateError(f"the member at {hosts} refuses the login"))
+        elif event.type == Event.NONE and event.state == KeeperState.CLOSED and not ended.done():
+            ended.set_result(None)
+
+    servers = [
+        (host.strip("[]"), int(port)) for host, _, port in (address.rpartition(":") for address in hosts.split(","))
+    ]
+    client = Client(env, servers, tell, credentials=credentials)
+    if id:
+        client.session.id, client.session.password = id, password
+    client.start()
+    try:
+        await connected
+        yield client
+    finally:
+        client.stop()
+        await ended
+
+
+async def ask(client: Client, asked: Sequence[requests.Request]) -> list[Reply]:
+    """The replies to requests that are sent at once."""
+    loop = asyncio.get_running_loop()
+    replies: list[asyncio.Future[Reply]] = [loop.create_future() for _ in asked]
+    for request, reply in zip(asked, replies, strict=True):
+        client.ask(request, reply.set_result)
+    return list(await asyncio.gather(*replies))

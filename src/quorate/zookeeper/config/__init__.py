@@ -1,0 +1,1 @@
+"""The parser of zoo.cfg, and a member's typed configuration."""

@@ -1,0 +1,736 @@
+"""Reads Apache ZooKeeper's own configuration file, zoo.cfg, into a :class:`MemberConfig`.
+
+Promises the syntax, units, defaults and validations of Apache ZooKeeper 3.8 (QuorumPeerConfig.java,
+QuorumPeer.QuorumServer): a member starts on every file that Apache starts on, unless that would be unsafe. Every key falls
+in one of three classes: done (the table at the end); known to Apache but not done here (a warning says what happens instead;
+it is an error where doing without would be unsafe: ``unsupported_keys``); and unknown to Apache, which ignores it (a warning).
+A key may carry the prefix ``zookeeper.`` of the Java property it stands for. Errors and warnings name file and line.
+
+Apache reads its own keys strictly, as ``Integer.parseInt`` does. Other keys become Java properties, which it reads as
+``Integer.getInteger`` does: hexadecimal (``0x10``) and octal (``010``) work, and a malformed value leaves the default.
+
+:func:`load` reads the files; :func:`parse` is the same without touching any, for files that are given as bytes.
+"""
+
+import os
+import re
+from collections.abc import Callable
+from typing import NamedTuple, NoReturn
+
+from quorate.common import properties
+from quorate.common.properties import Property
+from quorate.errors import ConfigError
+from quorate.zookeeper.config import sasl, tls
+from quorate.zookeeper.config.member_config import WILDCARD, Address, MemberConfig, PeerType, ServerSpec, Warned
+from quorate.zookeeper.config.tls import SecurePort
+from quorate.zookeeper.config.unsupported_keys import (
+    CLIENT_TLS_UNDONE,
+    MEMBER_TLS_UNDONE,
+    REFUSE,
+    UNDONE,
+    X509_PROVIDER,
+    Undone,
+    undone,
+)
+from quorate.zookeeper.persistence.compression import GZIP, PLAIN, SNAPPY
+
+_PROMETHEUS_PROVIDER = "org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider"
+_QUIET_PROVIDERS = (
+    "org.apache.zookeeper.metrics.impl.DefaultMetricsProvider",
+    "org.apache.zookeeper.metrics.impl.NullMetricsProvider",
+)
+_NEXT_DYNAMIC_SUFFIX = ".dynamic.next"
+_MIN_SNAPSHOTS_KEPT = 3
+_MIN_COMMIT_LOG = 500
+_MAX_SERVER_ID = (1 << 63) - 2
+"""Apache keeps the greatest 64-bit number for observers that no configuration lists."""
+_MAX_TTL_SERVER_ID = 254
+_INT_MAX = (1 << 31) - 1
+_LONG_MAX = (1 << 63) - 1
+
+
+def load(path: str) -> MemberConfig:
+    """Read zoo.cfg at ``path``, its dynamic file and its ``myid``. Raises ConfigError."""
+    return parse(_read(path), path, _read, os.path.exists)
+
+
+def parse(data: bytes, file: str, read: Callable[[str], bytes], exists: Callable[[str], bool]) -> MemberConfig:
+    """The configuration that ``data``, the content of ``file``, stands for.
+
+    ``read`` and ``exists`` give the other files it names (dynamicConfigFile, myid). Raises ConfigError.
+    """
+    return _Parser(file, read, exists).parse(data)
+
+
+def _read(path: str) -> bytes:
+    try:
+        with open(path, "rb") as file:
+            return file.read(properties.MAX_FILE_BYTES + 1)
+    except OSError as error:
+        raise ConfigError(f"the file cannot be read ({error.strerror})", path) from None
+    except ValueError:
+        raise ConfigError("the file's name is not possible", repr(path)) from None
+
+
+def parse_address(text: str) -> list[str]:
+    """Split ``host:port[:more]``; the host may be an IPv6 address in brackets. Raises ValueError."""
+    if not text.startswith("["):
+        return text.split(":")
+    host, bracket, rest = text[1:].partition("]")
+    if not bracket:
+        raise ValueError("the bracket '[' is not closed")
+    if rest and not rest.startswith(":"):
+        raise ValueError("expected ':' after ']'")
+    return [host, *rest[1:].split(":")] if rest else [host]
+
+
+def parse_int(text: str) -> int | None:
+    """The number that Java's ``Long.parseLong`` makes of ``text``; None where that fails."""
+    digits = text[1:] if text[:1] in ("+", "-") else text
+    if not (digits.isascii() and digits.isdigit() and len(digits) <= 64):
+        return None
+    number = int(text)
+    return number if -_LONG_MAX - 1 <= number <= _LONG_MAX else None
+
+
+def decode_int(text: str) -> int | None:
+    """The number that Java's ``Long.decode`` makes of ``text``, which may be hexadecimal or octal; None where that fails."""
+    match = _DECODED.fullmatch(text)
+    if match is None:
+        return None
+    sign, hexadecimal, octal, decimal = match.groups()
+    number = int(hexadecimal, 16) if hexadecimal else int(octal, 8) if octal else int(decimal)
+    number = -number if sign == "-" else number
+    return number if -_LONG_MAX - 1 <= number <= _LONG_MAX else None
+
+
+_DECODED = re.compile(r"([+-]?)(?:(?:0[xX]|#)([0-9a-fA-F]{1,64})|0([0-7]{1,64})|([1-9][0-9]{0,63}|0))")
+
+
+class _Parser:
+    """One reading of one file. Methods raise ConfigError through :meth:`fail`, which knows the line."""
+
+    def __init__(self, file: str, read: Callable[[str], bytes], exists: Callable[[str], bool]) -> None:
+        self.file = file
+        self.read = read
+        self.exists = exists
+        self.config = MemberConfig(file)
+        self.at = Property("", "", 0)
+        self.seen: dict[str, Property] = {}
+        self.servers: dict[int, ServerSpec] = {}
+        self.server_lines: dict[int, tuple[str, int]] = {}
+        self.client_host: str | None = None
+        self.client_port: int | None = None
+        self.secure_host: str | None = None
+        self.secure_port: int | None = None
+        self.of_tls: list[Property] = []
+        """Settings that matter with a secure port only. Whether there is one shows at the end."""
+        self.of_logins: dict[str, str] = {}
+        """Settings that say how clients and members log in."""
+        self.dynamic_file: str | None = None
+        self.create_folders = True
+        self.admin_host = WILDCARD
+        self.admin_port = 8080
+        self.metrics_provider = ""
+        self.metrics_host = WILDCARD
+        self.metrics_port = "7000"
+        """Read only if metrics are served, as by Apache."""
+
+    # The file
+
+    def parse(self, data: bytes) -> MemberConfig:
+        settings = self.settings(data)
+        self.seen = {setting.key: setting for setting in settings}
+        for setting in settings:
+            self.dispatch(setting)
+        if self.dynamic_file is not None:
+            self.parse_dynamic(self.dynamic_file)
+        self.finish()
+        return self.config
+
+    def settings(self, data: bytes) -> list[Property]:
+        """The file's settings, the last of each key, prefixes taken off."""
+        last: dict[str, Property] = {}
+        for key, value, line in properties.parse(properties.decode(data, self.file), self.file):
+            key = key.removeprefix("zookeeper.")
+            if not key:
+                self.warn("the line has no effect: it has no key", line)
+                continue
+            if key in last:
+                self.warn(f"{key} was already set in line {last[key].line}; this line counts", line)
+                del last[key]
+            last[key] = Property(key, value, line)
+        return list(last.values())
+
+    def dispatch(self, setting: Property) -> None:
+        self.at = setting
+        key, value, _ = setting
+        if any(key in kind.done or key in kind.undone for kind in _TLS):
+            self.of_tls.append(setting)
+            return
+        if sasl.is_known(key):
+            self.of_logins[key] = value
+            return
+        done = _DONE.get(key)
+        if done is not None:
+            done(self, value)
+            return
+        instead = undone(key)
+        if instead is not None:
+            self.set_undone(instead)
+        elif key.startswith("server."):
+            if "dynamicConfigFile" in self.seen:
+                self.fail(f"{key} must stand in the file that dynamicConfigFile names")
+            self.set_server(key.removeprefix("server."), value)
+        else:
+            self.warn(f"{key} has no effect: it is not a setting of ZooKeeper{self.suggestion(key)}")
+
+    def set_undone(self, instead: Undone) -> None:
+        key, value, _ = self.at
+        if value.lower() in instead.harmless:
+            return
+        if instead.action == REFUSE:
+            self.fail(f"{key} is refused: {instead.instead}")
+        self.warn(f"{key} has no effect: {instead.instead}")
+
+    def suggestion(self, key: str) -> str:
+        from difflib import get_close_matches  # only a user's mistake pays for this import
+
+        lowered = {
+            known.lower(): known
+            for known in [
+                *UNDONE,
+                *_DONE,
+                *sasl.KEYS,
+                *[key for kind in _TLS for key in (*kind.done, *kind.undone)],
+            ]
+        }
+        close = get_close_matches(key.lower(), lowered, n=1, cutoff=0.7)
+        return f"; did you mean {lowered[close[0]]}?" if close else ""
+
+    def parse_dynamic(self, path: str) -> None:
+        """The member list in a file of its own (written by Apache's reconfig); its version is the file's suffix."""
+        static_file, self.file = self.file, path
+        try:
+            for setting in self.settings(self.read(path)):
+                self.at = setting
+                if setting.key == "version":
+                    self.fail("version does not belong inside a dynamic file; the end of its name says it")
+                elif setting.key.startswith(("group.", "weight.")):
+                    self.dispatch(setting)
+                elif setting.key.startswith("server."):
+                    self.set_server(setting.key.removeprefix("server."), setting.value)
+                else:
+                    self.fail(f"{setting.key} does not belong in a dynamic file, which holds server.N lines only")
+        finally:
+            self.file = static_file
+        _, dot, suffix = os.path.basename(path).rpartition(".")
+        if dot and 1 <= len(suffix) <= 16 and all(digit in "0123456789abcdefABCDEF" for digit in suffix):
+            self.config.config_version = int(suffix, 16)
+        if self.exists(static_file + _NEXT_DYNAMIC_SUFFIX):
+            raise ConfigError(
+                "a reconfiguration is not finished; let Apache ZooKeeper finish it before this member takes over",
+                static_file + _NEXT_DYNAMIC_SUFFIX,
+            )
+
+    # Errors and values
+
+    def fail(self, message: str) -> NoReturn:
+        raise ConfigError(message, self.file, self.at.line)
+
+    def warn(self, message: str, line: int | None = None) -> None:
+        self.config.warnings.append(Warned(message, self.file, self.at.line if line is None else line))
+
+    def note(self, message: str) -> None:
+        """A warning that no single line is to blame for."""
+        self.config.warnings.append(Warned(message, self.file))
+
+    def integer(self, value: str, low: int, high: int = _INT_MAX) -> int:
+        number = parse_int(value)
+        if number is None or not low <= number <= high:
+            hint = "; a comment needs a line of its own" if "#" in value else ""
+            self.fail(f"{self.at.key} is {value!r}, expected a whole number from {low} to {high}{hint}")
+        return number
+
+    def at_least(self, number: int, low: int) -> int:
+        """``number``, or ``low`` with a warning, as Apache raises what is too small."""
+        if number < low:
+            self.warn(f"{self.at.key} is raised from {number} to {low}")
+        return max(number, low)
+
+    def strict_boolean(self, value: str) -> bool:
+        if value.lower() not in ("true", "false"):
+            self.fail(f"{self.at.key} is {value!r}, expected true or false")
+        return value.lower() == "true"
+
+    def boolean(self, value: str) -> bool:
+        """A Java property's boolean: Apache takes whatever is not ``true`` as false, without a word."""
+        if value.lower() not in ("true", "false"):
+            self.warn(f"{self.at.key} is {value!r}, which Apache takes as false, and so is it taken here")
+        return value.lower() == "true"
+
+    def unless_false(self, value: str) -> bool:
+        """A switch that only ``false`` turns off."""
+        if value.lower() not in ("true", "false"):
+            self.warn(f"{self.at.key} is {value!r}, which Apache takes as true, and so is it taken here")
+        return value.lower() != "false"
+
+    def yes(self, value: str, otherwise: bool) -> bool:
+        """Apache's ``yes`` and ``no`` properties: whatever is neither is ``otherwise``."""
+        if value not in ("yes", "no"):
+            taken = "yes" if otherwise else "no"
+            self.warn(f"{self.at.key} is {value!r}, which Apache takes as {taken}, and so is it taken here")
+            return otherwise
+        return value == "yes"
+
+    def port(self, text: str, low: int = 1) -> int:
+        number = parse_int(text)
+        if number is None or not low <= number <= 65535:
+            self.fail(f"{self.at.key}: {text!r} is not a port, expected a number from {low} to 65535")
+        return number
+
+    # Keys that need more than one line
+
+    def set_server(self, number: str, value: str) -> None:
+        server = parse_int(number)
+        if server is None or not 0 <= server <= _MAX_SERVER_ID:
+            self.fail(f"server.{number}: the server's number must be a whole number from 0 to {_MAX_SERVER_ID}")
+        self.server_lines[server] = (self.file, self.at.line)
+        quorum_part, *client_parts = value.split(";")
+        if len(client_parts) > 2:
+            self.fail_server(value)
+        if "|" in quorum_part:
+            self.fail(f"server.{number}: several addresses for one server are refused: a member has one address")
+        parts = self.split_address(quorum_part)
+        while parts and not parts[-1]:  # as Java's split() does
+            del parts[-1]
+        if not 3 <= len(parts) <= 4 or not parts[0]:
+            self.fail_server(value)
+        quorum, election = self.port(parts[1]), self.port(parts[2])
+        if quorum == election:
+            self.fail(f"server.{number}: the quorum port and the election port must differ, both are {quorum}")
+        peer_type = self.peer_type(parts[3]) if len(parts) == 4 else PeerType.PARTICIPANT
+        client, secure = [self.client_part(part, value) for part in (*client_parts, "", "")[:2]]
+        host = parts[0]
+        self.servers[server] = ServerSpec(
+            server, Address(host, quorum), Address(host, election), peer_type, client, secure
+        )
+
+    def client_part(self, part: str, value: str) -> Address | None:
+        """``[host:]port`` after a semicolon of ``value``."""
+        if not part:
+            return None
+        where = self.split_address(part.strip())
+        if len(where) > 2 or not where[0]:
+            self.fail_server(value)
+        return Address(where[0] if len(where) == 2 else WILDCARD, self.port(where[-1]))
+
+    def split_address(self, text: str) -> list[str]:
+        try:
+            return parse_address(text.strip())
+        except ValueError as error:
+            self.fail(f"{self.at.key} is {text!r}: {error}")
+
+    def fail_server(self, value: str) -> NoReturn:
+        self.fail(
+            f"{self.at.key} is {value!r}, expected host:quorumPort:electionPort[:participant|observer]"
+            "[;[clientHost:]clientPort[;[secureHost:]securePort]]"
+        )
+
+    def peer_type(self, value: str) -> PeerType:
+        if value.strip().lower() not in ("participant", "observer"):
+            self.fail(f"{self.at.key}: {value!r} is not a role, expected participant or observer")
+        return PeerType(value.strip().lower())
+
+    def set_purge_interval(self, value: str) -> None:
+        """A bare number is hours; 3.9 also takes a unit."""
+        for suffix, unit in (("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)):
+            if value.lower().endswith(suffix):
+                self.config.purge_interval = max(0, self.integer(value[: -len(suffix)], -_INT_MAX)) * unit
+                return
+        self.config.purge_interval = max(0, self.integer(value, -_INT_MAX)) * 3_600_000
+
+    def set_four_letter_words(self, value: str) -> None:
+        # imported here because it brings the reports along, and a mistake in a file should be told at once
+        from quorate.zookeeper.admin.four_letter_words import FOUR_LETTER_WORDS
+
+        known = frozenset([word.decode() for word in FOUR_LETTER_WORDS])
+        asked = [word.strip() for word in value.split(",") if word.strip()]
+        if "*" in asked:
+            self.config.four_letter_words = known
+            return
+        for word in asked:
+            if word not in known:
+                self.warn(f"{self.at.key}: {word!r} is not a four-letter command and is left out")
+        # Apache's own scripts depend on srvr, so it is always allowed
+        self.config.four_letter_words = known.intersection(["srvr", *asked])
+
+    def set_super_digest(self, value: str) -> None:
+        if ":" not in value:
+            self.warn(f"{self.at.key} is {value!r}, expected user:digest; no client can authenticate as that")
+        self.config.super_digest = value
+
+    def set_snapshot_compression(self, value: str) -> None:
+        known = {"": PLAIN, "gz": GZIP, "snappy": SNAPPY}
+        if value.lower() not in known:
+            self.warn(
+                f"{self.at.key} is {value!r}, expected gz or snappy; snapshots are not compressed, as by Apache's"
+            )
+        self.config.snapshot_compression = known.get(value.lower(), PLAIN)
+
+    def set_version(self, value: str) -> None:
+        if not 1 <= len(value) <= 16 or not all(digit in "0123456789abcdefABCDEF" for digit in value):
+            self.fail(f"version is {value!r}, expected a hexadecimal number")
+        self.config.config_version = int(value, 16)
+
+    def set_election_algorithm(self, value: str) -> None:
+        if self.integer(value, 0) != 3:
+            self.fail(f"electionAlg is {value}, but 3 (fast leader election) is the only one there is")
+
+    def session_bound(self, value: str) -> int:
+        """Milliseconds; -1 asks for the default."""
+        timeout = self.integer(value, -_INT_MAX)
+        return timeout if timeout == -1 else self.at_least(timeout, 0)
+
+    def set_admin_port(self, value: str) -> None:
+        number = decode_int(value)
+        if number is None:
+            self.warn(f"{self.at.key} is {value!r}, expected a port; the default counts")
+        else:
+            self.admin_port = self.port(str(number), 0)
+
+    def set_command_url(self, value: str) -> None:
+        if value and not value.startswith("/"):
+            self.warn(f"{self.at.key} is {value!r}, expected a path; /{value} is taken")
+        path = value.strip("/")
+        self.config.admin_command_url = f"/{path}" if path else ""
+
+    def path(self, value: str) -> str:
+        if not value:
+            self.fail(f"{self.at.key} is empty, expected a folder")
+        if not os.path.isabs(value):
+            self.warn(f"{self.at.key} is relative, so it depends on where the member is started")
+        return value
+
+    # What only the whole file shows
+
+    def finish(self) -> None:
+        config = self.config
+        if not config.data_dir:
+            raise ConfigError("dataDir is not set", self.file)
+        config.data_log_dir = config.data_log_dir or config.data_dir
+        for folder in (config.data_dir, config.data_log_dir):
+            if not self.create_folders and not self.exists(folder):
+                self.fail_at("datadir.autocreate", f"{folder} does not exist, and datadir.autocreate is false")
+        config.servers = tuple([self.servers[server] for server in sorted(self.servers)])
+        read_only = self.seen.get("readonlymode.enabled")
+        if read_only is not None and read_only.value.lower() == "true":
+            config.four_letter_words |= {"isro"}  # clients that may read only ask it
+        self.finish_sessions()
+        self.finish_members()
+        self.finish_client_addresses()
+        self.finish_tls()
+        self.finish_logins()
+        self.finish_ports()
+
+    def fail_at(self, key: str, message: str) -> NoReturn:
+        setting = self.seen.get(key)
+        raise ConfigError(message, self.file, setting.line if setting else None)
+
+    def finish_sessions(self) -> None:
+        config = self.config
+        if config.min_session_timeout == -1:
+            config.min_session_timeout = config.tick_time * 2
+        if config.max_session_timeout == -1:
+            config.max_session_timeout = config.tick_time * 20
+        if config.min_session_timeout > config.max_session_timeout:
+            key = "maxSessionTimeout" if "maxSessionTimeout" in self.seen else "minSessionTimeout"
+            self.fail_at(
+                key,
+                f"minSessionTimeout ({config.min_session_timeout} ms) must not be larger than "
+                f"maxSessionTimeout ({config.max_session_timeout} ms)",
+            )
+
+    def finish_members(self) -> None:
+        config = self.config
+        voters, observers = len(config.participants), len(config.servers) - len(config.participants)
+        if voters == 0 and not config.standalone_enabled:
+            self.fail_at("standaloneEnabled", "standaloneEnabled is false, so there must be a server.N that votes")
+        if observers and (voters == 0 or (voters == 1 and config.standalone_enabled)):
+            needed = "a participant" if voters == 0 else "more than one participant, or standaloneEnabled=false"
+            raise ConfigError(f"there are observers, which need {needed}", self.file)
+        self.finish_my_id()
+        if config.extended_types_enabled and config.my_id > _MAX_TTL_SERVER_ID:
+            self.fail_at("extendedTypesEnabled", "with extendedTypesEnabled the number in myid must be below 255")
+        if config.standalone:
+            if voters == 1:
+                self.note("only one server is listed, so this member serves alone")
+            return
+        if config.init_limit_ticks == 0:
+            self.fail_at("initLimit", "initLimit is not set, which an ensemble needs")
+        if config.sync_limit_ticks == 0:
+            self.fail_at("syncLimit", "syncLimit is not set, which an ensemble needs")
+        if voters == 2:
+            self.note("two voting servers tolerate no failure; an ensemble needs three for that")
+        elif voters % 2 == 0:
+            self.note(f"{voters} voting servers tolerate no more failures than {voters - 1}")
+        by_session_prefix: dict[int, int] = {}
+        for server in config.servers:
+            other = by_session_prefix.setdefault(server.id & 0xFF, server.id)
+            if other != server.id:
+                self.note(
+                    f"server.{other} and server.{server.id} give out the same session ids when they start in the same"
+                    " millisecond: use numbers whose last eight bits differ"
+                )
+        myself = config.myself
+        if myself is not None and myself.peer_type is not config.peer_type:
+            if "peerType" in self.seen:
+                self.note(
+                    f"peerType is {config.peer_type}, but server.{myself.id} says {myself.peer_type}, which counts"
+                )
+            config.peer_type = myself.peer_type
+
+    def finish_my_id(self) -> None:
+        config = self.config
+        file = os.path.join(config.data_dir, "myid")
+        if not self.exists(file):
+            if not config.standalone:
+                raise ConfigError("the file is missing; it must hold this server's number", file)
+            if len(config.servers) == 1:
+                config.my_id = config.servers[0].id
+            return
+        first = self.read(file)[:64].decode("latin-1").splitlines()[:1]
+        text = first[0].strip() if first else ""
+        number = parse_int(text)
+        if number is None or not 0 <= number <= _MAX_SERVER_ID:
+            raise ConfigError(f"{text!r} is not a server's number, expected 0 to {_MAX_SERVER_ID}", file, 1)
+        config.my_id = number
+        if not config.standalone and config.my_id not in self.servers:
+            listed = ", ".join(str(server.id) for server in config.servers)
+            raise ConfigError(f"server.{config.my_id} is not in {self.file}, which lists {listed}", file, 1)
+
+    def finish_client_addresses(self) -> None:
+        config, myself = self.config, self.config.myself
+        config.client_address = self.agreed(
+            "clientPort", self.client_host, self.client_port, None if myself is None else myself.client
+        )
+        # 0 stands for no port: nobody could know which one it is
+        config.secure_address = self.agreed(
+            "secureClientPort", self.secure_host, self.secure_port or None, None if myself is None else myself.secure
+        )
+        if config.client_address is None and config.secure_address is None:
+            self.note("clientPort is not set, so no client can connect")
+
+    def agreed(self, key: str, host: str | None, port: int | None, dynamic: Address | None) -> Address | None:
+        """The address that ``key`` names and that of the server's own line (``dynamic``), which must not contradict each other."""
+        static = None if port is None else Address(host or WILDCARD, port)
+        if static is None and host is not None and key not in self.seen:
+            self.fail_at(f"{key}Address", f"{key}Address is set but {key} is not")
+        if dynamic is None or static is None:
+            return dynamic or static
+        if static.port not in (0, dynamic.port) or static.host not in (WILDCARD, "::", dynamic.host):
+            file, line = self.server_lines[self.config.my_id]
+            raise ConfigError(
+                f"server.{self.config.my_id} names the client address {dynamic}, but {key} names {static}", file, line
+            )
+        return dynamic
+
+    def finish_tls(self) -> None:
+        config = self.config
+        for_clients = config.secure_address is not None or config.port_unification
+        config.secure = self.port_with_tls(_CLIENT_TLS, for_clients)
+        for_members = not config.standalone and (config.ssl_quorum or config.quorum_port_unification)
+        for_admin = config.admin_enabled and (config.admin_https or config.admin_port_unification)
+        config.members_tls = self.port_with_tls(_MEMBER_TLS, for_members or for_admin)
+
+    def finish_logins(self) -> None:
+        config = self.config
+        providers = {value: key for key, (_, value, _) in self.seen.items() if key.startswith("authProvider.")}
+        schemes: dict[str, str] = {}
+        if config.secure is not None or X509_PROVIDER in providers:
+            schemes["x509"] = providers.get(X509_PROVIDER, "secureClientPort")
+        if sasl.SASL_PROVIDER in providers:
+            schemes["sasl"] = providers[sasl.SASL_PROVIDER]
+
+        def warn(key: str, message: str) -> None:
+            self.warn(message, self.seen[key].line)
+
+        config.logins = sasl.read(self.of_logins, schemes, config.standalone, self.read, self.fail_at, warn)
+
+    def port_with_tls(self, kind: "_TlsKeys", wanted: bool) -> SecurePort | None:
+        settings = [setting for setting in self.of_tls if setting.key in kind.done or setting.key in kind.undone]
+        for setting in settings:
+            self.at = setting
+            if not wanted:
+                self.warn(f"{setting.key} has no effect: it matters with {kind.needed} only")
+            elif setting.key in kind.undone:
+                self.set_undone(kind.undone[setting.key])
+        if not wanted:
+            return None
+
+        def fail(key: str, message: str) -> NoReturn:
+            for asking in (key, *kind.switches):
+                if asking in self.seen:
+                    self.fail_at(asking, message)
+            raise ConfigError(message, *self.server_lines[self.config.my_id])
+
+        return tls.read({setting.key: setting.value for setting in settings}, fail, kind.prefix)
+
+    def finish_ports(self) -> None:
+        self.config.admin_address = Address(self.admin_host, self.admin_port)
+        name = self.metrics_provider
+        if name == _PROMETHEUS_PROVIDER:
+            self.at = self.seen.get("metricsProvider.httpPort", self.at)
+            self.config.metrics_address = Address(self.metrics_host, self.port(self.metrics_port, 0))
+        elif name and name not in _QUIET_PROVIDERS:
+            self.fail_at(
+                "metricsProvider.className", f"{name} is not a metrics provider; there is {_PROMETHEUS_PROVIDER}"
+            )
+
+
+class _TlsKeys(NamedTuple):
+    """The keys of one kind of port with TLS, and those that ask for it."""
+
+    prefix: str
+    done: frozenset[str]
+    undone: dict[str, Undone]
+    switches: tuple[str, ...]
+    needed: str
+    """The same in a few words."""
+
+
+_CLIENT_TLS = _TlsKeys(
+    tls.CLIENTS,
+    tls.CLIENT_KEYS,
+    CLIENT_TLS_UNDONE,
+    ("secureClientPort", "client.portUnification"),
+    "secureClientPort",
+)
+_MEMBER_TLS = _TlsKeys(
+    tls.MEMBERS,
+    tls.MEMBER_KEYS,
+    MEMBER_TLS_UNDONE,
+    ("sslQuorum", "portUnification", "admin.forceHttps", "admin.portUnification"),
+    "sslQuorum or admin.forceHttps",
+)
+_TLS = (_CLIENT_TLS, _MEMBER_TLS)
+
+_Setter = Callable[[_Parser, str], None]
+
+
+def _field(name: str, convert: Callable[[_Parser, str], object]) -> _Setter:
+    """A key that is one field of the configuration."""
+
+    def setter(parser: _Parser, value: str) -> None:
+        setattr(parser.config, name, convert(parser, value))
+
+    return setter
+
+
+def _kept(name: str, convert: Callable[[_Parser, str], object]) -> _Setter:
+    """A key that the parser keeps until the whole file is read."""
+
+    def setter(parser: _Parser, value: str) -> None:
+        setattr(parser, name, convert(parser, value))
+
+    return setter
+
+
+def _number(low: int, high: int = _INT_MAX) -> Callable[[_Parser, str], int]:
+    return lambda parser, value: parser.integer(value, low, high)
+
+
+def _property(
+    name: str,
+    low: int,
+    high: int = _INT_MAX,
+    unit: int = 1,
+    read: Callable[[str], int | None] = decode_int,
+) -> _Setter:
+    """A number that Apache reads as a Java property: what it cannot read leaves the default, what is too small is raised."""
+
+    def setter(parser: _Parser, value: str) -> None:
+        number = read(value)
+        if number is None or not -high - 1 <= number <= high:
+            parser.warn(f"{parser.at.key} is {value!r}, expected a whole number up to {high}; the default counts")
+        else:
+            setattr(parser.config, name, parser.at_least(number, low) * unit)
+
+    return setter
+
+
+def _text(parser: _Parser, value: str) -> str:
+    if not value:
+        parser.fail(f"{parser.at.key} is empty")
+    return value
+
+
+def _host(parser: _Parser, value: str) -> str:
+    if not value:
+        parser.warn(f"{parser.at.key} is empty, which Java takes as 127.0.0.1, and so is it taken here")
+        return "127.0.0.1"
+    return value.removeprefix("[").removesuffix("]")
+
+
+_DONE: dict[str, _Setter] = {
+    "dataDir": _field("data_dir", _Parser.path),
+    "datadir.autocreate": _kept("create_folders", _Parser.boolean),
+    "dataLogDir": _field("data_log_dir", _Parser.path),
+    "tickTime": _field("tick_time", _number(1)),
+    "initLimit": _field("init_limit_ticks", _number(0)),
+    "syncLimit": _field("sync_limit_ticks", _number(0)),
+    "connectToLearnerMasterLimit": _field("connect_to_leader_limit_ticks", _number(0)),
+    "peerType": _field("peer_type", _Parser.peer_type),
+    "version": _Parser.set_version,
+    "electionAlg": _Parser.set_election_algorithm,
+    "standaloneEnabled": _field("standalone_enabled", _Parser.strict_boolean),
+    "quorumListenOnAllIPs": _field("quorum_listen_on_all_ips", _Parser.strict_boolean),
+    "dynamicConfigFile": _kept("dynamic_file", _text),
+    "clientPort": _kept("client_port", lambda parser, value: parser.port(value, 0)),
+    "clientPortAddress": _kept("client_host", _host),
+    "secureClientPort": _kept("secure_port", lambda parser, value: parser.port(value, 0)),
+    "secureClientPortAddress": _kept("secure_host", _host),
+    "sslQuorum": _field("ssl_quorum", _Parser.strict_boolean),
+    "portUnification": _field("quorum_port_unification", _Parser.strict_boolean),
+    "client.portUnification": _field("port_unification", _Parser.boolean),
+    "X509AuthenticationProvider.superUser": _field("x509_super_user", lambda parser, value: value or None),
+    "clientPortListenBacklog": _field("client_port_listen_backlog", _number(-_INT_MAX)),
+    "maxClientCnxns": _field("max_client_connections", _number(-_INT_MAX)),
+    "minSessionTimeout": _field("min_session_timeout", _Parser.session_bound),
+    "maxSessionTimeout": _field("max_session_timeout", _Parser.session_bound),
+    "jute.maxbuffer": _property("max_buffer", 1024),
+    "globalOutstandingLimit": _property("global_outstanding_limit", 1),
+    "leaderServes": _field("leader_serves", lambda parser, value: parser.yes(value, otherwise=True)),
+    "4lw.commands.whitelist": _Parser.set_four_letter_words,
+    "snapCount": _property("snap_count", 2),
+    "snapSizeLimitInKb": _property("snap_size_limit", -_LONG_MAX, _LONG_MAX, unit=1024),
+    "snapshot.trust.empty": _field("trust_empty_snapshot", _Parser.boolean),
+    "snapshot.compression.method": _Parser.set_snapshot_compression,
+    "preAllocSize": _property("preallocate", 0, 1 << 30, unit=1024, read=parse_int),
+    "autopurge.snapRetainCount": _field(
+        "purge_snapshots_kept",
+        lambda parser, value: parser.at_least(parser.integer(value, -_INT_MAX), _MIN_SNAPSHOTS_KEPT),
+    ),
+    "autopurge.purgeInterval": _Parser.set_purge_interval,
+    "commitLogCount": _property("commit_log_count", _MIN_COMMIT_LOG, read=parse_int),
+    "forceSync": _field("force_sync", lambda parser, value: parser.yes(value, otherwise=True)),
+    "fsync.warningthresholdms": _property("fsync_warning_threshold", 0, _LONG_MAX),
+    "digest.enabled": _field("digest_enabled", _Parser.boolean),
+    "extendedTypesEnabled": _field("extended_types_enabled", _Parser.boolean),
+    "enforceQuota": _field("enforce_quota", _Parser.boolean),
+    "skipACL": _field("skip_acl", lambda parser, value: parser.yes(value, otherwise=False)),
+    "DigestAuthenticationProvider.superDigest": _Parser.set_super_digest,
+    "znode.container.checkIntervalMs": _property("container_check_interval", 1),
+    "admin.enableServer": _field("admin_enabled", _Parser.unless_false),
+    "admin.forceHttps": _field("admin_https", _Parser.boolean),
+    "admin.portUnification": _field("admin_port_unification", _Parser.boolean),
+    "admin.needClientAuth": _field("admin_client_auth", _Parser.boolean),
+    "admin.serverAddress": _kept("admin_host", _host),
+    "admin.serverPort": _Parser.set_admin_port,
+    "admin.commandURL": _Parser.set_command_url,
+    "admin.idleTimeout": _property("admin_idle_timeout", -_INT_MAX),
+    "metricsProvider.className": _kept("metrics_provider", _text),
+    "metricsProvider.httpHost": _kept("metrics_host", _host),
+    "metricsProvider.httpPort": _kept("metrics_port", lambda parser, value: value),
+}
+"""What a member does, by the key's name in the file."""

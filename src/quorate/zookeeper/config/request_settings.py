@@ -1,0 +1,44 @@
+"""The settings that decide how a member treats requests (from zoo.cfg and Apache's system properties)."""
+
+from quorate.zookeeper.config.sasl import NO_LOGINS, Logins
+
+MAX_BUFFER = 0xFFFFF
+"""The default of jute.maxbuffer, bytes."""
+
+
+class RequestSettings:
+    """``max_buffer`` is jute.maxbuffer in bytes; ``super_digest`` is ``user:base64(sha1("user:password"))`` or None.
+
+    ``logins``: how clients may prove who they are; ``x509_super_user``: the owner of a certificate that no list binds.
+    """
+
+    __slots__ = (
+        "digest_enabled",
+        "enforce_quota",
+        "extended_types_enabled",
+        "logins",
+        "max_buffer",
+        "skip_acl",
+        "super_digest",
+        "x509_super_user",
+    )
+
+    def __init__(
+        self,
+        super_digest: str | None = None,
+        extended_types_enabled: bool = False,
+        enforce_quota: bool = False,
+        digest_enabled: bool = True,
+        max_buffer: int = MAX_BUFFER,
+        skip_acl: bool = False,
+        logins: Logins = NO_LOGINS,
+        x509_super_user: str | None = None,
+    ) -> None:
+        self.super_digest = super_digest
+        self.extended_types_enabled = extended_types_enabled
+        self.enforce_quota = enforce_quota
+        self.digest_enabled = digest_enabled
+        self.max_buffer = max_buffer
+        self.skip_acl = skip_acl
+        self.logins = logins
+        self.x509_super_user = x509_super_user

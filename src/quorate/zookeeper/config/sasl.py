@@ -1,0 +1,193 @@
+"""The keys of zoo.cfg that say how clients and members prove who they are: SASL, and what is asked of every client.
+
+Users and passwords are in the JAAS file that ``java.security.auth.login.config`` names (Apache is told of it by a property of Java's).
+Names, values and defaults are those of Apache ZooKeeper 3.8 (QuorumPeerConfig, ServerCnxnFactory.configureSaslLogin, AuthenticationHelper,
+SaslServerCallbackHandler, QuorumAuth).
+"""
+
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
+
+from quorate.consensus.zab.quorum_auth import QuorumSasl
+from quorate.security import jaas
+from quorate.zookeeper.config.tls import Fail
+
+BUILT_IN: Final = frozenset(("ip", "digest"))
+"""Schemes that are always in use."""
+SASL_PROVIDER: Final = "org.apache.zookeeper.server.auth.SASLAuthenticationProvider"
+
+FILE: Final = "java.security.auth.login.config"
+ENABLED: Final = "quorum.auth.enableSasl"
+_SERVER_REQUIRES: Final = "quorum.auth.serverRequireSasl"
+_LEARNER_REQUIRES: Final = "quorum.auth.learnerRequireSasl"
+_SECTION: Final = "sasl.serverconfig"
+_SUPER_PASSWORD: Final = "SASLAuthenticationProvider.superPassword"
+_SUPER_USER: Final = "superUser"
+_KEEP_FAILED: Final = "allowSaslFailedClients"
+_REQUIRE_SASL: Final = "sessionRequireClientSASLAuth"
+_REQUIRE: Final = "enforce.auth.enabled"
+_REQUIRED_SCHEMES: Final = "enforce.auth.schemes"
+OF_MEMBERS: Final = (
+    _SERVER_REQUIRES,
+    _LEARNER_REQUIRES,
+    "quorum.auth.server.saslLoginContext",
+    "quorum.auth.learner.saslLoginContext",
+)
+OF_CLIENTS: Final = (_SECTION, _SUPER_PASSWORD, _KEEP_FAILED)
+KEYS: Final = frozenset(
+    (FILE, ENABLED, *OF_MEMBERS, *OF_CLIENTS, _SUPER_USER, _REQUIRE_SASL, _REQUIRE, _REQUIRED_SCHEMES)
+)
+
+
+class ClientSasl(NamedTuple):
+    """``users``: passwords by name. No access list binds ``super_users``. ``keep_failed``: a client whose login fails stays, as nobody."""
+
+    users: Mapping[str, str]
+    super_users: frozenset[str] = frozenset()
+    keep_failed: bool = False
+
+
+class Logins(NamedTuple):
+    """``schemes``: those that access lists may name. ``required``: a client must have an identity of one of them; empty if it need not.
+
+    ``clients`` and ``members``: how they log in by SASL; None if they cannot. ``file``: the JAAS file; empty without one.
+    """
+
+    schemes: frozenset[str] = BUILT_IN
+    required: frozenset[str] = frozenset()
+    clients: ClientSasl | None = None
+    members: QuorumSasl | None = None
+    file: str = ""
+
+
+NO_LOGINS: Final = Logins()
+
+
+def is_known(key: str) -> bool:
+    return key in KEYS or key.startswith(f"{_SUPER_USER}.")
+
+
+def read(
+    values: Mapping[str, str],
+    switched_on: Mapping[str, str],
+    alone: bool,
+    read_file: Callable[[str], bytes],
+    fail: Fail,
+    warn: Callable[[str, str], None],
+) -> Logins:
+    """What the keys say. ``switched_on``: schemes besides BUILT_IN, with the key that asks for each; ``alone``: there are no other members."""
+    reading = _Reading(values, read_file, fail, warn)
+    schemes = BUILT_IN.union(switched_on)
+    clients = reading.clients(switched_on.get("sasl", ""))
+    return Logins(
+        schemes, reading.required(schemes), clients, None if alone else reading.members(), values.get(FILE, "")
+    )
+
+
+class _Reading:
+    def __init__(
+        self,
+        values: Mapping[str, str],
+        read_file: Callable[[str], bytes],
+        fail: Fail,
+        warn: Callable[[str, str], None],
+    ) -> None:
+        self._values = values
+        self._fail = fail
+        self._warn = warn
+        self._file = values.get(FILE, "")
+        self._sections = jaas.parse(read_file(self._file), self._file) if self._file else {}
+
+    def _on(self, key: str) -> bool:
+        return self._values.get(key, "").lower() == "true"
+
+    def _strict(self, key: str) -> bool:
+        value = self._values.get(key, "false")
+        if value.lower() not in ("true", "false"):
+            self._fail(key, f"{key} is {value!r}, expected true or false")
+        return value.lower() == "true"
+
+    def _modules(self, section: str, asking: str) -> list[jaas.Module]:
+        """Those of a section. ``asking``: the key that needs it."""
+        if not self._file:
+            self._fail(
+                asking,
+                f"{asking} needs {FILE}=FILE, the JAAS file with the section {section}; JVMFLAGS and other variables are not read",
+            )
+        modules = self._sections.get(section)
+        if not modules:
+            self._fail(FILE, f"{self._file} has no section {section}, which {asking} needs")
+        for module in modules:
+            if module.name != jaas.DIGEST:
+                self._fail(
+                    FILE,
+                    f"{self._file}:{module.line}: {module.name} is refused, for only DIGEST-MD5 is supported, and not GSSAPI (Kerberos);"
+                    f" expected {jaas.DIGEST}",
+                )
+        return modules
+
+    def _users(self, section: str, asking: str) -> dict[str, str]:
+        return {user: password for module in self._modules(section, asking) for user, password in module.users.items()}
+
+    def clients(self, provider: str) -> ClientSasl | None:
+        """``provider``: the key because of which access lists may name users; empty without one."""
+        section = self._values.get(_SECTION) or "Server"
+        if not provider and section not in self._sections:
+            for key in OF_CLIENTS:
+                if key in self._values:
+                    self._warn(key, f"{key} has no effect: it matters with SASL for clients only")
+            return None
+        users = self._users(section, provider or FILE)
+        if not provider:
+            self._warn(
+                FILE, f"clients can log in, but access lists cannot name them without authProvider.sasl={SASL_PROVIDER}"
+            )
+        password = self._values.get(_SUPER_PASSWORD)
+        if password is not None and "super" in users:
+            users["super"] = password
+        above = [
+            value
+            for key, value in self._values.items()
+            if value and (key == _SUPER_USER or key.startswith(f"{_SUPER_USER}."))
+        ]
+        return ClientSasl(users, frozenset(above), self._on(_KEEP_FAILED))
+
+    def required(self, schemes: frozenset[str]) -> frozenset[str]:
+        if self._on(_REQUIRE_SASL):
+            asking, names = _REQUIRE_SASL, ["sasl"]
+        elif self._on(_REQUIRE):
+            asking = _REQUIRED_SCHEMES
+            names = [name.strip() for name in self._values.get(asking, "").split(",") if name.strip()]
+            if not names:
+                self._fail(_REQUIRE, f"{_REQUIRE} needs {asking}, some of {', '.join(sorted(schemes))}")
+        else:
+            return frozenset()
+        for name in names:
+            if name not in schemes:
+                hint = f" (authProvider.sasl={SASL_PROVIDER} adds it)" if name == "sasl" else ""
+                self._fail(
+                    asking, f"{asking}: scheme {name!r} is not in use{hint}; there are {', '.join(sorted(schemes))}"
+                )
+        return frozenset(names)
+
+    def members(self) -> QuorumSasl | None:
+        server, learner = self._strict(_SERVER_REQUIRES), self._strict(_LEARNER_REQUIRES)
+        if not self._strict(ENABLED):
+            for key, on in ((_SERVER_REQUIRES, server), (_LEARNER_REQUIRES, learner)):
+                if on:
+                    self._fail(key, f"{key} needs {ENABLED}=true")
+            return None
+        if server and not learner:
+            self._fail(
+                _SERVER_REQUIRES, f"{_SERVER_REQUIRES} needs {_LEARNER_REQUIRES}=true, or this member could not join"
+            )
+        users = self._users(self._values.get(OF_MEMBERS[2]) or "QuorumServer", ENABLED)
+        section = self._values.get(OF_MEMBERS[3]) or "QuorumLearner"
+        options = self._modules(section, ENABLED)[0].options
+        if not learner:
+            return QuorumSasl(users, server, None)
+        if "username" not in options or "password" not in options:
+            self._fail(
+                FILE, f"{self._file}: section {section} needs username and password, by which this member logs in"
+            )
+        return QuorumSasl(users, server, (options["username"], options["password"]))

@@ -1,0 +1,181 @@
+"""The history that a member must have at its next start; the body of ``consensus.watermark`` for ZooKeeper.
+
+Apache's formats cannot show three kinds of loss: the end of the log, the end of an epoch in the middle of the log
+(the next file goes on with the first zxid of a later epoch), and a changed epoch file, which has no checksum.
+
+    u64 accepted epoch, u64 current epoch, u8 incomplete, u64 zxid of the newest snapshot received from a leader,
+    then u64 for each of the newest epochs: its last logged zxid
+
+The file is in ``dataDir``, outside ``version-2``, so it also shows that ``version-2`` was emptied or replaced.
+"""
+
+import logging
+from collections.abc import Iterable, Sequence
+from struct import Struct
+from typing import Final
+
+from quorate.common.disk import Done
+from quorate.consensus.watermark import FILE, Watermark
+from quorate.consensus.zab.messages import LAST_COUNTER, ZabEntry, epoch_of
+from quorate.errors import CorruptionError
+from quorate.zookeeper.persistence.recovery import Recovery
+from quorate.zookeeper.persistence.txn_log import FOLDER
+
+log = logging.getLogger(__name__)
+
+_HEADER: Final = Struct(">QQ?Q")
+_ZXID: Final = Struct(">Q")
+_EPOCHS: Final = 56
+"""How many epochs' last zxids fit in the file."""
+
+
+def check_copy(body: bytes, found: Recovery, folder: str) -> None:
+    """Raises CorruptionError if the copy of a member's folder lacks a transaction that its watermark ``body`` names."""
+    if not body or found.current_epoch > _HEADER.unpack_from(body)[1]:
+        return
+    claimed = {_HEADER.unpack_from(body)[3], *(zxid for (zxid,) in _ZXID.iter_unpack(body[_HEADER.size :]))}
+    missing = {zxid for zxid in claimed if zxid > max(found.snapshot_zxid, 0)} - {entry.zxid for entry in found.tail}
+    if missing:
+        raise CorruptionError(
+            folder + FOLDER,
+            0,
+            f"transaction {min(missing):#x} is in no log and no snapshot, but {folder}{FILE} shows that it was durable;"
+            " remove that file to restore what is left",
+        )
+
+
+class HistoryWatermark:
+    """Follows what the store has made durable, and checks a recovered history against it.
+
+    ``incomplete`` is true from a start that found a loss until the member has taken a leader's history. A server
+    that is not a ``voter`` reports the loss and goes on with the epochs in its files: a standalone server has no leader
+    to repair it, and no quorum relies on an observer.
+    """
+
+    def __init__(self, file: Watermark, voter: bool) -> None:
+        self.accepted_epoch = 0
+        self.incomplete = False
+        self._file = file
+        self._voter = voter
+        self._current_epoch = 0
+        self._installed = 0
+        self._ends: list[int] = []
+
+    def recover(self, found: Recovery, log_folder: str) -> None:
+        """Compare the recovered history with the file. Raises CorruptionError for a gap or another member's folder."""
+        body = self._file.read()
+        if body:
+            self.accepted_epoch, self._current_epoch, self.incomplete, self._installed = _HEADER.unpack_from(body)
+            self._ends = [zxid for (zxid,) in _ZXID.iter_unpack(body[_HEADER.size :])]
+        if found.current_epoch > self._current_epoch:
+            # The file is outdated: a crash came before its update, or an Apache server has used the folder since.
+            self.incomplete, self._installed, self._ends = False, 0, []
+        self._check_gaps(found, log_folder)
+        self._check_end(found, log_folder)
+        if not self._voter:
+            self.incomplete, self.accepted_epoch, self._current_epoch = False, 0, 0
+        self.accepted_epoch = max(self.accepted_epoch, found.accepted_epoch)
+        self._current_epoch = max(self._current_epoch, found.current_epoch)
+        self._cut(found.last_zxid)
+        self._ends = [zxid for zxid in self._ends if zxid <= found.snapshot_zxid]
+        self._reach([found.snapshot_zxid, *[entry.zxid for entry in found.tail]])
+
+    def _check_gaps(self, found: Recovery, log_folder: str) -> None:
+        base = max(found.snapshot_zxid, 0)
+        missing = {zxid for zxid in (self._installed, *self._ends) if base < zxid <= found.last_zxid}
+        missing.difference_update(entry.zxid for entry in found.tail)
+        if missing:
+            raise CorruptionError(
+                log_folder + FOLDER,
+                0,
+                f"transaction {min(missing):#x} is in no log and no snapshot, but {self._file.shown} shows that it was"
+                f" durable: a file was deleted, truncated or replaced. If {FOLDER} is a healthy member's copy,"
+                f" remove {self._file.shown}",
+            )
+
+    def _check_end(self, found: Recovery, log_folder: str) -> None:
+        last = max([self._installed, *self._ends])
+        if found.last_zxid < last or found.current_epoch < self._current_epoch:
+            self.incomplete = True
+            log.error(
+                "%s%s: the history ends at zxid %#x in epoch %d, but %s shows that zxid %#x in epoch %d was durable:"
+                " a file was deleted, truncated, replaced or damaged",
+                log_folder,
+                FOLDER,
+                found.last_zxid,
+                found.current_epoch,
+                self._file.shown,
+                last,
+                self._current_epoch,
+            )
+        if self.incomplete and self._voter:
+            log.warning(
+                "this member's history is incomplete: it does not vote until the other members have elected a leader,"
+                " or all of them run. To accept the loss instead, stop the member and remove %s",
+                self._file.shown,
+            )
+
+    # ---- what became durable; ``done`` receives the result of the delayed write
+
+    def logged(self, entries: Sequence[ZabEntry], done: Done) -> None:
+        """Record that ``entries`` are durable."""
+        if entries:
+            one_epoch = epoch_of(entries[0].zxid) == epoch_of(entries[-1].zxid)
+            self._reach([entries[-1].zxid] if one_epoch else [entry.zxid for entry in entries])
+        self._file.advance(self._body, done)
+
+    def installed(self, zxid: int, entries: Sequence[ZabEntry], done: Done) -> None:
+        """Record that a leader's snapshot, which the log does not cover, and the ``entries`` after it are durable."""
+        self._installed = zxid
+        self.logged(entries, done)
+
+    def truncated(self, zxid: int, done: Done) -> None:
+        """Record that the log now ends at ``zxid``."""
+        self._reach([zxid])
+        self._file.advance(self._body, done)
+
+    def accepted(self, epoch: int, done: Done) -> None:
+        """Record that the accepted epoch is durable."""
+        self.accepted_epoch = epoch
+        self._file.advance(self._body, done)
+
+    # ---- durable writes, without delay
+
+    def entered(self, epoch: int, done: Done) -> None:
+        """Record that the current epoch is durable, and with it the whole history of that epoch's leader."""
+        self._current_epoch = epoch
+        self.incomplete = False
+        self.store(done)
+
+    def lower(self, zxid: int, done: Done) -> None:
+        """Durably give up the claim to everything after ``zxid``. The history may be cut there after ``done``."""
+        self._cut(zxid)
+        self.store(done)
+
+    def store(self, done: Done) -> None:
+        """Write the present state durably."""
+        self._file.store(self._body(), done)
+
+    def flush(self) -> None:
+        """Submit the delayed write now, before the process ends."""
+        self._file.flush()
+
+    def _cut(self, zxid: int) -> None:
+        self._ends = [end for end in self._ends if end <= zxid]
+        if self._installed > zxid:
+            self._installed = 0
+
+    def _reach(self, zxids: Iterable[int]) -> None:
+        ends = self._ends
+        for zxid in zxids:
+            if zxid <= 0 or not zxid & LAST_COUNTER:
+                continue  # the name of a snapshot, but no transaction
+            if ends and epoch_of(ends[-1]) == epoch_of(zxid):
+                ends[-1] = zxid
+            else:
+                ends.append(zxid)
+        del ends[:-_EPOCHS]
+
+    def _body(self) -> bytes:
+        header = _HEADER.pack(self.accepted_epoch, self._current_epoch, self.incomplete, self._installed)
+        return header + b"".join([_ZXID.pack(zxid) for zxid in self._ends])

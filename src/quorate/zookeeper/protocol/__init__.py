@@ -1,0 +1,1 @@
+"""ZooKeeper's wire records, transactions and constants."""

@@ -1,0 +1,1 @@
+"""Client connections, sessions, request processing, and the ensemble member that combines them."""

@@ -1,0 +1,712 @@
+"""One client's connection: frames in, replies and watch events out, in the order ZooKeeper promises.
+
+Replies come in the order of the requests. A read that follows an unanswered write of the same session waits for it; other
+reads are answered from this member's tree at once. What a write changed reaches every watcher before its reply: both are
+queued on the connections in the order the tree was changed, and each connection's queue is written once per batch.
+
+Flow control: a connection stops reading while its peer does not take what it was sent, while the server has too many
+requests outstanding, and until its session is established. Everything it queues is bounded.
+
+Sources: NIOServerCnxn.java, ZooKeeperServer.processPacket, FinalRequestProcessor.java, CommitProcessor.java.
+"""
+
+from logging import getLogger
+from struct import Struct
+from typing import TYPE_CHECKING, Final
+
+from librt.strings import BytesWriter, read_i32_be, write_i32_be, write_i64_be
+
+from quorate.common.environment import MILLISECOND, Connection, Timer
+from quorate.common.jute import INT
+from quorate.common.mypyc import mypyc_attr
+from quorate.errors import RemoteProtocolError
+from quorate.security.digest_md5 import Acceptor
+from quorate.zookeeper.admin.four_letter_words import FOUR_LETTER_WORDS
+from quorate.zookeeper.protocol.acl import Id
+from quorate.zookeeper.protocol.constants import Code, Op
+from quorate.zookeeper.protocol.handshake import (
+    ConnectRequest,
+    decode_connect_request,
+    encode_connect_response,
+    encode_refusal,
+    negotiate_timeout,
+)
+from quorate.zookeeper.protocol.txns import CreateSession, Txn
+from quorate.zookeeper.server import login
+from quorate.zookeeper.server.auth import certified, ip_identity
+from quorate.zookeeper.server.reads import LISTS, QUICK, READS, may_take_long
+from quorate.zookeeper.server.request import RequestError
+from quorate.zookeeper.server.responses import reply_body, sync_body
+from quorate.zookeeper.server.session_password import session_password
+from quorate.zookeeper.server.stats import ConnectionStats
+from quorate.zookeeper.tree.data_tree import TxnResult
+
+if TYPE_CHECKING:
+    from quorate.zookeeper.server.server import Server
+
+log = getLogger(__name__)
+
+# plain numbers: looking up a member of an enumeration costs more than comparing with it
+_CLOSE_SESSION: Final = int(Op.CLOSE_SESSION)
+_PING: Final = int(Op.PING)
+_SYNC: Final = int(Op.SYNC)
+_MOVED: Final = int(Code.SESSION_MOVED)
+_NO_NODE: Final = int(Code.NO_NODE)
+
+_REQUEST: Final = Struct(">iii")
+"""frame length, xid, type"""
+_pack_reply: Final = Struct(">iiqi").pack
+"""frame length, xid, zxid, error"""
+
+FLUSH_BYTES: Final = 256 * 1024
+"""Replies are written when so many bytes of them are queued, and reading goes on only if the peer takes them."""
+UNREAD_MAX = 64 << 20
+"""Bytes queued for a client that does not read (watch events can still come), before it is dropped."""
+PENDING_MAX: Final = 2000
+"""Requests of one connection waiting for a write before it stops reading."""
+_HEAVY_IDENTITIES: Final = 256
+"""Bytes. Each forwarded request carries them: a client with more is throttled within what one read brings, not after it."""
+HANDSHAKE_TIMEOUT = 10_000 * MILLISECOND
+
+_CXID_MASK: Final = 0x7FFFFFFF
+
+_WRITES: Final = frozenset(
+    int(op)
+    for op in (
+        Op.CREATE,
+        Op.CREATE2,
+        Op.CREATE_CONTAINER,
+        Op.CREATE_TTL,
+        Op.DELETE,
+        Op.SET_DATA,
+        Op.SET_ACL,
+        Op.CHECK,
+        Op.MULTI,
+        Op.RECONFIG,
+        Op.SYNC,
+        Op.CLOSE_SESSION,
+    )
+)
+"""Requests that go to the leader. SYNC is no transaction but is ordered like one."""
+
+# states
+_NEW: Final = 0
+_CONNECTING: Final = 1
+_UNPROVEN: Final = 2
+_CLAIMING: Final = 3
+_ESTABLISHED: Final = 4
+_CLOSED: Final = 5
+"""UNPROVEN: the session is established, but the client has to log in before it may do anything else.
+CLAIMING: a client that came back to its session has logged in, and the leader is asked for the session."""
+
+
+@mypyc_attr(acyclic=True)
+class Pending:
+    """A request that waits: a write for its commit, anything else for the writes before it.
+
+    ``xid`` is the client's number for it, ``cxid`` ours (0 if nobody needs one)."""
+
+    __slots__ = ("body", "cxid", "op", "since", "write", "xid")
+
+    def __init__(self, xid: int, cxid: int, op: int, body: bytes, write: bool, since: int) -> None:
+        self.xid = xid
+        self.cxid = cxid
+        self.op = op
+        self.body = body
+        self.write = write
+        self.since = since
+
+
+class ClientConnection:
+    """A runtime.environment.Handler, and the watcher of the watches its client sets."""
+
+    __slots__ = (
+        "_answered",
+        "_connection",
+        "_dirty",
+        "_first_cxid",
+        "_last_answered",
+        "_out",
+        "_out_bytes",
+        "_paused",
+        "_rest",
+        "_state",
+        "_throttled",
+        "_timer",
+        "_unclaimed",
+        "_unwritten",
+        "acceptor",
+        "address",
+        "established_ms",
+        "identities",
+        "identity_bytes",
+        "last_heard",
+        "pending",
+        "read_only_aware",
+        "secure",
+        "server",
+        "session",
+        "skip_acl",
+        "stats",
+        "timeout",
+    )
+
+    def __init__(self, server: "Server", secure: bool = False) -> None:
+        """``secure``: it came by the port with TLS."""
+        self.server = server
+        self.secure = secure
+        self._connection: Connection | None = None
+        self._state = _NEW
+        self._rest = b""
+        """Bytes received and not yet processed."""
+        self._out: list[bytes] = []
+        self._out_bytes = 0
+        self._dirty = False
+        """The server flushes it at the end of the batch."""
+        self._first_cxid = 0
+        """What is added to the client's xids. Where a session goes on over another connection, requests of the one before may
+        still become transactions, and some clients (kazoo) count from 1 again: the same number would be another request's."""
+        self._paused = False
+        """The peer does not take what it is sent."""
+        self._throttled = False
+        self._unclaimed = False
+        """The client came back to a session and has not logged in yet. Until it has, the session stays as it is."""
+        self._answered = 0
+        """Replies to requests that waited, since the last flush."""
+        self._last_answered: Pending | None = None
+        self._timer: Timer | None = None
+        self.address = ("", 0)
+        self.session = 0
+        self.timeout = 0
+        """Negotiated, ms."""
+        self.identities: tuple[Id, ...] = ()
+        self.identity_bytes = 0
+        """Their packed size, as of the last login."""
+        self.pending: list[Pending] = []
+        self.read_only_aware: bool | None = None
+        """Whether the client's handshake had the readOnly byte (and what it said); its answer has it too."""
+        self.acceptor: Acceptor | None = None
+        """Of the client's login by SASL."""
+        self.skip_acl = server.settings.skip_acl
+        self.stats = ConnectionStats()
+        self.established_ms = 0
+        self.last_heard = 0
+
+    # ---- the stream
+
+    def connected(self, connection: Connection) -> None:
+        self._connection = connection
+        self.address = connection.peer
+        self.identities = (ip_identity(connection.peer[0]),)
+        server = self.server
+        self.established_ms = server.env.wall_ms()
+        self.last_heard = server.env.now()
+        self._timer = server.env.call_at(self.last_heard + HANDSHAKE_TIMEOUT, self._handshake_late)
+        refusal = server.admit(self)
+        if refusal:
+            log.warning("refused a connection from %s: %s", self.address[0], refusal)
+            connection.abort()
+            return
+        certificate = connection.certificate
+        if certificate:
+            self._certified(certificate)
+
+    def _certified(self, certificate: bytes) -> None:
+        try:
+            self.identities = (*certified(certificate, self.server.settings), *self.identities)
+        except (ValueError, IndexError) as error:
+            self.server.stats.auth_failed_count += 1
+            raise RemoteProtocolError(f"the client's certificate has no name that could be read: {error}") from None
+
+    def _handshake_late(self) -> None:
+        if (self._state == _NEW or self._unclaimed) and self._connection is not None:
+            self.server.stats.sessionless_connections_expired += 1
+            self._connection.abort()
+
+    def received(self, data: bytes) -> None:
+        if self._rest:
+            data = self._rest + data
+            self._rest = b""
+        if self._state == _ESTABLISHED and not self._paused and not self._throttled:
+            self._requests(data)
+        elif self._state == _NEW:
+            self._first_bytes(data)
+        elif self._state == _UNPROVEN:
+            self._logins(data)
+        else:
+            self._hold(data)
+
+    def _hold(self, data: bytes) -> None:
+        """Keep bytes for later; nothing more is read meanwhile."""
+        if self._state != _CLOSED:
+            self._rest = data
+            assert self._connection is not None
+            self._connection.pause_reading()
+
+    def _go_on(self) -> None:
+        if self._connection is None or self._paused or self._throttled or self._state == _CLOSED:
+            return
+        connection = self._connection
+        connection.resume_reading()
+        if self._rest:
+            rest, self._rest = self._rest, b""
+            try:
+                self.received(rest)
+            except RemoteProtocolError as error:
+                log.warning("closing the connection of %s:%d: %s", *self.address, error)
+                connection.abort()
+            except Exception:
+                # a write may have been passed on: only the loss of the connection says that its outcome is unknown
+                log.exception("closing the connection of %s:%d: its request failed", *self.address)
+                connection.abort()
+
+    def writing_paused(self) -> None:
+        self._paused = True
+        if self._connection is not None:
+            self._connection.pause_reading()
+
+    def writing_resumed(self) -> None:
+        self._paused = False
+        self.server.soon(self._go_on)
+
+    def throttle(self) -> None:
+        """Stop reading until the server has fewer requests outstanding."""
+        self._throttled = True
+        if self._connection is not None:
+            self._connection.pause_reading()
+
+    def unthrottle(self) -> None:
+        self._throttled = False
+        self._go_on()
+
+    def closed(self, reason: str) -> None:
+        log.debug("client %s:%d session %#x: %s", *self.address, self.session, reason)
+        self._state = _CLOSED
+        self._connection = None
+        self._rest = b""
+        self._out.clear()
+        if self._timer is not None:
+            self._timer.cancel()
+        self.server.gone(self)
+        self.pending.clear()
+
+    def close(self) -> None:
+        """Send what is queued and hang up."""
+        self.flush()
+        self._state = _CLOSED
+        if self._connection is not None:
+            self._connection.close()
+
+    @property
+    def reading(self) -> bool:
+        return not self._paused and not self._throttled
+
+    # ---- the first bytes: a four-letter word or a handshake
+
+    def _first_bytes(self, data: bytes) -> None:
+        if len(data) < 4:
+            self._rest = data
+            return
+        server = self.server
+        word = data[:4]
+        if word in FOUR_LETTER_WORDS:
+            reply = server.answer_word(word, data[4:], self.secure)
+            if reply is None:
+                self._rest = data  # its argument is still to come
+                return
+            assert self._connection is not None
+            self._connection.write(reply)
+            self._state = _CLOSED
+            self._connection.close()
+            return
+        size: int = INT.unpack_from(data)[0]
+        if not 0 < size <= server.max_buffer:
+            raise RemoteProtocolError(f"first frame of {size} bytes is neither a handshake nor a four-letter word")
+        if len(data) < 4 + size:
+            self._rest = data
+            return
+        self._rest = data[4 + size :]
+        if not server.serving or not server.takes_clients:
+            server.stats.cnxn_closed_without_zk_server_running += 1
+            self.close()
+            return
+        self._connect(decode_connect_request(data[4 : 4 + size]))
+
+    def _connect(self, request: ConnectRequest) -> None:
+        server = self.server
+        server.stats.connection_request_count += 1
+        if request.last_zxid > server.tree.last_zxid:
+            log.info(
+                "refusing the session of %s:%d: it has seen zxid %#x, we are at %#x; it must try another member",
+                *self.address,
+                request.last_zxid,
+                server.tree.last_zxid,
+            )
+            self.close()
+            return
+        self._state = _CONNECTING
+        self.read_only_aware = request.read_only
+        self.timeout = negotiate_timeout(request.timeout, server.min_session_timeout, server.max_session_timeout)
+        assert self._connection is not None
+        self._connection.pause_reading()
+        if request.session == 0:
+            server.create_session(self)
+            return
+        server.stats.connection_revalidate_count += 1
+        self.session = request.session
+        self._first_cxid = server.env.random.getrandbits(31)
+        if request.password != session_password(request.session):
+            log.warning("client %s:%d gave a wrong password for session %#x", *self.address, request.session)
+            self.established(False)
+        elif login.is_missing(self) and request.session in server.tree.sessions:
+            self._unclaimed = True
+            self.established(True)
+        else:
+            server.reopen_session(self)
+
+    def established(self, valid: bool) -> None:
+        """The session exists, or does not: tell the client."""
+        if self._state == _CLAIMING:
+            if valid:
+                self._state = _ESTABLISHED
+                self.server.soon(self._go_on)
+            else:
+                self.close()  # its next handshake is told that the session has ended
+        if self._state != _CONNECTING:
+            return
+        if not valid:
+            self._send(encode_refusal(None if self.read_only_aware is None else False))
+            self.close()
+            return
+        self._state = _UNPROVEN if login.is_missing(self) else _ESTABLISHED
+        if self._timer is not None and not self._unclaimed:
+            self._timer.cancel()
+        read_only = None if self.read_only_aware is None else False
+        self._send(encode_connect_response(self.timeout, self.session, session_password(self.session), read_only))
+        self.server.soon(self._go_on)
+
+    def _logins(self, data: bytes) -> None:
+        """Requests of a client that has to log in first."""
+        self.last_heard = self.server.now()
+        if not self._unclaimed:
+            self.server.touch(self)
+        while self._state == _UNPROVEN and len(data) >= 12:
+            size, xid, op = _REQUEST.unpack_from(data)
+            if not 8 <= size <= self.server.max_buffer:
+                self._bad_length(size)
+            if len(data) < 4 + size:
+                break
+            body, data = data[12 : 4 + size], data[4 + size :]
+            if op not in login.LOGINS:
+                login.refuse(self, xid)
+                return
+            login.log_in(self, xid, op, body)
+            if self._state == _UNPROVEN and not login.is_missing(self):
+                self._logged_in()
+        if self._state == _UNPROVEN:
+            self._rest = data
+        elif data:
+            self.received(data)
+
+    def _logged_in(self) -> None:
+        if self._unclaimed:
+            self._unclaimed = False
+            self._state = _CLAIMING
+            self.server.reopen_session(self)
+        else:
+            self._state = _ESTABLISHED
+
+    # ---- requests
+
+    def _requests(self, data: bytes) -> None:
+        """Handle every complete frame of ``data``, keep the rest."""
+        server = self.server
+        now = server.now
+        started = self.last_heard = now()
+        server.touch(self)
+        tree = server.tree
+        reads = QUICK
+        pending = self.pending
+        out = self._out
+        limit = server.max_buffer
+        offset, end = 0, len(data)
+        answered = count = 0
+        op = xid = 0
+        outstanding = server.outstanding
+        stats = server.stats
+        ops = stats.ops
+        sizes = stats.client_response_size
+        last = sizes.last
+        stats.bytes_received_count += end
+        while end - offset >= 12:
+            size: int = read_i32_be(data, offset)
+            xid = read_i32_be(data, offset + 4)
+            op = read_i32_be(data, offset + 8)
+            frame_end = offset + 4 + size
+            if not 8 <= size <= limit:
+                self._bad_length(size)
+                return
+            if frame_end > end:
+                break
+            body = data[offset + 12 : frame_end]
+            offset = frame_end
+            count += 1
+            read = reads.get(op)
+            if read is not None and not pending:
+                ops[op] += 1
+                try:
+                    reply = read(tree, body, self)
+                    code = _NO_NODE
+                except RequestError as error:
+                    reply, code = None, error.code
+                except RemoteProtocolError:
+                    raise
+                except Exception:
+                    reply, code = None, self._read_failed(op)
+                if reply is None:
+                    out.append(_pack_reply(16, xid, tree.last_zxid, code))
+                    self._out_bytes += 20
+                else:
+                    size = 16 + len(reply)
+                    out.append(_pack_reply(size, xid, tree.last_zxid, 0))
+                    out.append(reply)
+                    self._out_bytes += 4 + size
+                    if size != last:
+                        last = sizes.last = size
+                        if not sizes.minimum <= size <= sizes.maximum:
+                            sizes.record(size)
+                answered += 1
+                if self._out_bytes >= FLUSH_BYTES:
+                    self.flush()
+                    if self._paused or self._yields():
+                        break
+            elif op == _PING and not pending:
+                out.append(_pack_reply(16, xid, tree.last_zxid, 0))
+                self._out_bytes += 20
+                answered += 1
+            elif op in LISTS and not pending:
+                ops[op] += 1
+                self._read(xid, op, body)
+                answered += 1
+                if self._paused or self._yields():
+                    break
+            elif op in LISTS and may_take_long(tree, op, body):
+                # behind a write, thousands of them would be answered at once: it is looked at again when the write is done
+                offset -= 4 + size
+                count -= 1
+                server.throttle(self)
+                break
+            else:
+                self._request(xid, op, body, started)
+                if self._state != _ESTABLISHED:
+                    return
+                if self.identity_bytes > _HEAVY_IDENTITIES and server.overloaded:
+                    break
+        else:
+            if end - offset >= 4:
+                size = INT.unpack_from(data, offset)[0]
+                if not 8 <= size <= limit:
+                    self._bad_length(size)
+                    return
+        stats.packets_received += count
+        self.stats.received += count
+        if offset < end:
+            self._rest = data[offset:]
+        if answered:
+            finished = now()
+            stats.packets_sent += answered
+            self.stats.sent += answered
+            stats.read_final_proc_time_ms.record(finished - started, answered)
+            self.stats.record(op, xid, tree.last_zxid, finished, finished - started, answered)
+        if count and pending and server.tracker is not None:
+            server.timings.preparing += (now() - started) * (server.outstanding - outstanding) // count
+        if out and not self._dirty:
+            self.flush()
+        if (len(pending) > PENDING_MAX or server.overloaded) and not self._throttled:
+            server.throttle(self)
+
+    def _yields(self) -> bool:
+        """Whether it is others' turn before the rest of what has come is handled."""
+        arrivals = self.server.arrivals
+        if not arrivals.full():
+            return False
+        self.throttle()
+        arrivals.wait(self.unthrottle)
+        return True
+
+    def _bad_length(self, size: int) -> None:
+        self.server.stats.large_requests_rejected += 1
+        self.flush()
+        raise RemoteProtocolError(f"request of {size} bytes, expected 8 to {self.server.max_buffer} (jute.maxbuffer)")
+
+    def _request(self, xid: int, op: int, body: bytes, now: int) -> None:
+        """A request that is not a read answered at once."""
+        if op in _WRITES:
+            self.server.stats.ops[op] += 1
+            cxid = xid + self._first_cxid & _CXID_MASK if self._first_cxid else xid
+            self.pending.append(Pending(xid, cxid, op, body, True, now))
+            self.server.submit(self, cxid, op, body)
+        elif op in login.LOGINS:
+            login.log_in(self, xid, op, body)
+        elif op == _PING or op in READS:
+            self.pending.append(Pending(xid, 0, op, body, False, now))
+        else:
+            log.warning("client %s:%d session %#x sent unknown request type %d", *self.address, self.session, op)
+            self.answer(xid, -1, Code.UNIMPLEMENTED, b"")
+            self.close()
+
+    # ---- answers
+
+    def committed(self, txn: Txn, result: TxnResult) -> None:
+        """A transaction of this session was applied; answer it if it is the request we wait for."""
+        pending = self.pending
+        if self._state == _CONNECTING:
+            if isinstance(txn.record, CreateSession):
+                self.established(True)
+            return
+        if not pending:
+            return
+        waiting = pending[0]
+        if waiting.cxid != txn.cxid or not waiting.write:
+            return
+        pending.pop(0)
+        self.server.outstanding -= 1
+        code = result.code
+        op = waiting.op
+        if code == _MOVED:
+            log.info("session %#x has moved to another member; closing its old connection", self.session)
+            self.close()
+            return
+        body = b"" if code else reply_body(op, result, txn.record, waiting.body)
+        self.answer(waiting.xid, self.server.tree.last_zxid, code, body)
+        self._answered += 1
+        self._last_answered = waiting
+        if op == _CLOSE_SESSION:
+            self.close()
+        elif pending and not pending[0].write:
+            self._drain()
+
+    def synced(self, cxid: int) -> None:
+        """The sync is done: everything committed before it has been applied here."""
+        pending = self.pending
+        if not pending or pending[0].cxid != cxid or pending[0].op != _SYNC:
+            return
+        waiting = pending.pop(0)
+        self.server.outstanding -= 1
+        try:
+            self._reply(waiting.xid, 0, sync_body(waiting.body))
+        except RequestError as error:
+            self._reply(waiting.xid, error.code, b"")
+        self._answered += 1
+        self._last_answered = waiting
+        if pending:
+            self._drain()
+
+    def _drain(self) -> None:
+        """Answer the reads up to the next write."""
+        pending = self.pending
+        while pending and not pending[0].write:
+            waiting = pending.pop(0)
+            if waiting.op == _PING:
+                self._reply(waiting.xid, 0, b"")
+            else:
+                self._read(waiting.xid, waiting.op, waiting.body)
+            self._answered += 1
+            self._last_answered = waiting
+            if self._state == _CLOSED:
+                return
+
+    def _read(self, xid: int, op: int, body: bytes) -> None:
+        try:
+            found = READS[op](self.server.tree, body, self)
+        except RequestError as error:
+            self._reply(xid, error.code, b"")
+        except RemoteProtocolError:
+            raise
+        except Exception:
+            self._reply(xid, self._read_failed(op), b"")
+        else:
+            self._reply(xid, _NO_NODE if found is None else 0, found or b"")
+        # many may be due at once: what the client does not take must be seen before all of it is made
+        if self._out_bytes >= FLUSH_BYTES:
+            self.flush()
+
+    def _read_failed(self, op: int) -> int:
+        """Log the exception that is being handled. Returns the code of Apache's FinalRequestProcessor for that case."""
+        log.exception("request of type %d from %s:%d failed", op, *self.address)
+        return Code.MARSHALLING_ERROR
+
+    def _count_answered(self) -> None:
+        """Once per batch: its requests came together or nearly so, and the last one's latency stands for all."""
+        count, self._answered = self._answered, 0
+        waiting = self._last_answered
+        assert waiting is not None
+        server = self.server
+        now = server.batch_time
+        latency = now - waiting.since
+        self.stats.sent += count
+        server.stats.packets_sent += count
+        if waiting.write:
+            server.stats.updatelatency.record(latency, count)
+        else:
+            server.stats.read_commitproc_time_ms.record(latency, count)
+        self.stats.record(waiting.op, waiting.xid, server.tree.last_zxid, now, latency, count)
+
+    def _reply(self, xid: int, code: int, body: bytes) -> None:
+        self.answer(xid, self.server.tree.last_zxid, code, body)
+
+    def answer(self, xid: int, zxid: int, code: int, body: bytes) -> None:
+        """A reply with a zxid that says nothing, as Apache's to what is no operation on the tree."""
+        size = 16 + len(body)
+        sizes = self.server.stats.client_response_size
+        sizes.last = size
+        if not sizes.minimum <= size <= sizes.maximum:
+            sizes.record(size)
+        if self._state != _CLOSED:
+            frame = BytesWriter()
+            write_i32_be(frame, size)
+            write_i32_be(frame, xid)
+            write_i64_be(frame, zxid)
+            write_i32_be(frame, code)
+            frame.write(body)
+            self._out.append(frame.getvalue())
+            self._out_bytes += 4 + size
+            if not self._dirty:
+                self._dirty = True
+                self.server.flush_later(self)
+
+    def notify(self, frame: bytes) -> None:
+        """A watch of this client fired; the frame is shared with other watchers."""
+        if self._state == _CLOSED:
+            return
+        stats = self.server.stats
+        stats.watch_bytes += len(frame)
+        stats.response_bytes -= len(frame)  # flush counts all that is written
+        self._send(frame)
+
+    def _send(self, data: bytes) -> None:
+        if self._state == _CLOSED:
+            return
+        self._out.append(data)
+        self._out_bytes += len(data)
+        if not self._dirty:
+            self._dirty = True
+            self.server.flush_later(self)
+
+    def flush(self) -> None:
+        """Write what is queued, at once."""
+        self._dirty = False
+        if self._answered:
+            self._count_answered()
+        out = self._out
+        connection = self._connection
+        if out and connection is not None:
+            data = b"".join(out)
+            self.server.stats.response_bytes += len(data)
+            connection.write(data)
+            out.clear()
+            self._out_bytes = 0
+            if self._paused and connection.queued() > UNREAD_MAX:
+                log.warning("client %s:%d session %#x does not read; dropping it", *self.address, self.session)
+                self._state = _CLOSED
+                connection.abort()

@@ -1,0 +1,112 @@
+"""How clients prove who they are: the requests AUTH and SASL.
+
+Where the configuration asks for an identity, a client without one is told so, whatever it asks, and loses its connection.
+
+Sources: ZooKeeperServer.processPacket and processSasl, AuthenticationHelper, ZooKeeperSaslServer.
+"""
+
+from logging import getLogger
+from typing import TYPE_CHECKING, Final
+
+from quorate.common.jute import INT, Reader, pack_buffer
+from quorate.errors import RemoteProtocolError
+from quorate.security.digest_md5 import Acceptor
+from quorate.zookeeper.protocol.acl import Id
+from quorate.zookeeper.protocol.constants import Code, Op
+from quorate.zookeeper.protocol.handshake import SASL_SERVICE
+from quorate.zookeeper.server.auth import SUPER, authenticate
+
+if TYPE_CHECKING:
+    from quorate.zookeeper.server.connection import ClientConnection
+
+log = getLogger(__name__)
+
+LOGINS: Final = frozenset((Op.AUTH, Op.SASL))
+IDENTITY_BYTES_MAX: Final = 16 << 10
+"""Of all logins of one client, packed: some 300 usual ones."""
+_NOTHING: Final = INT.pack(-1)
+"""A token that is null."""
+
+
+def is_missing(client: "ClientConnection") -> bool:
+    """Whether the client may do nothing but log in."""
+    required = client.server.settings.logins.required
+    return bool(required) and not any(identity.scheme in required for identity in client.identities)
+
+
+def refuse(client: "ClientConnection", xid: int) -> None:
+    """A request of a client that has to log in first."""
+    log.warning(
+        "closing the connection of %s:%d session %#x: it does not log in, expected an identity by %s",
+        *client.address,
+        client.session,
+        " or ".join(sorted(client.server.settings.logins.required)),
+    )
+    client.answer(xid, 0, Code.SESSION_CLOSED_REQUIRE_SASL_AUTH, b"")
+    client.close()
+
+
+def log_in(client: "ClientConnection", xid: int, op: int, body: bytes) -> None:
+    """Answer a request that is one of LOGINS. Raises RemoteProtocolError."""
+    if op == Op.SASL:
+        _by_sasl(client, xid, body)
+        return
+    settings = client.server.settings
+    reader = Reader(body)
+    reader.int32()
+    scheme, data = reader.text(), reader.buffer() or b""
+    proven = authenticate(scheme, data, settings, client.identities)
+    if proven is None or not _bounded(client, proven):
+        _failed(client, f"scheme {scheme[:32]!r}")
+        client.answer(xid, 0, Code.AUTH_FAILED, b"")
+        client.close()
+        return
+    _add(client, proven)
+    client.answer(xid, 0, 0, b"")
+
+
+def _by_sasl(client: "ClientConnection", xid: int, body: bytes) -> None:
+    logins = client.server.settings.logins
+    token = Reader(body).buffer()
+    if token is None:
+        raise RemoteProtocolError("a SASL request without a token")
+    if logins.clients is None:
+        client.answer(xid, 0, 0, _NOTHING)
+        return
+    if client.acceptor is None:
+        client.acceptor = Acceptor(SASL_SERVICE, logins.clients.users, client.server.env.random)
+    try:
+        answer = client.acceptor.answer(token)
+    except PermissionError as error:
+        _failed(client, f"SASL: {error}")
+        if logins.clients.keep_failed and "sasl" not in logins.required:
+            client.answer(xid, 0, 0, _NOTHING)
+            return
+        code = Code.SESSION_CLOSED_REQUIRE_SASL_AUTH if "sasl" in logins.required else Code.AUTH_FAILED
+        client.answer(xid, 0, code, _NOTHING)
+        client.close()
+        return
+    user = client.acceptor.user
+    if user is not None:
+        log.info("client %s:%d session %#x is %r by SASL", *client.address, client.session, user)
+        _add(client, (Id("sasl", user), SUPER) if user in logins.clients.super_users else (Id("sasl", user),))
+    client.answer(xid, 0, 0, pack_buffer(answer))
+
+
+def _bounded(client: "ClientConnection", proven: tuple[Id, ...]) -> bool:
+    """Whether the client may have these identities, too: each request that goes to the leader carries them all."""
+    return client.identity_bytes + _size(proven) <= IDENTITY_BYTES_MAX
+
+
+def _size(identities: tuple[Id, ...]) -> int:
+    return sum([8 + len(scheme) + len(id_.encode()) for scheme, id_ in identities])
+
+
+def _failed(client: "ClientConnection", how: str) -> None:
+    client.server.stats.auth_failed_count += 1
+    log.warning("client %s:%d failed to authenticate by %s", *client.address, how)
+
+
+def _add(client: "ClientConnection", proven: tuple[Id, ...]) -> None:
+    client.identities += tuple([identity for identity in proven if identity not in client.identities])
+    client.identity_bytes = _size(client.identities)

@@ -1,0 +1,545 @@
+"""A member of a ZooKeeper ensemble, or a standalone server: the Zab core, its links, the durable store and the server.
+
+The member is the core's driver. Events (bytes, timers, completed writes) only change state and ask for a drain. The
+drain then runs once for all of them: writes go to the store, committed entries to the tree, messages and replies to
+their connections. So a whole batch costs one sync, and one socket write per connection.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from logging import getLogger
+from typing import Final, NamedTuple
+
+from quorate.common.disk import Done
+from quorate.common.environment import MILLISECOND, Environment, Listener
+from quorate.consensus.batching import Batching
+from quorate.consensus.contract import NEVER
+from quorate.consensus.driver import Driver
+from quorate.consensus.zab import validation
+from quorate.consensus.zab.election_links import ElectionLinks
+from quorate.consensus.zab.messages import (
+    Diff,
+    FollowerInfo,
+    LeaderInfo,
+    Message,
+    NewLeader,
+    Notification,
+    Packet,
+    Ping,
+    Proposals,
+    State,
+    Trunc,
+    ZabEntry,
+)
+from quorate.consensus.zab.peer import Drained, Peer
+from quorate.consensus.zab.quorum_links import QuorumLinks
+from quorate.consensus.zab.replica import (
+    Adopt,
+    Append,
+    InstallSnapshot,
+    LearnerLost,
+    Received,
+    RoleChange,
+    ServiceEvent,
+    StoreAcceptedEpoch,
+    StoreCurrentEpoch,
+    Synced,
+    Touched,
+    Truncate,
+    WriteRequest,
+    ZabSettings,
+)
+from quorate.consensus.zab.standalone import Standalone
+from quorate.errors import RemoteProtocolError, StorageError
+from quorate.zookeeper.config.member_config import WILDCARD, MemberConfig
+from quorate.zookeeper.config.request_settings import RequestSettings
+from quorate.zookeeper.persistence.snapshot import SnapshotParser, snapshot_stream
+from quorate.zookeeper.persistence.store import Store
+from quorate.zookeeper.protocol.constants import CONFIG_NODE, Op
+from quorate.zookeeper.protocol.txns import unpack_proposed
+from quorate.zookeeper.server.membership import MembershipError, MembershipGuard
+from quorate.zookeeper.server.server import Server
+from quorate.zookeeper.tree.data_tree import DataTree
+
+log = getLogger(__name__)
+
+PACKET_MAX = 64 << 20
+"""Bytes of data in one packet between members: a transaction can be longer than any request (a session's ephemerals)."""
+
+_RECONFIG: Final = int(Op.RECONFIG)
+
+_STATES = {
+    State.LOOKING: "LOOKING",
+    State.FOLLOWING: "FOLLOWING",
+    State.LEADING: "LEADING",
+    State.OBSERVING: "OBSERVING",
+}
+
+
+class Ports(NamedTuple):
+    """The world as each kind of port sees it, with TLS or without. ``secured``: secureClientPort; None where there is none."""
+
+    clients: Environment
+    secured: Environment | None
+    members: Environment
+
+
+class ZooKeeperMember(Driver):
+    def __init__(
+        self,
+        env: Environment,
+        config: MemberConfig,
+        store: Store,
+        answer_word: Callable[[bytes, bytes, bool], bytes | None],
+        failed: Callable[[str], None],
+        role_changed: Callable[[], None] = lambda: None,
+        ports: Ports | None = None,
+    ) -> None:
+        """``answer_word(word, argument, secure)`` answers a four-letter word that came by the secure port, or the other one.
+        ``ports``: None where no port has TLS.
+        ``failed(reason)`` is called when the member must stop: its disk no longer keeps its word, or the ensemble has other members;
+        ``role_changed`` when it begins to serve, or ends."""
+        super().__init__(env, failed)
+        self._ports = ports or Ports(env, None, env)
+        self.config = config
+        self.store = store
+        self.started = env.now()
+        self.role = RoleChange(State.LOOKING, -1, 0, False)
+        self.role_since = self._unavailable_since = self.started
+        self._role_changed = role_changed
+        settings = RequestSettings(
+            super_digest=config.super_digest,
+            extended_types_enabled=config.extended_types_enabled,
+            enforce_quota=config.enforce_quota,
+            digest_enabled=config.digest_enabled,
+            max_buffer=config.max_buffer,
+            skip_acl=config.skip_acl,
+            logins=config.logins,
+            x509_super_user=config.x509_super_user,
+        )
+        self.server = Server(
+            env,
+            0 if config.standalone else config.my_id,
+            settings,
+            config.tick_time,
+            (config.min_session_timeout, config.max_session_timeout),
+            max(config.max_client_connections, 0),
+            config.global_outstanding_limit,
+            answer_word,
+            self.schedule,
+        )
+        self.server.timings.alone = config.standalone
+        began = env.now()
+        recovered = store.recover()
+        self.server.stats.dbinittime.record(env.now() - began)
+        self.server.stats.startup_txns_loaded.record(len(recovered.tail))
+        self.server.tree = recovered.tree
+        base, tail = recovered.snapshot_zxid, recovered.tail
+        self._membership = MembershipGuard(config)
+        self.peer: Peer | None = None
+        self.core: Peer | Standalone
+        if config.standalone:
+            self.core = Standalone(base, tail, config.commit_log_count)
+        else:
+            node = recovered.tree.nodes.get(CONFIG_NODE)
+            self._membership.check_data_folder(config.data_dir, b"" if node is None else node.data or b"", tail)
+            self.core = self.peer = Peer(
+                self._zab_settings(),
+                base,
+                tail,
+                recovered.accepted_epoch,
+                recovered.current_epoch,
+                config.commit_log_count,
+            )
+            if recovered.incomplete:
+                self.peer.replica.mark_incomplete()
+        self.election_links: ElectionLinks | None = None
+        self.quorum_links = QuorumLinks(self._ports.members, self, SnapshotParser, PACKET_MAX, config.logins.members)
+        self.client_listeners: list[Listener] = []
+        self._writing: deque[tuple[int, list[bool]]] = deque()
+        """(token, [done]) of the writes handed to the store, in their order."""
+        store.settle(self._done(self.core.recovering()))
+        self._batching = Batching()
+        self._containers_at = NEVER
+        self.last_snapshot: tuple[int, int] | None = None
+        """Zxid and wall time (s) of the newest snapshot this process took."""
+
+    def _zab_settings(self) -> ZabSettings:
+        config = self.config
+        voters = tuple([server.id for server in config.participants])
+        observers = tuple([server.id for server in config.servers if server.id not in voters])
+        return ZabSettings(
+            config.my_id,
+            voters,
+            observers,
+            config.tick_time * MILLISECOND,
+            config.init_limit_ticks,
+            config.sync_limit_ticks,
+            config.ensemble_text().encode(),
+            config.connect_to_leader_limit_ticks,
+        )
+
+    # ---- life
+
+    def start(self) -> None:
+        """Listen and begin. Raises UsageError if a port is unavailable."""
+        config = self.config
+        for env, address, accept in (
+            (self._ports.clients, config.client_address, self.server.accept),
+            (self._ports.secured, config.secure_address, self.server.accept_secure),
+        ):
+            if env is not None and address is not None:
+                backlog = max(config.client_port_listen_backlog, 0)
+                self.client_listeners.append(env.listen(address.bind_host, address.port, accept, backlog))
+        myself = config.myself
+        if self.peer is not None:
+            assert myself is not None
+            host = WILDCARD if config.quorum_listen_on_all_ips else myself.quorum.host
+            self.quorum_links.start(host, myself.quorum.port)
+            addresses = {server.id: (server.election.host, server.election.port) for server in config.servers}
+            self.election_links = ElectionLinks(
+                self._ports.members,
+                config.my_id,
+                addresses,
+                self._notified,
+                self._reachable,
+                config.logins.members,
+            )
+        self.core.start(self.env.now())
+        if self.election_links is not None:
+            assert myself is not None
+            self.election_links.start(WILDCARD if config.quorum_listen_on_all_ips else myself.election.host)
+        self.schedule()
+
+    def stop(self) -> None:
+        """Hang up and stop; what was acknowledged is on disk already."""
+        super().stop()
+        self.store.stop()
+        for listener in self.client_listeners:
+            listener.close()
+        self.server.stop_serving()
+        if self.election_links is not None:
+            self.election_links.close()
+        self.quorum_links.close()
+
+    # ---- the drain
+
+    def _carry_out(self) -> None:
+        server = self.server
+        server.begin_batch()
+        waiting, in_flight = self.core.open_writes()
+        drained = self.core.drain(self._batching.holds(waiting, in_flight, server.batch_time))
+        for write in drained.writes:
+            self._write(write)
+        if drained.events:
+            self._take(drained.events)
+        # not when there is only something to log: another drain follows that
+        if (
+            (drained.events or not drained.writes)
+            and server.serving
+            and self.store.should_snapshot(server.tree.last_zxid)
+        ):
+            self._snapshot()
+        if drained.messages:
+            self._send(drained)
+        for link in drained.disconnects:
+            self.quorum_links.disconnect(link)
+        if drained.dial is not None:
+            self._dial(drained.dial)
+        server.flush()
+
+    def _take(self, events: list[ServiceEvent]) -> None:
+        server = self.server
+        serving, proposed, began = server.serving, server.stats.proposal_count, server.batch_time
+        commits = 0
+        for event in events:
+            if type(event) is ZabEntry:
+                server.apply(event)
+                commits += 1
+            else:
+                self._handle(event)
+        if commits < len(events):
+            self.schedule()  # a message may have given the core something to say
+        if commits and serving:
+            server.timings.committed(began, len(events), commits, server.applied_ms, self.core.leading)
+        proposed = server.stats.proposal_count - proposed
+        if proposed:
+            server.timings.prepared(began, len(events), proposed)
+
+    def _send(self, drained: Drained) -> None:
+        following = self.peer is not None and self.peer.learner is not None
+        for channel, messages in drained.messages.items():
+            if channel >= 0:
+                if self.election_links is not None:
+                    self.election_links.send(channel, messages)
+                continue
+            if following:
+                self._fill_pings(messages)
+            elif len(messages) > 1:  # the start of a synchronisation never comes alone
+                self.server.stats.diff_count += sum([isinstance(message, Diff | Trunc) for message in messages])
+            self.quorum_links.send(channel, messages)
+
+    def _fill_pings(self, messages: list[Message]) -> None:
+        for message in messages:
+            if isinstance(message, Ping):
+                message.data = self.server.take_touched()
+
+    def _dial(self, sid: int) -> None:
+        for server in self.config.servers:
+            if server.id == sid:
+                self.quorum_links.dial(server.quorum.host, server.quorum.port)
+                return
+
+    # ---- time
+
+    def _deadlines(self) -> Iterable[int]:
+        tracker = self.server.tracker
+        expiry = NEVER if tracker is None else tracker.next_expiry()
+        return self.core.deadline(), expiry, self._containers_at, self._batching.deadline
+
+    def _tick(self, now: int) -> None:
+        self.core.tick(now)
+        self.server.expire(now)
+        if self._containers_at != NEVER and now >= self._containers_at:
+            self._containers_at = now + self.config.container_check_interval * MILLISECOND
+            if self.core.leading:
+                self.server.reap_containers(self.env.wall_ms())
+
+    def age(self, duration: int) -> None:
+        """Let time pass for sessions, TTL nodes and containers. The environment's wall clock has been set already."""
+        now = self.env.now()
+        # a learner that says nothing for so long is dropped, and its clients with it
+        patience = 0 if self.peer is None else self.config.sync_limit_ticks * self.config.tick_time * MILLISECOND
+        self.server.age(duration, now + patience)
+        if self._containers_at != NEVER:
+            self._containers_at = now
+        self._tick(now)
+        self.schedule()
+
+    # ---- events of the core
+
+    def _handle(self, event: ServiceEvent) -> None:
+        server = self.server
+        if isinstance(event, Received):
+            try:
+                server.received(event.link, event.message)
+            except RemoteProtocolError as error:
+                log.warning("closing the link: %s", error)
+                self.quorum_links.disconnect(event.link)
+        elif isinstance(event, Touched):
+            try:
+                server.touched(event.data)
+            except RemoteProtocolError as error:
+                log.warning("closing the link: %s", error)
+                self.quorum_links.disconnect(event.link)
+        elif isinstance(event, Synced):
+            key = event.key
+            assert isinstance(key, tuple)
+            server.sync_done(*key)
+        elif isinstance(event, RoleChange):
+            self._change_role(event)
+        elif isinstance(event, Adopt):
+            parser = event.snapshot
+            assert isinstance(parser, SnapshotParser)
+            parser.tree.last_zxid = event.zxid
+            server.adopt(parser.tree)
+        elif isinstance(event, LearnerLost):
+            log.info("lost a learner")
+
+    def _change_role(self, role: RoleChange) -> None:
+        server = self.server
+        now = self.env.now()
+        if role.state == State.LOOKING:
+            server.stats.looking_count += 1
+            self._unavailable_since = now
+        elif self.peer is not None:
+            self._measure_role(role, now)
+        self.role = role
+        self.role_since = now
+        if not role.serving:
+            if server.serving:
+                server.stop_serving()
+            self._containers_at = NEVER
+            reason = f": {self.core.reason}" if role.state == State.LOOKING else ""
+            log.info("%s%s", _STATES[role.state], reason)
+            self._role_changed()
+            return
+        if self.peer is not None:
+            self._publish_config()
+            log.info("%s, epoch %#x, leader %d: serving", _STATES[role.state], role.epoch, role.leader)
+        if role.state == State.LEADING:
+            # like Apache's: backups and migrations take the newest snapshot after a start, without any log
+            self.store.make_snapshot_due()
+            server.lead(self.core, self.peer is None or self.config.leader_serves)
+            self._containers_at = self.env.now() + self.config.container_check_interval * MILLISECOND
+        else:
+            server.follow(self.core)
+        self._role_changed()
+
+    def _measure_role(self, role: RoleChange, now: int) -> None:
+        """The election is over, or the synchronisation with the leader, or both."""
+        stats = self.server.stats
+        if self.role.state == State.LOOKING:
+            stats.election_time.record(now - self.role_since)
+        if not role.serving:
+            return
+        stats.unavailable_time.record(now - self._unavailable_since)
+        if role.state == State.LEADING:
+            stats.leader_unavailable_time.record(now - self._unavailable_since)
+        elif role.state == State.FOLLOWING:
+            stats.follower_sync_time.record(now - self.role_since)
+        else:
+            stats.observer_sync_time.record(now - self.role_since)
+
+    def _publish_config(self) -> None:
+        """The membership as clients read it: set on each member by itself, as by Apache's with reconfiguration off."""
+        tree = self.server.tree
+        node = tree.nodes.get(CONFIG_NODE) or tree.add_config()
+        node.data = self.config.ensemble_text().encode()
+        node.mzxid = self.config.config_version
+        node.mtime = self.env.wall_ms()
+        node.version = -1
+        node.packed_stat = None
+
+    # ---- the disk
+
+    def _write(self, write: WriteRequest) -> None:
+        done = self._done(write.token)
+        if isinstance(write, Append):
+            server = self.server
+            server.stats.sync_processor_batch_size.record(len(write.entries))
+            if server.serving:
+                done = server.timings.logging(server.batch_time, write.entries, self.core.leading, done)
+            self.store.append(write.entries, done)
+        elif isinstance(write, Truncate):
+            log.warning("cutting the log after %#x, as the leader says", write.zxid)
+            self.store.truncate(write.zxid, done)
+        elif isinstance(write, StoreAcceptedEpoch):
+            self.store.store_accepted_epoch(write.epoch, done)
+        elif isinstance(write, StoreCurrentEpoch):
+            self.store.store_current_epoch(write.epoch, done)
+        elif isinstance(write, InstallSnapshot):
+            parser = write.snapshot
+            assert isinstance(parser, SnapshotParser)
+            parser.tree.last_zxid = write.zxid
+            self.store.install(parser.tree, write.zxid, write.entries, done)
+
+    def _done(self, token: int) -> Done:
+        """The writes go to several files, but the core is told of them in their order."""
+        writing = self._writing
+        flag = [False]
+        writing.append((token, flag))
+
+        def written() -> None:
+            flag[0] = True
+            durable = -1
+            while writing and writing[0][1][0]:
+                durable = writing.popleft()[0]
+            if durable >= 0:
+                self.core.persisted(durable)
+                self.schedule()
+
+        return self._written(written)
+
+    def _snapshot(self) -> None:
+        def done(error: StorageError | None) -> None:
+            if self._stopped:
+                return
+            if error is not None:
+                self.server.stats.snapshot_error_count += 1
+                log.error("snapshot failed: %s", error)
+                return
+            self.server.stats.snapshottime.record(int(self.store.snapshot_ms * MILLISECOND))
+            self.last_snapshot = (self.store.snapshot_zxid, self.env.wall_ms() // 1000)
+            self.schedule()  # the next one may be due already
+
+        self.store.take_snapshot(self.server.tree, done)
+
+    # ---- events of the links (consensus.zab.quorum_links.QuorumEvents)
+
+    def _notified(self, sid: int, notification: Notification) -> None:
+        assert self.peer is not None
+        validation.check(notification, self.env.wall_ms())
+        try:
+            self._membership.check_vote(sid, notification.config)
+        except MembershipError as error:
+            self.failed(str(error))
+            return
+        self.peer.tick(self.env.now())
+        self.peer.receive(sid, notification)
+        self.schedule()
+
+    def _reachable(self, sids: frozenset[int]) -> None:
+        assert self.peer is not None
+        self._membership.connected(sids)
+        self.peer.reachable(self.env.now(), sids)
+        self.schedule()
+
+    def link_accepted(self, link: int, address: tuple[str, int]) -> None:
+        assert self.peer is not None
+        self.peer.accepted(self.env.now(), link)
+        self.schedule()
+
+    def link_connected(self, link: int) -> None:
+        assert self.peer is not None
+        self.peer.connected(self.env.now(), link)
+        self.schedule()
+
+    def dial_failed(self, reason: str) -> None:
+        assert self.peer is not None
+        self.peer.dial_failed(self.env.now())
+        self.schedule()
+
+    def link_received(self, link: int, packets: list[Packet]) -> None:
+        peer = self.peer
+        assert peer is not None
+        self.schedule()
+        peer.tick(self.env.now())
+        wall_ms = self.env.wall_ms()
+        try:
+            for packet in packets:
+                validation.check(packet, wall_ms)
+                learner = peer.learner
+                if learner is not None and learner.link == link:
+                    self._inspect(learner.leader, packet)
+                elif type(packet) is FollowerInfo:
+                    self._membership.admit_learner(packet.sid, packet.config_version)
+                peer.receive(link, packet)
+        except MembershipError as error:
+            self.failed(str(error))
+
+    def _inspect(self, leader: int, packet: Packet) -> None:
+        """Check a leader's packet before the core logs or acknowledges it. Raises RemoteProtocolError, MembershipError."""
+        if type(packet) is Proposals:
+            for entry in _decode(packet):
+                self._membership.check_transaction(f"leader {leader}", entry)
+        elif type(packet) is LeaderInfo:
+            self._membership.check_leader(leader)  # before this leader can truncate our log
+        elif type(packet) is NewLeader:
+            self._membership.check_leader(leader, packet.config)
+
+    def link_closed(self, link: int, reason: str) -> None:
+        assert self.peer is not None
+        self.peer.disconnected(self.env.now(), link)
+        self.schedule()
+
+    def snapshot_stream(self) -> tuple[int, Iterator[bytes]]:
+        self.server.stats.snap_count += 1
+        tree: DataTree = self.server.tree
+        return tree.last_zxid, snapshot_stream(tree)
+
+
+def _decode(proposals: Proposals) -> list[ZabEntry]:
+    """Decode the transactions, and return the entries that hold a reconfig. Raises RemoteProtocolError.
+
+    This comes before they are logged: a damaged transaction in the log would stop this member at every start.
+    """
+    reconfigs = []
+    for entry in proposals.entries:
+        try:
+            entry.decoded = txn = unpack_proposed(entry.payload)
+        except RemoteProtocolError as error:
+            raise RemoteProtocolError(f"proposal {entry.zxid:#x}: {error}") from None
+        if txn.record.op == _RECONFIG:
+            reconfigs.append(entry)
+    return reconfigs

@@ -1,0 +1,91 @@
+"""The bodies of replies to writes (FinalRequestProcessor.java, MultiResponse.java).
+
+A reply has a body only if its header has no error. A failed multi counts as no error there: its header says 0 and its
+results say what happened.
+"""
+
+from struct import Struct
+from typing import Final
+
+from quorate.common.jute import INT, pack_string
+from quorate.zookeeper.protocol.constants import Op
+from quorate.zookeeper.protocol.requests import read_multi, read_path
+from quorate.zookeeper.protocol.txns import Check, Create, Delete, Multi, Record, SetData
+from quorate.zookeeper.tree.data_tree import TxnResult
+
+# plain numbers: looking up a member of an enumeration costs more than comparing with it
+_CREATE: Final = int(Op.CREATE)
+_CREATE2: Final = int(Op.CREATE2)
+_CREATE_CONTAINER: Final = int(Op.CREATE_CONTAINER)
+_CREATE_TTL: Final = int(Op.CREATE_TTL)
+_MULTI: Final = int(Op.MULTI)
+_SET_ACL: Final = int(Op.SET_ACL)
+_SET_DATA: Final = int(Op.SET_DATA)
+
+_RESULT: Final = Struct(">i?i")
+"""MultiHeader: type, done, error"""
+_ERROR_RESULT: Final = Struct(">i?ii")
+"""MultiHeader and the ErrorResponse after it"""
+_END = _RESULT.pack(-1, True, -1)
+_OF_DELETE = _RESULT.pack(Op.DELETE, False, 0)
+_OF_CHECK = _RESULT.pack(Op.CHECK, False, 0)
+_OF_SET_DATA = _RESULT.pack(Op.SET_DATA, False, 0)
+_OF_CREATE = _RESULT.pack(Op.CREATE, False, 0)
+_OF_CREATE2 = _RESULT.pack(Op.CREATE2, False, 0)
+_CREATE2_PART = INT.pack(Op.CREATE2) + b"\0"
+"""How the header of a create2 begins; a request without it has none."""
+
+
+def reply_body(op: int, result: TxnResult, record: Record, request: bytes) -> bytes:
+    """The body for a request of type ``op`` and body ``request`` whose transaction ``record`` was applied with ``result`` (of code 0)."""
+    if op == _SET_DATA or op == _SET_ACL:
+        assert result.stat is not None, "the tree packs the Stat of what changed"
+        return result.stat
+    if op == _CREATE:
+        return pack_string(result.path)
+    if op == _CREATE2 or op == _CREATE_CONTAINER or op == _CREATE_TTL:
+        return pack_string(result.path) + _stat(result)
+    if op == _MULTI:
+        assert isinstance(record, Multi), "a multi that is applied is a multi"
+        return _results(result, record, request)
+    return b""
+
+
+def sync_body(body: bytes) -> bytes:
+    """The reply to a sync with this body: its path, back. Raises RequestError(MARSHALLING_ERROR) if there is none."""
+    if body[:4] == b"\xff\xff\xff\xff":
+        return body[:4]
+    return pack_string(read_path(body, 0)[0])
+
+
+def _stat(result: TxnResult) -> bytes:
+    stat = result.stat
+    assert stat is not None, "the tree packs the Stat of what changed"
+    return stat
+
+
+def _results(result: TxnResult, multi: Multi, request: bytes) -> bytes:
+    parts = result.parts
+    assert parts is not None, "the result of a multi has parts"
+    if any(part.code for part in parts):
+        results = [_ERROR_RESULT.pack(Op.ERROR, False, part.code, part.code) for part in parts]
+        results.append(_END)
+        return b"".join(results)
+    results = []
+    # 3.8.2 and later answer create2 with the Stat; the transaction says create, as members before that need it
+    asked = read_multi(request) if _CREATE2_PART in request else None
+    for index, (part, record) in enumerate(zip(parts, multi.parts, strict=True)):
+        if isinstance(record, SetData):
+            results += (_OF_SET_DATA, _stat(part))
+        elif isinstance(record, Create):
+            if record.op == _CREATE and (asked is None or not asked[index].asks_stat):
+                results += (_OF_CREATE, pack_string(part.path))
+            else:
+                results += (_OF_CREATE2, pack_string(part.path), _stat(part))
+        elif isinstance(record, Delete):
+            results.append(_OF_DELETE)
+        else:
+            assert isinstance(record, Check), f"a multi has no {type(record).__name__}"
+            results.append(_OF_CHECK)
+    results.append(_END)
+    return b"".join(results)

@@ -1,0 +1,543 @@
+"""The server part of a member: it handles sessions and requests, and applies transactions.
+
+The server is the same on a leader, a learner and a standalone server; only the first step of a write differs. A leader
+or a standalone server prepares and proposes the write itself; a learner forwards it to the leader. Either way the write
+comes back as a committed entry. The server applies it to the tree and answers the waiting client.
+
+``member`` drives the server: it reports roles and delivers committed entries, and flushes the connections once per
+batch.
+
+Sources: ZooKeeperServer.java, PrepRequestProcessor.java, LearnerZooKeeperServer.java, CommitProcessor.java.
+"""
+
+from collections import deque
+from collections.abc import Callable
+from logging import getLogger
+from struct import Struct
+from typing import Final, Protocol
+
+from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
+
+from quorate.common.environment import Environment
+from quorate.common.jute import BOOL, INT, LONG
+from quorate.consensus.zab.messages import REQUEST, REVALIDATE, SYNC, Service, ZabEntry
+from quorate.errors import RemoteProtocolError
+from quorate.net.time_slicing import Arrivals
+from quorate.zookeeper.config.request_settings import RequestSettings
+from quorate.zookeeper.protocol.acl import Id
+from quorate.zookeeper.protocol.constants import Op
+from quorate.zookeeper.protocol.txns import CloseSession, CreateSession, Error, Txn, unpack_txn
+from quorate.zookeeper.server.connection import ClientConnection
+from quorate.zookeeper.server.prep_request_processor import Preparer
+from quorate.zookeeper.server.request import Request
+from quorate.zookeeper.server.session_tracker import LearnerSessions, SessionIds, SessionTracker, parse_touches
+from quorate.zookeeper.server.stats import ServerStats
+from quorate.zookeeper.server.timings import Timings
+from quorate.zookeeper.tree.data_tree import DataTree
+
+log = getLogger(__name__)
+
+# plain numbers: looking up a member of an enumeration costs more than comparing with it
+_CLOSE_SESSION: Final = int(Op.CLOSE_SESSION)
+_CREATE_SESSION: Final = int(Op.CREATE_SESSION)
+_PING: Final = int(Op.PING)
+_SYNC: Final = int(Op.SYNC)
+
+_FORWARDED_HEAD: Final = 16
+"""Bytes of i64 session, i32 cxid and i32 type; the request's record follows."""
+_VALIDATION: Final = Struct(">qi")
+_VALIDATED: Final = Struct(">q?")
+
+HERE: Final = 0
+"""The origin of requests that clients of this very member sent."""
+
+
+class Replication(Protocol):
+    """What the server asks of its core (consensus.zab.peer.Peer or standalone.Standalone)."""
+
+    @property
+    def leading(self) -> bool: ...
+
+    @property
+    def following(self) -> bool: ...
+
+    @property
+    def next_zxid(self) -> int: ...
+
+    def propose(self, payload: bytes, decoded: object) -> int: ...
+
+    def sync(self, link: int, key: tuple[int, int]) -> None: ...
+
+    def send_to_leader(self, message: Service) -> None: ...
+
+    def send_to_learner(self, link: int, message: Service) -> None: ...
+
+
+class Server:
+    def __init__(
+        self,
+        env: Environment,
+        sid: int,
+        settings: RequestSettings,
+        tick_ms: int,
+        session_timeouts: tuple[int, int],
+        connections_per_address: int,
+        outstanding_limit: int,
+        answer_word: Callable[[bytes, bytes, bool], bytes | None],
+        schedule: Callable[[], None],
+    ) -> None:
+        """``session_timeouts``: least and greatest, ms. ``connections_per_address``: 0 for no limit. ``schedule`` asks the
+        member for a drain after the events at hand."""
+        self.env = env
+        self.now = env.now
+        self.settings = settings
+        self.max_buffer = settings.max_buffer
+        self.min_session_timeout, self.max_session_timeout = session_timeouts
+        self.stats = ServerStats()
+        self.timings = Timings(env, self.stats)
+        self.tree = DataTree()
+        self.connections: dict[ClientConnection, None] = {}
+        self.by_session: dict[int, ClientConnection] = {}
+        self.batch_time = env.now()
+        """The time of the batch of commits being applied, for latencies."""
+        self._in_batch = False
+        self._turn_ms = 0
+        """The wall clock's time for all that is proposed before the next drain; 0 until something is, and asks for that drain."""
+        self.applied_ms = 0
+        """When the last applied transaction was made, by the leader's wall clock."""
+        self.serving = False
+        self.takes_clients = False
+        self.tracker: SessionTracker | None = None
+        """All sessions and their deadlines, on the leader; None on a learner."""
+        self.outstanding = 0
+        """Writes submitted by our clients and not yet answered."""
+        self.answer_word = answer_word
+        self._dirty: list[ClientConnection] = []
+        """Connections with something to write at the end of the batch."""
+        self._core: Replication | None = None
+        self._schedule = schedule
+        self._ids = SessionIds(sid & 0xFF, env.wall_ms())
+        self._tick_ms = tick_ms
+        self._preparer: Preparer | None = None
+        self._settled = 0
+        """The zxid up to which it was told what is applied."""
+        self._touched = LearnerSessions()
+        self._per_address: dict[str, int] = {}
+        self._address_limit = connections_per_address
+        self._outstanding_limit = outstanding_limit
+        self._throttled: list[ClientConnection] = []
+        self.arrivals = Arrivals(env)
+        self._syncs: deque[tuple[int, int]] = deque()
+        """(session, xid) of the syncs forwarded to the leader, which answers them in order."""
+        self._revalidating: dict[int, ClientConnection] = {}
+        self._authinfo: tuple[tuple[str, str], ...] | None = None
+        """What was last forwarded, and the same as identities: a client's requests share one object."""
+        self._identities: tuple[Id, ...] = ()
+
+    # ---- roles
+
+    def lead(self, core: Replication, clients: bool) -> None:
+        """Serve as the leader, or standalone: every session starts afresh with its whole timeout. ``clients``: whether clients
+        of its own are taken (leaderServes)."""
+        self._core = core
+        self.tree.watches.fired = self.stats.fired
+        self.takes_clients = clients
+        self._preparer = Preparer(self.tree, self.settings)
+        self._settled = self.tree.last_zxid
+        tracker = self.tracker = SessionTracker(self._tick_ms)
+        now = self.env.now()
+        for session, timeout in sorted(self.tree.sessions.items()):
+            tracker.add(session, timeout, now)
+        self.serving = True
+
+    def follow(self, core: Replication) -> None:
+        self._core = core
+        self.tree.watches.fired = self.stats.fired
+        self.takes_clients = True
+        self.serving = True
+
+    def stop_serving(self) -> None:
+        """No leader is known: disconnect all clients, so that they look for a member that serves.
+
+        Their sessions live on.
+        """
+        self.serving = False
+        self._core = None
+        self._preparer = None
+        self.tracker = None
+        self._touched = LearnerSessions()
+        self._syncs.clear()
+        self._revalidating.clear()
+        for connection in list(self.connections):
+            connection.pending.clear()
+            connection.close()
+        self.outstanding = 0
+        self._throttled.clear()
+
+    def adopt(self, tree: DataTree) -> None:
+        """The leader sent its whole state."""
+        assert not self.serving, "the state of a serving member is its own"
+        self.tree = tree
+
+    # ---- connections
+
+    def accept(self) -> ClientConnection:
+        return ClientConnection(self)
+
+    def accept_secure(self) -> ClientConnection:
+        return ClientConnection(self, secure=True)
+
+    def admit(self, connection: ClientConnection) -> str:
+        """Take in a new connection; why not, if not."""
+        host = connection.address[0]
+        count = self._per_address.get(host, 0)
+        self.connections[connection] = None
+        self._per_address[host] = count + 1
+        if self._address_limit and count >= self._address_limit:
+            self.stats.connection_rejected += 1
+            return f"too many connections from it, maxClientCnxns is {self._address_limit}"
+        return ""
+
+    def gone(self, connection: ClientConnection) -> None:
+        if connection not in self.connections:
+            return
+        del self.connections[connection]
+        host = connection.address[0]
+        count = self._per_address[host] - 1
+        if count:
+            self._per_address[host] = count
+        else:
+            del self._per_address[host]
+        self.stats.connection_drop_count += 1
+        self.tree.watches.remove_watcher(connection)
+        session = connection.session
+        if self.by_session.get(session) is connection:
+            del self.by_session[session]
+        if self._revalidating.get(session) is connection:
+            del self._revalidating[session]
+        self.stats.stale_replies += len(connection.pending)
+        self.finished(sum(pending.write for pending in connection.pending))
+
+    def soon(self, callback: Callable[[], None]) -> None:
+        self.env.call_soon(callback)
+
+    # ---- flow control
+
+    @property
+    def overloaded(self) -> bool:
+        return self.outstanding > self._outstanding_limit
+
+    def throttle(self, connection: ClientConnection) -> None:
+        self.stats.request_throttle_wait_count += 1
+        connection.throttle()
+        self._throttled.append(connection)
+
+    def finished(self, count: int) -> None:
+        """Requests answered or given up."""
+        self.outstanding -= count
+        if self._throttled:
+            self._unthrottle()
+
+    def _unthrottle(self) -> None:
+        if self.outstanding <= self._outstanding_limit // 2:
+            throttled, self._throttled = self._throttled, []
+            for connection in throttled:
+                self.soon(connection.unthrottle)
+
+    # ---- sessions
+
+    def touch(self, connection: ClientConnection) -> None:
+        if self.tracker is None:
+            self._touched.touch(connection.session, connection.timeout)
+        else:
+            self.tracker.touch(connection.session, connection.timeout, connection.last_heard)
+
+    def take_touched(self) -> bytes:
+        """On a learner: the answer to the leader's ping."""
+        return self._touched.take()
+
+    def touched(self, data: bytes) -> None:
+        """On a leader: a learner's answer to a ping."""
+        tracker = self.tracker
+        if tracker is not None:
+            now = self.env.now()
+            for session, timeout in parse_touches(data):
+                tracker.touch(session, timeout, now)
+
+    def create_session(self, connection: ClientConnection) -> None:
+        session = self._ids.next()
+        while session in self.tree.sessions:  # a member whose number ends in the same eight bits may have given it out
+            session = self._ids.next()
+        connection.session = session
+        self.by_session[session] = connection
+        self._route(Request(session, 0, _CREATE_SESSION, INT.pack(connection.timeout), connection.identities, HERE))
+
+    def reopen_session(self, connection: ClientConnection) -> None:
+        """A client comes back to its session, perhaps from another member or a connection that we still hold."""
+        session = connection.session
+        old = self.by_session.get(session)
+        if old is not None and old is not connection:
+            old.close()
+        self.by_session[session] = connection
+        if self.tracker is not None:
+            valid = self.tracker.touch(session, connection.timeout, self.env.now())
+            if valid:
+                self.tracker.set_owner(session, HERE)
+            connection.established(valid)
+            return
+        self._revalidating[session] = connection
+        assert self._core is not None
+        if self._core.following:
+            self._core.send_to_leader(Service(REVALIDATE, _VALIDATION.pack(session, connection.timeout), zxid=-1))
+            self._schedule()
+
+    def expire(self, now: int) -> None:
+        """On a leader: close the sessions whose time is up."""
+        tracker = self.tracker
+        if tracker is None:
+            return
+        for session in tracker.expired(now):
+            log.info("session %#x expired", session)
+            self.stats.stale_sessions_expired += 1
+            self._propose_close(Request(session, 0, _CLOSE_SESSION, b"", (), HERE))
+
+    def age(self, duration: int, earliest: int) -> None:
+        """Let ``duration`` pass for sessions, but for those whose clients are connected. ``earliest``: by when all learners have named theirs (``touch_connected``)."""
+        if self.tracker is not None:
+            self.tracker.age(duration, earliest)
+        self.touch_connected()
+
+    def touch_connected(self) -> None:
+        """The clients that are connected have gone on talking while time passed."""
+        for connection in self.by_session.values():
+            self.touch(connection)
+
+    # ---- requests
+
+    def submit(self, connection: ClientConnection, cxid: int, op: int, body: bytes) -> None:
+        self.outstanding += 1
+        request = Request(connection.session, cxid, op, body, connection.identities, HERE)
+        if self._preparer is None:
+            self._route(request)
+        else:
+            self._process(request)
+
+    def _route(self, request: Request) -> None:
+        if self._preparer is not None:
+            self._process(request)
+        elif self._core is not None and self._core.following:
+            if request.op == _SYNC:
+                self._syncs.append((request.session, request.cxid))
+            elif request.op == _CLOSE_SESSION:
+                self._touched.forget(request.session)
+            out = BytesWriter()
+            write_i64_be(out, request.session)
+            write_i32_be(out, request.cxid)
+            write_i32_be(out, request.op)
+            out.write(request.body)
+            self._core.send_to_leader(Service(REQUEST, out.getvalue(), request.identities))
+        # else the leader was lost just now: the coming drain hangs up on this client, who never had an answer
+        self._schedule()
+
+    def received(self, link: int, message: Service) -> None:
+        """A service message from a learner (on the leader) or from the leader. Raises RemoteProtocolError."""
+        data = message.data or b""
+        if message.type == REQUEST:
+            if len(data) < _FORWARDED_HEAD:
+                raise RemoteProtocolError(f"forwarded request of {len(data)} bytes")
+            if self.tracker is None:
+                raise RemoteProtocolError("a request forwarded to a member that does not lead")
+            session, cxid, op = read_i64_be(data, 0), read_i32_be(data, 8), read_i32_be(data, 12)
+            authinfo = message.authinfo
+            if authinfo is not self._authinfo:
+                self._authinfo = authinfo
+                self._identities = tuple([Id(scheme, id_) for scheme, id_ in authinfo or ()])
+            self._process(Request(session, cxid, op, data[_FORWARDED_HEAD:], self._identities, link))
+        elif message.type == SYNC:
+            if self._syncs:
+                self.sync_done(*self._syncs.popleft())
+        elif self.tracker is not None:
+            self._revalidate(link, data)
+        else:
+            self._revalidated(data)
+
+    def _process(self, request: Request) -> None:
+        """On the leader: the first step of every write of the ensemble."""
+        op = request.op
+        session = request.session
+        time = self._turn_ms or self._begin_turn()
+        tracker, core, preparer = self.tracker, self._core, self._preparer
+        assert tracker is not None
+        assert core is not None
+        assert preparer is not None
+        if not core.leading:
+            return  # the coming drain hangs up on whoever sent it
+        if op == _SYNC and request.origin != HERE:
+            # the learner gives the answers that come to its syncs in order, so that each has to have one, whoever asked
+            core.sync(request.origin, (session, request.cxid))
+            return
+        if op == _PING:
+            tracker.left(session, request.origin)
+            return
+        if op == _CREATE_SESSION:
+            if len(request.body) < 4:
+                raise RemoteProtocolError("createSession without a timeout")
+            tracker.add(session, INT.unpack_from(request.body)[0], self.env.now())
+            tracker.set_owner(session, request.origin)
+        elif op == _CLOSE_SESSION:
+            tracker.set_closing(session)
+            self._propose_close(request)
+            return
+        else:
+            code = tracker.check(session, request.origin)
+            if code:
+                self._propose_txn(Txn(session, request.cxid, core.next_zxid, time, Error(code)))
+                return
+        if op == _SYNC:
+            core.sync(request.origin, (session, request.cxid))
+            return
+        self._propose_txn(preparer.prepare(request, core.next_zxid, time))
+
+    def _begin_turn(self) -> int:
+        self._schedule()
+        self._turn_ms = self.env.wall_ms()
+        return self._turn_ms
+
+    def _propose(self, request: Request) -> None:
+        core, preparer = self._core, self._preparer
+        assert core is not None
+        assert preparer is not None
+        if core.leading:
+            time = self._turn_ms or self._begin_turn()
+            self._propose_txn(preparer.prepare(request, core.next_zxid, time))
+
+    def _propose_close(self, request: Request) -> None:
+        """A session may have any number of ephemerals, so that preparing its end is measured by itself."""
+        began = self.env.now()
+        self._propose(request)
+        self.stats.close_session_prep_time.record(self.env.now() - began)
+
+    def _propose_txn(self, txn: Txn) -> None:
+        assert self._core is not None
+        payload = txn.pack()
+        stats = self.stats
+        stats.proposal_count += 1
+        sizes = stats.proposal_size
+        size = sizes.last = len(payload)
+        if not sizes.minimum <= size <= sizes.maximum:
+            sizes.record(size)
+        self._core.propose(payload, txn)
+
+    def delete_container(self, path: str) -> None:
+        """On a leader: remove a container or TTL node that is no longer needed, if that is still so."""
+        self._propose(Request(0, 0, Op.DELETE_CONTAINER, INT.pack(len(path.encode())) + path.encode(), (), HERE))
+
+    def _revalidate(self, link: int, data: bytes) -> None:
+        """On the leader: a client of a learner comes back to its session."""
+        if len(data) < _VALIDATION.size:
+            raise RemoteProtocolError(f"REVALIDATE of {len(data)} bytes")
+        session, timeout = _VALIDATION.unpack_from(data)
+        tracker, core = self.tracker, self._core
+        assert tracker is not None
+        assert core is not None
+        self.stats.revalidate_count += 1
+        valid = tracker.touch(session, timeout, self.env.now())
+        if valid:
+            tracker.set_owner(session, link)
+        core.send_to_learner(link, Service(REVALIDATE, LONG.pack(session) + BOOL.pack(valid), zxid=-1))
+
+    def _revalidated(self, data: bytes) -> None:
+        if len(data) < _VALIDATED.size:
+            raise RemoteProtocolError(f"REVALIDATE of {len(data)} bytes")
+        session, valid = _VALIDATED.unpack_from(data)
+        connection = self._revalidating.pop(session, None)
+        if connection is not None:
+            connection.established(valid)
+        elif valid and session not in self.by_session:
+            # The client gave us up, and may have been at another member for long, whose requests the leader refuses from now on. A ping
+            # that is forwarded says so: members never forward a client's, and Apache's leaders do nothing for it.
+            self._route(Request(session, 0, _PING, b"", (), HERE))
+
+    # ---- commits
+
+    def apply(self, entry: ZabEntry) -> None:
+        """Apply a committed entry and answer its client."""
+        decoded = entry.decoded
+        if type(decoded) is Txn:
+            txn = decoded
+            entry.decoded = None
+        else:
+            txn = unpack_txn(entry.payload)
+        tree = self.tree
+        connection = self.by_session.get(txn.session)
+        outcome = tree.apply(txn, connection is not None)
+        if txn.digest is not None and self.serving and tree.digest != txn.digest and self.settings.digest_enabled:
+            self._digest_differs(txn)
+        record = txn.record
+        self.applied_ms = txn.time
+        if type(record) is CloseSession:
+            if self.tracker is not None:
+                self.tracker.remove(txn.session)
+            self._touched.forget(txn.session)
+        elif type(record) is CreateSession and self.tracker is not None:
+            self.tracker.add(txn.session, record.timeout, self.batch_time)
+        if connection is not None:
+            connection.committed(txn, outcome)
+            if type(record) is CloseSession:
+                connection.close()
+
+    def _digest_differs(self, txn: Txn) -> None:
+        if self.stats.digest_mismatches_count == 0:
+            log.error(
+                "Digests are not matching: after zxid %#x the leader's tree has %#x, ours %#x",
+                txn.zxid,
+                txn.digest,
+                self.tree.digest,
+            )
+        self.stats.digest_mismatches_count += 1
+
+    def sync_done(self, session: int, xid: int) -> None:
+        connection = self.by_session.get(session)
+        if connection is not None:
+            connection.synced(xid)
+
+    def begin_batch(self) -> None:
+        """What is queued for clients from now on is written by the ``flush`` that ends the batch."""
+        self.batch_time = self.now()
+        self._in_batch = True
+        self._turn_ms = 0
+
+    def flush_later(self, connection: ClientConnection) -> None:
+        self._dirty.append(connection)
+        if not self._in_batch:
+            self._schedule()
+
+    def flush(self) -> None:
+        """The batch ends: write everything that it queued, once per connection."""
+        self._in_batch = False
+        if self._preparer is not None and self._settled != self.tree.last_zxid:
+            self._settled = self.tree.last_zxid
+            self._preparer.applied(self._settled)
+        if self._throttled:
+            self._unthrottle()
+        dirty = self._dirty
+        if dirty:
+            self._dirty = []
+            for connection in dirty:
+                connection.flush()
+
+    # ---- housekeeping of the leader
+
+    def reap_containers(self, wall_ms: int) -> None:
+        """Propose to delete childless containers that once had a child, and childless TTL nodes whose time is up."""
+        tree = self.tree
+        for path in sorted(tree.containers):
+            node = tree.nodes.get(path)
+            if node is not None and node.cversion > 0 and not node.children:
+                self.delete_container(path)
+        for path in sorted(tree.ttl_nodes):
+            node = tree.nodes.get(path)
+            if node is not None and not node.children:
+                ttl = node.owner & ((1 << 40) - 1)
+                if wall_ms - node.mtime > ttl:
+                    self.delete_container(path)

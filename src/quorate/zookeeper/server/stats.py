@@ -1,0 +1,567 @@
+"""The counters of a member: packets, latencies and the counters that Apache names in ServerMetrics.java.
+
+The server changes plain attributes on its hot path (``stats.packets_received += n``) and records a latency once per
+batch of requests that came together. Means, quantiles and names are computed when a report asks for them. Attribute
+names are Apache's metric names, so that mntr, the admin server and Prometheus need no table of their own.
+
+Every value shown is true. Apache's metrics of parts that a member does not have (a cache of replies, a throttle) are
+zero, because nothing happens there. Metrics that would cost work for each request are left out (docs/operations.md).
+
+Latencies are recorded in nanoseconds and shown in milliseconds, Apache's unit.
+"""
+
+from bisect import bisect_left
+from typing import Final, NamedTuple
+
+from quorate.zookeeper.protocol.constants import Event, Op
+
+MILLISECONDS = 1e-6
+"""Milliseconds in a nanosecond."""
+
+QUANTILES = (0.5, 0.95, 0.99, 0.999)
+
+OPS = 128
+"""Length of the table of operation counts: types 0 to 107 count up from its start, -11 to -1 back from its end."""
+
+
+_NONE_YET: Final = 1 << 63
+_RECENT_MAX: Final = 256
+
+
+class Histogram:
+    """How a value is spread: sum, extremes, and counts in buckets that are a quarter of a power of two wide.
+
+    Values are non-negative integers below 2**63. A quantile is off by an eighth of its value at most.
+    """
+
+    __slots__ = ("_buckets", "_least", "_maximum", "_recent", "_total")
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        self._total = 0
+        self._least = _NONE_YET
+        self._maximum = 0
+        self._buckets = [0] * 256
+        self._recent: list[int] = []
+        """Single events that are not in the fields above yet. A write that comes alone is recorded nine times: to sort some
+        hundred values at once takes a third of the time."""
+
+    def record(self, value: int, count: int = 1) -> None:
+        """``count`` events of ``value`` each."""
+        if count == 1:
+            recent = self._recent
+            recent.append(value)
+            if len(recent) >= _RECENT_MAX:
+                self._settle()
+        else:
+            self._add(value, value, value * count, count)
+
+    def _add(self, least: int, greatest: int, total: int, count: int) -> None:
+        """``count`` events of one bucket."""
+        if least < self._least:
+            self._least = least
+        if greatest > self._maximum:
+            self._maximum = greatest
+        self._total += total
+        shift = least.bit_length() - 3
+        # the two bits after the leading one tell the quarter
+        self._buckets[(shift << 2) + (least >> shift) if shift > 0 else least] += count
+
+    def _settle(self) -> None:
+        recent = self._recent
+        recent.sort()
+        start = 0
+        while start < len(recent):
+            least = recent[start]
+            shift = max(least.bit_length() - 3, 0)
+            end = bisect_left(recent, (least >> shift) + 1 << shift, start)
+            self._add(least, recent[end - 1], sum(recent[start:end]), end - start)
+            start = end
+        recent.clear()
+
+    @property
+    def buckets(self) -> list[int]:
+        self._settle()
+        return self._buckets
+
+    @property
+    def total(self) -> int:
+        self._settle()
+        return self._total
+
+    @property
+    def count(self) -> int:
+        return sum(self.buckets)
+
+    @property
+    def minimum(self) -> int:
+        """0 if there are no events."""
+        self._settle()
+        return 0 if self._least == _NONE_YET else self._least
+
+    @property
+    def maximum(self) -> int:
+        self._settle()
+        return self._maximum
+
+    def merged(self, other: "Histogram") -> "Histogram":
+        """The events of both."""
+        both = Histogram()
+        both._buckets = [mine + theirs for mine, theirs in zip(self.buckets, other.buckets, strict=True)]
+        both._total = self._total + other._total
+        both._least = min(self._least, other._least)
+        both._maximum = max(self._maximum, other._maximum)
+        return both
+
+    def mean(self) -> float:
+        return self.total / (self.count or 1)
+
+    def quantile(self, share: float) -> float:
+        """The value that ``share`` (0 to 1) of all events do not exceed; 0 if there are none."""
+        count = self.count
+        if not count:
+            return 0.0
+        wanted = share * count
+        seen = 0
+        for index, events in enumerate(self.buckets):
+            seen += events
+            if events and seen >= wanted:
+                shift = max((index >> 2) - 1, 0)
+                low = (index - (shift << 2)) << shift
+                value = low + (1 << shift) / 2 if shift else low
+                return min(max(value, self.minimum), self.maximum)
+        return float(self.maximum)
+
+
+_EMPTY = Histogram()
+
+
+class Sizes:
+    """Last, least and greatest size in bytes, -1 before the first (BufferStats.java)."""
+
+    __slots__ = ("last", "maximum", "minimum")
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        self.last = -1
+        self.minimum = -1
+        self.maximum = -1
+
+    def record(self, size: int) -> None:
+        self.last = size
+        if size > self.maximum:
+            self.maximum = size
+        if size < self.minimum or self.minimum < 0:
+            self.minimum = size
+
+    def __str__(self) -> str:
+        return f"{self.last}/{self.minimum}/{self.maximum}"
+
+
+class Summary(NamedTuple):
+    """A histogram under its metric name. ``scale`` turns a recorded value into what is shown; 1 for plain numbers."""
+
+    name: str
+    histogram: Histogram
+    scale: float
+
+
+COUNTERS = (
+    "bytes_received_count",
+    "cnxn_closed_without_zk_server_running",
+    "commit_count",
+    "connection_drop_count",
+    "connection_rejected",
+    "connection_request_count",
+    "connection_revalidate_count",
+    "diff_count",
+    "digest_mismatches_count",
+    "large_requests_rejected",
+    "learner_commit_received_count",
+    "learner_proposal_received_count",
+    "looking_count",
+    "proposal_count",
+    "request_throttle_wait_count",
+    "response_bytes",
+    "revalidate_count",
+    "sessionless_connections_expired",
+    "snap_count",
+    "snapshot_error_count",
+    "stale_replies",
+    "stale_sessions_expired",
+    "unsuccessful_handshake",
+    "watch_bytes",
+)
+"""The counters, each an attribute of ServerStats."""
+
+NOTHING_COUNTED = (
+    "add_dead_watcher_stall_time",
+    "dead_watchers_cleared",
+    "dead_watchers_queued",
+    "ensemble_auth_fail",
+    "ensemble_auth_skip",
+    "ensemble_auth_success",
+    "insecure_admin_count",
+    "quit_leading_due_to_disloyal_voter",
+    "requests_not_forwarded_to_commit_processor",
+    "response_packet_cache_hits",
+    "response_packet_cache_misses",
+    "response_packet_get_children_cache_hits",
+    "response_packet_get_children_cache_misses",
+    "skip_learner_request_to_next_processor_count",
+    "stale_requests",
+    "stale_requests_dropped",
+    "throttled_ops",
+    "tls_handshake_exceeded",
+    "unrecoverable_error_count",
+)
+"""Apache's counters of what never happens here."""
+
+LATENCIES = (
+    "close_session_prep_time",
+    "commit_process_time",
+    "commit_propagation_latency",
+    "dbinittime",
+    "election_time",
+    "follower_sync_time",
+    "fsynctime",
+    "jvm_pause_time_ms",
+    "leader_unavailable_time",
+    "observer_sync_time",
+    "prep_process_time",
+    "proposal_ack_creation_latency",
+    "proposal_latency",
+    "quorum_ack_latency",
+    "read_commitproc_time_ms",
+    "read_final_proc_time_ms",
+    "snapshottime",
+    "sync_process_time",
+    "unavailable_time",
+    "updatelatency",
+)
+"""Histograms of nanoseconds. jvm_pause_time_ms are the pauses of the event loop. A read is in read_commitproc_time_ms if it
+waited for a write of its client, and in read_final_proc_time_ms if it was answered at once."""
+
+COMBINED = ("propagation_latency", "readlatency")
+"""The same, but put together from others when somebody asks."""
+
+AMOUNTS = (
+    "commit_commit_proc_req_queued",
+    "node_changed_watch_count",
+    "node_children_watch_count",
+    "node_created_watch_count",
+    "node_deleted_watch_count",
+    "startup_txns_loaded",
+    "sync_processor_batch_size",
+)
+"""Histograms of plain numbers. sync_processor_batch_size is how many transactions one fsync covered."""
+
+SAME_AS = {
+    "startup_snap_load_time": "dbinittime",
+    "sync_processor_queue_flush_time_ms": "fsynctime",
+    "sync_processor_queue_size": "sync_processor_batch_size",
+    "write_batch_time_in_commit_processor": "commit_process_time",
+    "write_commitproc_time_ms": "updatelatency",
+}
+"""Summaries of Apache's that tell two things apart which are one here: whatever queued up goes into the next batch."""
+
+NOTHING_MEASURED = (
+    "connection_token_deficit",
+    "dead_watchers_cleaner_latency",
+    "learner_request_processor_queue_size",
+    "netty_queued_buffer_capacity",
+    "om_commit_process_time_ms",
+    "om_proposal_process_time_ms",
+    "prep_processor_queue_size",
+    "prep_processor_queue_time_ms",
+    "request_throttle_queue_time_ms",
+    "socket_closing_time",
+    "time_waiting_empty_pool_in_commit_processor_read_ms",
+)
+"""Apache's summaries of queues and parts that a member does not have."""
+
+
+class ServerStats:
+    """All counts of one member, since it started or since ``reset``."""
+
+    __slots__ = (
+        *COUNTERS,
+        *LATENCIES,
+        *AMOUNTS,
+        "auth_failed_count",
+        "client_response_size",
+        "fired",
+        "fsync_threshold_exceed_count",
+        "ops",
+        "packets_received",
+        "packets_sent",
+        "proposal_size",
+    )
+
+    def __init__(self) -> None:
+        self.packets_received = 0
+        self.packets_sent = 0
+        self.auth_failed_count = 0
+        self.fsync_threshold_exceed_count = 0
+        """Syncs that took longer than fsync.warningthresholdms."""
+        self.ops = [0] * OPS
+        """Requests by type: ``ops[op] += 1`` for a type that is in ``zookeeper.protocol.constants.Op``."""
+        self.client_response_size = Sizes()
+        self.proposal_size = Sizes()
+
+        self.bytes_received_count = 0
+        self.cnxn_closed_without_zk_server_running = 0
+        self.commit_count = 0
+        self.connection_drop_count = 0
+        self.connection_rejected = 0
+        self.connection_request_count = 0
+        self.connection_revalidate_count = 0
+        self.diff_count = 0
+        self.digest_mismatches_count = 0
+        self.large_requests_rejected = 0
+        self.learner_commit_received_count = 0
+        self.learner_proposal_received_count = 0
+        self.looking_count = 0
+        self.proposal_count = 0
+        self.request_throttle_wait_count = 0
+        self.response_bytes = 0
+        self.revalidate_count = 0
+        self.sessionless_connections_expired = 0
+        self.snap_count = 0
+        self.snapshot_error_count = 0
+        self.stale_replies = 0
+        self.stale_sessions_expired = 0
+        self.unsuccessful_handshake = 0
+        """TLS handshakes by which a client was refused."""
+        self.watch_bytes = 0
+
+        self.close_session_prep_time = Histogram()
+        self.commit_process_time = Histogram()
+        self.commit_propagation_latency = Histogram()
+        self.dbinittime = Histogram()
+        self.election_time = Histogram()
+        self.follower_sync_time = Histogram()
+        self.fsynctime = Histogram()
+        self.jvm_pause_time_ms = Histogram()
+        self.leader_unavailable_time = Histogram()
+        self.observer_sync_time = Histogram()
+        self.prep_process_time = Histogram()
+        self.proposal_ack_creation_latency = Histogram()
+        self.proposal_latency = Histogram()
+        self.quorum_ack_latency = Histogram()
+        self.read_commitproc_time_ms = Histogram()
+        self.read_final_proc_time_ms = Histogram()
+        self.snapshottime = Histogram()
+        self.sync_process_time = Histogram()
+        self.unavailable_time = Histogram()
+        self.updatelatency = Histogram()
+
+        self.commit_commit_proc_req_queued = Histogram()
+        self.node_changed_watch_count = Histogram()
+        self.node_children_watch_count = Histogram()
+        self.node_created_watch_count = Histogram()
+        self.node_deleted_watch_count = Histogram()
+        self.startup_txns_loaded = Histogram()
+        self.sync_processor_batch_size = Histogram()
+
+        self.fired: dict[int, Histogram] = {
+            Event.CREATED: self.node_created_watch_count,
+            Event.DELETED: self.node_deleted_watch_count,
+            Event.DATA_CHANGED: self.node_changed_watch_count,
+            Event.CHILDREN_CHANGED: self.node_children_watch_count,
+        }
+        """By the event: how many watchers each one was told to."""
+
+    def record(self, latency_ns: int, update: bool, count: int = 1) -> None:
+        """``count`` requests of local clients were answered ``latency_ns`` after they came."""
+        if update:
+            self.updatelatency.record(latency_ns, count)
+        else:
+            self.read_final_proc_time_ms.record(latency_ns, count)
+
+    def reset(self) -> None:
+        """As srst does: everything from zero, sizes of proposals included."""
+        for name in COUNTERS:
+            setattr(self, name, 0)
+        for name in LATENCIES + AMOUNTS:
+            getattr(self, name).reset()
+        self.packets_received = 0
+        self.packets_sent = 0
+        self.auth_failed_count = 0
+        self.fsync_threshold_exceed_count = 0
+        # in place: the server may hold on to the list
+        self.ops[:] = [0] * OPS
+        self.client_response_size.reset()
+        self.proposal_size.reset()
+
+    # ---- reading
+
+    @property
+    def readlatency(self) -> Histogram:
+        """Of all reads."""
+        return self.read_commitproc_time_ms.merged(self.read_final_proc_time_ms)
+
+    @property
+    def propagation_latency(self) -> Histogram:
+        """Until a transaction was committed here, whether this member led or followed."""
+        return self.quorum_ack_latency.merged(self.commit_propagation_latency)
+
+    def counters(self) -> list[tuple[str, int]]:
+        counted = [(name, getattr(self, name)) for name in COUNTERS]
+        counted += [
+            ("prep_processor_request_queued", self.proposal_count),
+            ("request_commit_queued", self.commit_commit_proc_req_queued.total),
+            ("sync_processor_request_queued", self.sync_processor_batch_size.total),
+        ]
+        return counted + [(name, 0) for name in NOTHING_COUNTED]
+
+    def summaries(self) -> list[Summary]:
+        measured = [Summary(name, getattr(self, name), MILLISECONDS) for name in (*LATENCIES, *COMBINED)]
+        measured += [Summary(name, getattr(self, name), 1) for name in AMOUNTS]
+        by_name = {summary.name: summary for summary in measured}
+        measured += [by_name[other]._replace(name=name) for name, other in SAME_AS.items()]
+        return measured + [Summary(name, _EMPTY, MILLISECONDS) for name in NOTHING_MEASURED]
+
+    def op_counts(self) -> list[tuple[str, int]]:
+        """Requests by the names of Apache's op_count metrics, then all of them."""
+        ops = self.ops
+        counts = [(f"op_count_{name}", sum([ops[op] for op in types])) for name, types in OP_COUNTS.items()]
+        return [*counts, ("op_count_total", sum(ops))]
+
+    def min_latency_ms(self) -> int:
+        """The shortest of all requests, whole ms."""
+        return int(
+            min([latencies.minimum for latencies in self._requests() if latencies.count], default=0) * MILLISECONDS
+        )
+
+    def max_latency_ms(self) -> int:
+        return int(max([latencies.maximum for latencies in self._requests()]) * MILLISECONDS)
+
+    def avg_latency_ms(self) -> float:
+        """Over all requests, ms with four decimals."""
+        count = sum([latencies.count for latencies in self._requests()])
+        total = sum([latencies.total for latencies in self._requests()])
+        return round(total * MILLISECONDS / count, 4) if count else 0.0
+
+    def _requests(self) -> tuple[Histogram, ...]:
+        return self.read_commitproc_time_ms, self.read_final_proc_time_ms, self.updatelatency
+
+
+OP_COUNTS: dict[str, tuple[Op, ...]] = {
+    "add_watch": (Op.ADD_WATCH,),
+    "check": (Op.CHECK,),
+    "check_watches": (Op.CHECK_WATCHES,),
+    "close_session": (Op.CLOSE_SESSION,),
+    "create": (Op.CREATE, Op.CREATE2, Op.CREATE_TTL, Op.CREATE_CONTAINER),
+    "create_session": (Op.CREATE_SESSION,),
+    "delete": (Op.DELETE, Op.DELETE_CONTAINER),
+    "exists": (Op.EXISTS,),
+    "get_acl": (Op.GET_ACL,),
+    "get_all_children_number": (Op.GET_ALL_CHILDREN_NUMBER,),
+    "get_children": (Op.GET_CHILDREN, Op.GET_CHILDREN2),
+    "get_data": (Op.GET_DATA,),
+    "get_ephemerals": (Op.GET_EPHEMERALS,),
+    "multi": (Op.MULTI,),
+    "multi_read": (Op.MULTI_READ,),
+    "ping": (Op.PING,),
+    "reconfig": (Op.RECONFIG,),
+    "remove_watches": (Op.REMOVE_WATCHES,),
+    "set_acl": (Op.SET_ACL,),
+    "set_data": (Op.SET_DATA,),
+    "set_watches": (Op.SET_WATCHES, Op.SET_WATCHES2),
+    "sync": (Op.SYNC,),
+    "who_am_i": (Op.WHO_AM_I,),
+}
+
+
+class ConnectionStats:
+    """What one connection's server counts of it; ``record`` once per batch of requests that came together.
+
+    Times are nanoseconds on the environment's clock; ``last_cxid`` and ``last_zxid`` are -1 before the first request,
+    ``last_op`` 0.
+    """
+
+    __slots__ = (
+        "last_cxid",
+        "last_latency",
+        "last_op",
+        "last_response",
+        "last_zxid",
+        "latency_count",
+        "latency_max",
+        "latency_min",
+        "latency_total",
+        "received",
+        "sent",
+    )
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        """As crst does."""
+        self.received = 0
+        self.sent = 0
+        self.last_op = 0
+        self.last_cxid = -1
+        self.last_zxid = -1
+        self.last_response = 0
+        self.last_latency = 0
+        self.latency_min = 0
+        self.latency_max = 0
+        self.latency_total = 0
+        self.latency_count = 0
+
+    def record(self, op: int, cxid: int, zxid: int, now: int, latency_ns: int, count: int = 1) -> None:
+        """``count`` requests were answered at ``now``, the last of them ``op`` with ``cxid``; ``zxid`` is the reply's."""
+        if cxid >= 0:
+            # pings and the like have negative ones: the last real request is of interest
+            self.last_cxid = cxid
+        self.last_op = op
+        self.last_zxid = zxid
+        self.last_response = now
+        self.last_latency = latency_ns
+        if latency_ns > self.latency_max:
+            self.latency_max = latency_ns
+        if latency_ns < self.latency_min or not self.latency_count:
+            self.latency_min = latency_ns
+        self.latency_total += latency_ns * count
+        self.latency_count += count
+
+
+OPERATIONS: dict[int, str] = {
+    Op.PING: "PING",
+    Op.CREATE_SESSION: "SESS",
+    Op.MULTI: "MULT",
+    Op.MULTI_READ: "MLTR",
+    Op.CREATE: "CREA",
+    Op.CREATE2: "CREA",
+    Op.CREATE_TTL: "CREA",
+    Op.CREATE_CONTAINER: "CREA",
+    Op.DELETE: "DELE",
+    Op.DELETE_CONTAINER: "DELE",
+    Op.SET_DATA: "SETD",
+    Op.RECONFIG: "RECO",
+    Op.SET_ACL: "SETA",
+    Op.CLOSE_SESSION: "CLOS",
+    Op.SYNC: "SYNC",
+    Op.CHECK: "CHEC",
+    Op.EXISTS: "EXIS",
+    Op.GET_DATA: "GETD",
+    Op.SET_WATCHES: "SETW",
+    Op.SET_WATCHES2: "STW2",
+    Op.ADD_WATCH: "ADDW",
+    Op.GET_ACL: "GETA",
+    Op.GET_CHILDREN: "GETC",
+    Op.GET_CHILDREN2: "GETC",
+    Op.GET_ALL_CHILDREN_NUMBER: "GETACN",
+    Op.CHECK_WATCHES: "CHKW",
+    Op.REMOVE_WATCHES: "REMW",
+    Op.WHO_AM_I: "HOMI",
+    Op.GET_EPHEMERALS: "GETE",
+}
+"""How the cons command calls a connection's last operation; "NA" for the rest and before the first."""

@@ -1,0 +1,1 @@
+"""The in-memory tree of znodes, with its watches, quotas and digest."""
