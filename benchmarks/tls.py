@@ -29,7 +29,7 @@ from benchmarks import report
 from quorate.common.jute import pack_buffer
 from quorate.kafka.protocol import Api, encode_request
 from quorate.kv import commands, wire
-from quorate.sentinel.resp import command
+from quorate.sentinel.protocol.resp import command
 from quorate.zookeeper.protocol.constants import Op
 
 PATIENCE = 60.0

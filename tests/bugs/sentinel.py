@@ -7,21 +7,21 @@ from typing import Any, Final
 from tests.bugs import Bug, Catalogue, Patch
 
 from quorate.common.environment import MILLISECOND
-from quorate.sentinel import durability, histories
-from quorate.sentinel.durability import State
-from quorate.sentinel.elections import Elections
-from quorate.sentinel.epochs import Epochs
-from quorate.sentinel.failovers import Failovers
-from quorate.sentinel.hellos import Hellos
-from quorate.sentinel.instances import MASTER, Instance, Master, RedisReplica
-from quorate.sentinel.reports import Reports
-from quorate.sentinel.strict import Strict
-from quorate.sentinel.switchover import Switchover
-from quorate.sentinel.tilt import Tilt
+from quorate.sentinel.monitor import persistence, replication_ids
+from quorate.sentinel.monitor.election import Elections
+from quorate.sentinel.monitor.epochs import Epochs
+from quorate.sentinel.monitor.failover import Failovers
+from quorate.sentinel.monitor.hello import Hellos
+from quorate.sentinel.monitor.info_handler import Reports
+from quorate.sentinel.monitor.instances import MASTER, Instance, Master, RedisReplica
+from quorate.sentinel.monitor.persistence import State
+from quorate.sentinel.monitor.strict import Strict
+from quorate.sentinel.monitor.switchover import Switchover
+from quorate.sentinel.monitor.tilt import Tilt
 from quorate.simulation.scheduler import SECOND
 from quorate.simulation.sentinel.run import SIMULATION
 
-_record = durability.record
+_record = persistence.record
 _heard = Hellos.heard
 _claims = Reports._claims_to_be_master
 _beat = Tilt.beat
@@ -147,8 +147,8 @@ _SOON: Final = {"down_after": 200 * MILLISECOND, "duration": 20 * SECOND, "fault
 BUGS: Final = Catalogue(
     _bug("told-before-saved", "votes and epochs are told before they are on disk", Patch(State, "when_durable", _told_before_saved), faults=_CRASHES, options=_SOON),
     _bug("votes-twice", "a sentinel votes for whoever asks, several times in an epoch", Patch(Elections, "request", _votes_again), faults=("isolated",), options=_SOON),
-    _bug("votes-not-kept", "the epoch of the last vote is not in the file", Patch(durability, "record", _without_votes), faults=_CRASHES, options=_SOON),
-    _bug("sentinels-not-kept", "the other sentinels are not in the file, so that one alone is a majority after a restart", Patch(durability, "record", _without_sentinels), faults=_CRASHES, options={**_SOON, "quorum": 1}),
+    _bug("votes-not-kept", "the epoch of the last vote is not in the file", Patch(persistence, "record", _without_votes), faults=_CRASHES, options=_SOON),
+    _bug("sentinels-not-kept", "the other sentinels are not in the file, so that one alone is a majority after a restart", Patch(persistence, "record", _without_sentinels), faults=_CRASHES, options={**_SOON, "quorum": 1}),
     _bug("no-majority", "a candidate's own vote is enough", Patch(Elections, "votes_needed", _one_vote_is_enough), faults=("isolated",), options=_SOON),
     _bug("older-hellos", "a hello with an older configuration counts", Patch(Hellos, "heard", _older_hellos_count), faults=("isolated",), options=_SOON),
     _bug("hellos-of-others", "hellos about another master count for this one", Patch(Hellos, "heard", _whatever_its_name), faults=("stranger",)),
@@ -159,7 +159,7 @@ BUGS: Final = Catalogue(
     _bug("strict-without-some", "strict mode promotes though a replica is missing that may have more", Patch(Strict, "_missing", _all_are_there), faults=("lagging",), options={**_STRICT, "down_after": 200 * MILLISECOND}),
     _bug("strict-without-the-absent", "strict mode promotes without a replica that has left the master, and may come back to it", Patch(Strict, "_missing", _without_the_absent), options={**_STRICT, "enabled": ["reunion"], "think": 100 * MILLISECOND, "again": False}),
     _bug("fences-undone", "a sentinel gives fenced replicas back without looking for a promoted server", Patch(Strict, "may_follow", _always), options=_AMBUSH),
-    _bug("any-history", "strict mode compares offsets of different histories", Patch(histories, "reach", _any_history), options={**_STRICT, "enabled": ["lagging"], "faults": 10, "sync_delay": 3 * SECOND, "sentinels": 3, "quorum": 2, "failover_timeout": 2 * SECOND, "again": True}),
+    _bug("any-history", "strict mode compares offsets of different histories", Patch(replication_ids, "reach", _any_history), options={**_STRICT, "enabled": ["lagging"], "faults": 10, "sync_delay": 3 * SECOND, "sentinels": 3, "quorum": 2, "failover_timeout": 2 * SECOND, "again": True}),
     _bug("promotion-not-awaited", "the new master is announced before it is one", Patch(Failovers, "promote", _not_told), faults=("crash", "isolated"), options=_SOON),
     _bug("tilt-for-ever", "TILT does not end", Patch(Tilt, "beat", _for_ever), faults=("clock", "pause"), options={"again": True, "sentinels": 3, "quorum": 3, "down_after": 3 * SECOND, "faults": 20}),
     _bug("asked-for-at-once", "two failovers that are asked for at once share an epoch", Patch(Elections, "count", _nobody_is_asked), faults=("switchover",), options={"faults": 40}),

@@ -38,7 +38,7 @@ from quorate.kafka.protocol.apis import VERSIONS
 from quorate.kafka.protocol.schema import schema
 from quorate.kv import wire
 from quorate.registry.witnesses import PATHS as AMONG_MEMBERS
-from quorate.sentinel.resp import command as resp
+from quorate.sentinel.protocol.resp import command as resp
 
 GUEST = 9
 """No cluster has a member with this number, or a higher one."""

@@ -33,7 +33,7 @@ from tests.support.raw import RawClient, create_body, path_version_body
 from quorate.kafka.protocol import Api, encode_request
 from quorate.kv.admin import SOCKET
 from quorate.runtime.net import unix_socket
-from quorate.sentinel.resp import command as resp
+from quorate.sentinel.protocol.resp import command as resp
 from quorate.testing import Cluster
 from quorate.zookeeper.protocol.constants import Op
 

@@ -6,7 +6,7 @@ import pytest
 from tests.fuzz.sentinelrequests import request
 from tests.unit.sentinel.client_bench import Bench, Wire
 
-from quorate.sentinel.resp import Value, command
+from quorate.sentinel.protocol.resp import Value, command
 
 SEEDS = 30
 REQUESTS = 400

@@ -13,7 +13,7 @@ from tests.measurement.recorder import toml_keys
 
 from quorate.kafka.config import definitions, security, serverfile
 from quorate.kafka.config.served import SERVED
-from quorate.sentinel import directives, statements
+from quorate.sentinel.config import directives, sentinel_directives
 from quorate.zookeeper.config import tls
 
 DOCS = Path(__file__).parents[2] / "docs"
@@ -23,7 +23,7 @@ def documented() -> dict[str, set[str]]:
     """Option names by kind, as :func:`normalized` spells them."""
     zookeeper = (DOCS / "zookeeper.md").read_text().partition("### Done")[2].partition("### Warned of")[0]
     sentinel = (DOCS / "sentinel.md").read_text().partition("## Settings")[2].partition("### Our own")[0]
-    by_hand = re.findall(r'name == "([\w-]+)"', Path(statements.__file__).read_text())
+    by_hand = re.findall(r'name == "([\w-]+)"', Path(sentinel_directives.__file__).read_text())
     return {
         "zoo.cfg": {*_first_column(zookeeper), *tls.MEMBER_KEYS},
         "server.properties": {
@@ -39,7 +39,7 @@ def documented() -> dict[str, set[str]]:
             *[name for name in _first_column(sentinel) if "…" not in name and not name.startswith("-")],
             *directives._HEEDED,
             *directives._HEEDED_TLS,
-            *[f"sentinel {name}" for name in (*statements._GLOBAL, *statements._OF_MASTER, *by_hand)],
+            *[f"sentinel {name}" for name in (*sentinel_directives._GLOBAL, *sentinel_directives._OF_MASTER, *by_hand)],
         },
         "node.toml": {normalized("node.toml", key) for page in ("kv.md", "registry.md") for key in _node_keys(page)},
     }

@@ -57,7 +57,7 @@ class Recorder:
             "quorate.runtime.disk.file_disk": {"FileDisk.discard": self._operation},
             "quorate.common.properties": {"parse": self._properties},
             "quorate.common.toml": {"Table.__init__": self._table},
-            "quorate.sentinel.conffile": {"_Line.__new__": self._directive},
+            "quorate.sentinel.config.file": {"_Line.__new__": self._directive},
             "quorate.kafka.config.definitions": {"check_topic": self._topic},
             "quorate.cli.main": {"_say": self._error},
         }

@@ -18,9 +18,9 @@ from tests.fuzz.sentinelrequests import request
 from tests.support import soaking
 from tests.support.processes import ROOT, ServerProcess, free_ports, wait_until
 
-from quorate.sentinel import quoting
-from quorate.sentinel.commandtable import ALL
-from quorate.sentinel.resp import command
+from quorate.sentinel.protocol import split_args
+from quorate.sentinel.protocol.resp import command
+from quorate.sentinel.server.command_table import ALL
 
 CLOSED = b"<closed>"
 SCRIPTS = Path(__file__).with_name("testdata") / "sentinel"
@@ -95,7 +95,7 @@ def encoded(line: str) -> bytes:
         return line[1:].encode().decode("unicode_escape").encode("latin-1")
     requests = []
     for part in line.split(" ; "):
-        words = quoting.words(part)
+        words = split_args.words(part)
         assert words, f"not a request: {line!r}"
         requests.append(command(*words))
     return b"".join(requests)

@@ -9,7 +9,7 @@ import pytest
 from tests.support.redis import REDIS, VALKEY, sentinel_command, why_no
 
 from quorate.errors import ConfigError
-from quorate.sentinel.conffile import ConfigFile, load
+from quorate.sentinel.config.file import ConfigFile, load
 
 ID = "0123456789abcdef0123456789abcdef01234567"
 MONITOR = "sentinel monitor m 127.0.0.1 9 2"

@@ -45,9 +45,10 @@ def plant(command: str) -> None:
         for table in (QUICK, READS):
             table[4] = planted(table[4], lambda _, body, __: body)
     elif command == "sentinel":
-        from quorate.sentinel import answers, commands
+        from quorate.sentinel.commands import dispatch
+        from quorate.sentinel.server import responses
 
-        patch(commands, "run", lambda _, request: request, answers.Later)
+        patch(dispatch, "run", lambda _, request: request, responses.Later)
     else:
         from quorate.consul.router import Router
         from quorate.kv import front

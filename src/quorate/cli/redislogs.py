@@ -10,8 +10,8 @@ import os
 import sys
 
 from quorate.errors import UsageError
-from quorate.sentinel.config import SentinelConfig
-from quorate.sentinel.directives import LOG_LEVELS
+from quorate.sentinel.config.directives import LOG_LEVELS
+from quorate.sentinel.config.model import SentinelConfig
 
 
 class _Lines(logging.Formatter):

@@ -12,9 +12,9 @@ from collections.abc import Sequence
 from quorate.cli import logs, redislogs
 from quorate.errors import QuorateError, UsageError
 from quorate.runtime.disk.secret_files import hide_arguments, serve_privately
-from quorate.sentinel import conffile
-from quorate.sentinel.config import SentinelConfig
-from quorate.sentinel.quoting import quoted
+from quorate.sentinel.config import file as conffile
+from quorate.sentinel.config.model import SentinelConfig
+from quorate.sentinel.protocol.split_args import quoted
 
 _LOG_LEVEL = "--log-level"
 _LEVELS = {"debug": "debug", "info": "notice", "warning": "warning", "error": "warning"}

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from quorate.errors import ConfigError, UsageError
 from quorate.runtime.tls.context import NONE, OPTIONAL, REQUIRED, Tls, accepting, connecting, mistake
-from quorate.sentinel.config import SentinelConfig, TlsConfig
+from quorate.sentinel.config.model import SentinelConfig, TlsConfig
 
 _CLIENTS = {"yes": REQUIRED, "no": NONE, "optional": OPTIONAL}
 _VERSIONS = {"tlsv1.2": ssl.TLSVersion.TLSv1_2, "tlsv1.3": ssl.TLSVersion.TLSv1_3}

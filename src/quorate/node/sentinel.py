@@ -22,14 +22,14 @@ from quorate.runtime.net import resolver
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.programs import Programs
 from quorate.runtime.process.worker import Worker
-from quorate.sentinel.clients import Clients, Process
-from quorate.sentinel.conffile import ConfigFile
-from quorate.sentinel.config import SentinelConfig
-from quorate.sentinel.directives import LOG_LEVELS
-from quorate.sentinel.events import DEBUG
-from quorate.sentinel.monitor import Monitor
-from quorate.sentinel.publishing import Channels
-from quorate.sentinel.scripts import Scripts
+from quorate.sentinel.config.directives import LOG_LEVELS
+from quorate.sentinel.config.file import ConfigFile
+from quorate.sentinel.config.model import SentinelConfig
+from quorate.sentinel.monitor.events import DEBUG
+from quorate.sentinel.monitor.monitor import Monitor
+from quorate.sentinel.monitor.scripts import Scripts
+from quorate.sentinel.server.clients import Clients, Process
+from quorate.sentinel.server.pubsub import Channels
 
 log = logging.getLogger(__name__)
 
@@ -115,7 +115,7 @@ class SentinelProcess:
         # imported here because most sentinels do without, and start sooner then
         from quorate.net.http.origin_check import Browsers
         from quorate.net.http.server import HttpServer
-        from quorate.sentinel.metrics import Metrics
+        from quorate.sentinel.server.metrics import Metrics
 
         metrics = Metrics(self._clients, self._state, self._events)
 

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from quorate.errors import ConfigError
 from quorate.runtime.disk.atomic_write import replace
 from quorate.runtime.process.worker import Worker
-from quorate.sentinel.conffile import ConfigFile
+from quorate.sentinel.config.file import ConfigFile
 
 _log = logging.getLogger(__name__)
 

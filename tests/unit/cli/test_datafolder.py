@@ -14,7 +14,7 @@ from tests.support.processes import free_row
 from quorate.cli.datafolder import LOCK, MARKER, PORTS_SPANNED, DataFolder, Ports, recorded_ports
 from quorate.errors import UsageError
 from quorate.kv import config as kv_config
-from quorate.sentinel import conffile as sentinel_conf
+from quorate.sentinel.config import file as sentinel_conf
 from quorate.zookeeper.config import parser
 
 OFFSETS = (0, 10, 20, 30, 40, 50, 60, 70, 80, 90, 100, 110)

@@ -5,12 +5,12 @@ from collections.abc import Callable
 from tests.support.clock import Clock
 
 from quorate.common.disk import File
-from quorate.sentinel.clients import Clients, Process
-from quorate.sentinel.config import MasterConfig, SentinelConfig
-from quorate.sentinel.connection import Client
-from quorate.sentinel.monitor import Monitor
-from quorate.sentinel.publishing import Channels
-from quorate.sentinel.resp import Replies, Value, command
+from quorate.sentinel.config.model import MasterConfig, SentinelConfig
+from quorate.sentinel.monitor.monitor import Monitor
+from quorate.sentinel.protocol.resp import Replies, Value, command
+from quorate.sentinel.server.clients import Clients, Process
+from quorate.sentinel.server.connection import Client
+from quorate.sentinel.server.pubsub import Channels
 
 
 class Wire:

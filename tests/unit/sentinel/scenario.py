@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from typing import Any
 
-from quorate.sentinel.instances import Master
-from quorate.sentinel.monitor import Monitor
-from quorate.sentinel.resp import Value
+from quorate.sentinel.monitor.instances import Master
+from quorate.sentinel.monitor.monitor import Monitor
+from quorate.sentinel.protocol.resp import Value
 from quorate.simulation import trace as kinds
 from quorate.simulation.scheduler import MICROSECOND, MILLISECOND, SECOND
 from quorate.simulation.sentinel import options

@@ -5,11 +5,11 @@ import pytest
 from tests.unit.sentinel.client_bench import Bench
 
 from quorate.errors import ConfigError
-from quorate.sentinel.acl import RuleError, User
-from quorate.sentinel.commandtable import ALL
-from quorate.sentinel.config import SentinelConfig
-from quorate.sentinel.resp import ReplyError
-from quorate.sentinel.users import Users
+from quorate.sentinel.config.model import SentinelConfig
+from quorate.sentinel.protocol.resp import ReplyError
+from quorate.sentinel.server.acl import RuleError, User
+from quorate.sentinel.server.command_table import ALL
+from quorate.sentinel.server.users import Users
 
 
 def user(rules: str) -> User:

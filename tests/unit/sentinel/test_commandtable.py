@@ -2,9 +2,9 @@
 
 from tests.unit.sentinel.client_bench import Bench
 
-from quorate.sentinel.commands import HANDLERS
-from quorate.sentinel.commandtable import ALL, COMMANDS
-from quorate.sentinel.resp import ReplyError
+from quorate.sentinel.commands.dispatch import HANDLERS
+from quorate.sentinel.protocol.resp import ReplyError
+from quorate.sentinel.server.command_table import ALL, COMMANDS
 
 
 def test_every_command_can_be_run() -> None:

@@ -8,9 +8,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from quorate.errors import ConfigError
-from quorate.sentinel.conffile import ConfigFile, load
-from quorate.sentinel.config import Address, KnownSentinel, MasterConfig
-from quorate.sentinel.quoting import quoted, words
+from quorate.sentinel.config.file import ConfigFile, load
+from quorate.sentinel.config.model import Address, KnownSentinel, MasterConfig
+from quorate.sentinel.protocol.split_args import quoted, words
 
 ID = "0123456789abcdef0123456789abcdef01234567"
 

@@ -3,11 +3,11 @@
 import pytest
 from tests.unit.sentinel.client_bench import Bench
 
-from quorate.sentinel import commands
-from quorate.sentinel.answers import Answer
-from quorate.sentinel.config import SentinelConfig
-from quorate.sentinel.connection import UNREAD_LONG_MAX, UNREAD_MAX, Client
-from quorate.sentinel.resp import Push, ReplyError, command
+from quorate.sentinel.commands import dispatch
+from quorate.sentinel.config.model import SentinelConfig
+from quorate.sentinel.protocol.resp import Push, ReplyError, command
+from quorate.sentinel.server.connection import UNREAD_LONG_MAX, UNREAD_MAX, Client
+from quorate.sentinel.server.responses import Answer
 
 VOTE = "sentinel is-master-down-by-addr 10.0.0.1 6379 7 " + "a" * 40
 
@@ -67,13 +67,13 @@ def test_nothing_is_run_for_a_client_that_does_not_read() -> None:
 def test_dear_requests_of_one_client_leave_room_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = Bench()
     greedy, other = bench.client(), bench.client()
-    run = commands.run
+    run = dispatch.run
 
     def dear(client: Client, request: list[bytes]) -> Answer:
         bench.env.spend(8)
         return run(client, request)
 
-    monkeypatch.setattr(commands, "run", dear)
+    monkeypatch.setattr(dispatch, "run", dear)
     beats: list[int] = []
     bench.env.call_soon(lambda: beats.append(len(greedy.heard())))
     greedy.send(*[f"ping {number}" for number in range(50)])

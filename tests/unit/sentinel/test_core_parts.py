@@ -4,11 +4,11 @@ import pytest
 from tests.unit.sentinel.scenario import FIRST, Scenario
 
 from quorate.common.address import is_address
-from quorate.sentinel.info import Report
-from quorate.sentinel.names import is_name
-from quorate.sentinel.parameters import Parameters
-from quorate.sentinel.selection import candidates
-from quorate.sentinel.versions import can_copy
+from quorate.sentinel.config.debug_parameters import Parameters
+from quorate.sentinel.monitor.replica_selection import candidates
+from quorate.sentinel.monitor.resolver import is_name
+from quorate.sentinel.monitor.versions import can_copy
+from quorate.sentinel.protocol.info_parser import Report
 
 REPLICA = """# Server\r
 redis_version:7.0.15\r

@@ -3,8 +3,8 @@
 import pytest
 from tests.unit.sentinel.scenario import FIRST, Scenario
 
-from quorate.sentinel.elections import FORCED_ROUND, LEAP
-from quorate.sentinel.epochs import highest_epoch
+from quorate.sentinel.monitor.election import FORCED_ROUND, LEAP
+from quorate.sentinel.monitor.epochs import highest_epoch
 from quorate.simulation.scheduler import MILLISECOND, SECOND
 
 ALL = (1, 2, 3)

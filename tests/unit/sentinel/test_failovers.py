@@ -3,7 +3,7 @@
 import pytest
 from tests.unit.sentinel.scenario import FIRST, Scenario
 
-from quorate.sentinel.instances import FORCE_FAILOVER
+from quorate.sentinel.monitor.instances import FORCE_FAILOVER
 from quorate.simulation.scheduler import MILLISECOND, SECOND
 
 LEADER = [

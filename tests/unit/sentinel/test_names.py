@@ -3,7 +3,7 @@
 import pytest
 from tests.unit.sentinel.scenario import FIRST, Scenario
 
-from quorate.sentinel.instances import S_DOWN
+from quorate.sentinel.monitor.instances import S_DOWN
 from quorate.simulation.scheduler import MILLISECOND, SECOND
 from quorate.simulation.sentinel.world import address_of, name_of
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.sentinel.patterns import Pattern
+from quorate.sentinel.protocol.glob import Pattern
 
 
 @pytest.mark.parametrize(

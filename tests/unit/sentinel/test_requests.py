@@ -2,8 +2,8 @@
 
 import pytest
 
-from quorate.sentinel.requests import BYTES_MAX, Requests
-from quorate.sentinel.resp import ProtocolError, command
+from quorate.sentinel.protocol.requests import BYTES_MAX, Requests
+from quorate.sentinel.protocol.resp import ProtocolError, command
 
 
 def test_requests_are_read_however_the_stream_is_cut() -> None:

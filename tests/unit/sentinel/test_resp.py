@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.sentinel.resp import (
+from quorate.sentinel.protocol.resp import (
     NULL_ARRAY,
     Members,
     ProtocolError,

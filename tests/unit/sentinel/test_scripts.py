@@ -11,8 +11,8 @@ import uvloop
 
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.programs import Programs
-from quorate.sentinel.parameters import Parameters
-from quorate.sentinel.scripts import QUEUED_MOST, RUNNING_MOST, Scripts
+from quorate.sentinel.config.debug_parameters import Parameters
+from quorate.sentinel.monitor.scripts import QUEUED_MOST, RUNNING_MOST, Scripts
 
 
 class Bench:

@@ -3,8 +3,8 @@
 import pytest
 from tests.unit.sentinel.scenario import FIRST, Scenario
 
-from quorate.sentinel.strict import NOWHERE
-from quorate.sentinel.switchover import FENCED
+from quorate.sentinel.monitor.strict import NOWHERE
+from quorate.sentinel.monitor.switchover import FENCED
 from quorate.simulation.scheduler import MILLISECOND, SECOND
 
 

@@ -5,7 +5,7 @@ import re
 import pytest
 from tests.unit.sentinel.scenario import FIRST, Scenario
 
-from quorate.sentinel.versions import can_copy
+from quorate.sentinel.monitor.versions import can_copy
 from quorate.simulation.scheduler import MILLISECOND, SECOND
 
 REPLICAS = (FIRST + 1, FIRST + 2)

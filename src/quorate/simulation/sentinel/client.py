@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from quorate.common.environment import Connection, Timer
-from quorate.sentinel.resp import Replies, ReplyError, Value, command
+from quorate.sentinel.protocol.resp import Replies, ReplyError, Value, command
 from quorate.simulation import trace as kinds
 from quorate.simulation.machine import SimulatedEnvironment
 from quorate.simulation.scheduler import MILLISECOND, Stream

@@ -18,6 +18,6 @@ class Dns:
         self._failing = failing
 
     def resolve(self, env: Environment, host: str, done: Callable[[list[str] | None], None]) -> None:
-        """A ``sentinel.monitor.Resolver`` for the process of ``env``."""
+        """A ``sentinel.monitor.monitor.Resolver`` for the process of ``env``."""
         found = None if self._failing else list(self.records.get(host, ()))
         env.call_at(env.now() + self._delay, lambda: done(found))

@@ -3,7 +3,7 @@ clients still write to them, and strangers who talk to sentinels."""
 
 from typing import Any
 
-from quorate.sentinel.resp import command
+from quorate.sentinel.protocol.resp import command
 from quorate.simulation import nemesis
 from quorate.simulation.lying import Liar
 from quorate.simulation.scheduler import MILLISECOND, SECOND, Stream

@@ -3,8 +3,8 @@ a sentinel has told others is forgotten, by a crash or otherwise."""
 
 from typing import TYPE_CHECKING
 
-from quorate.sentinel.config import SentinelConfig
-from quorate.sentinel.monitor import Monitor
+from quorate.sentinel.config.model import SentinelConfig
+from quorate.sentinel.monitor.monitor import Monitor
 from quorate.simulation.lying import ABSURD_64
 
 if TYPE_CHECKING:

@@ -6,9 +6,9 @@ The liar never announces a configuration with a plausible new epoch: every senti
 
 from typing import Final
 
-from quorate.sentinel.instances import Master
-from quorate.sentinel.links import CHANNEL
-from quorate.sentinel.monitor import Monitor
+from quorate.sentinel.monitor.instances import Master
+from quorate.sentinel.monitor.links import CHANNEL
+from quorate.sentinel.monitor.monitor import Monitor
 from quorate.simulation.lying import ABSURD_64
 from quorate.simulation.scheduler import Stream
 

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorate.common.environment import Connection, Timer
-from quorate.sentinel.requests import Requests
-from quorate.sentinel.resp import NULL_ARRAY, ReplyError, Value, command, encode
+from quorate.sentinel.protocol.requests import Requests
+from quorate.sentinel.protocol.resp import NULL_ARRAY, ReplyError, Value, command, encode
 from quorate.simulation.machine import SimulatedEnvironment
 from quorate.simulation.scheduler import MILLISECOND, SECOND
 from quorate.simulation.sentinel.replication import History, MasterLink, Peer

@@ -9,8 +9,8 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from quorate.common.environment import Connection
-from quorate.sentinel.requests import Requests
-from quorate.sentinel.resp import command
+from quorate.sentinel.protocol.requests import Requests
+from quorate.sentinel.protocol.resp import command
 from quorate.simulation.scheduler import SECOND
 
 if TYPE_CHECKING:

@@ -6,11 +6,11 @@ from typing import Any, Final
 
 from quorate.common.disk import Operation, Remove, Rename, Sync, Write
 from quorate.errors import StorageError
-from quorate.sentinel.clients import Clients, Process
-from quorate.sentinel.conffile import ConfigFile
-from quorate.sentinel.instances import Master
-from quorate.sentinel.monitor import Monitor
-from quorate.sentinel.publishing import Channels
+from quorate.sentinel.config.file import ConfigFile
+from quorate.sentinel.monitor.instances import Master
+from quorate.sentinel.monitor.monitor import Monitor
+from quorate.sentinel.server.clients import Clients, Process
+from quorate.sentinel.server.pubsub import Channels
 from quorate.simulation import trace as kinds
 from quorate.simulation.cluster import Cluster
 from quorate.simulation.disk.device import VirtualDisk

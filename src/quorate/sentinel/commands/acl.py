@@ -1,0 +1,210 @@
+"""AUTH, and ACL with its subcommands."""
+
+from typing import TYPE_CHECKING
+
+from quorate.sentinel.commands.replies import client_line
+from quorate.sentinel.protocol.resp import ReplyError, Value, integer
+from quorate.sentinel.server.acl import DEFAULT, RuleError, User
+from quorate.sentinel.server.command_table import ALL, CATEGORIES, COMMANDS, find
+from quorate.sentinel.server.responses import NOT_AN_INTEGER, SYNTAX_ERROR, Answer, Later, failure, wrong_use
+
+if TYPE_CHECKING:
+    from quorate.sentinel.server.connection import Client
+
+WRONG_PASSWORD = ReplyError("WRONGPASS invalid username-password pair or user is disabled.")
+_PASSWORD_BITS = 256
+_PASSWORD_BITS_MAX = 4096
+_LOG_ENTRIES = 10
+"""What ACL LOG shows if it is not told how many."""
+_NO_FILE = ReplyError(
+    "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER command and then issue a"
+    " CONFIG REWRITE (assuming you have a Redis configuration file set) in order to store users in the Redis configuration."
+)
+
+
+def _text(word: bytes) -> str:
+    return word.decode("utf-8", "surrogateescape")
+
+
+def log_in(client: "Client", name: bytes, password: bytes) -> ReplyError | None:
+    """Returns the error, if there is one."""
+    users = client.clients.users
+    username = _text(name)
+    if users.authenticate(username, password) is None:
+        users.refused("auth", _text(client.request[0]), username, client_line(client), client.clients.env.now())
+        return WRONG_PASSWORD
+    client.username = username
+    client.authenticated = True
+    return None
+
+
+def auth(client: "Client", arguments: list[bytes]) -> Answer:
+    if len(arguments) > 2:
+        return SYNTAX_ERROR
+    if len(arguments) == 1:
+        if client.clients.users.by_name[DEFAULT].no_password:
+            return ReplyError(
+                "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?"
+            )
+        arguments = [DEFAULT.encode(), *arguments]
+    return log_in(client, arguments[0], arguments[1]) or "OK"
+
+
+def cat(client: "Client", arguments: list[bytes]) -> Answer:
+    if not arguments:
+        return [category.encode() for category in CATEGORIES]
+    if len(arguments) > 1:
+        return wrong_use(client.request)
+    category = _text(arguments[0])
+    if category.lower() not in CATEGORIES:
+        return ReplyError(f"ERR Unknown category '{category}'")
+    return [name.encode() for name, one in ALL.items() if one.listed and category.lower() in one.categories]
+
+
+def delete_user(client: "Client", arguments: list[bytes]) -> Answer:
+    removed = 0
+    for name in map(_text, arguments):
+        if name == DEFAULT:
+            return ReplyError("ERR The 'default' user cannot be removed")
+        removed += client.clients.users.remove(name)
+    client.clients.users_changed()
+    return removed
+
+
+def set_user(client: "Client", arguments: list[bytes]) -> Answer:
+    name, *rules = map(_text, arguments)
+    if set(name) & set(" \t\n\r\v\f\0"):
+        return ReplyError("ERR Usernames can't contain spaces or null characters")
+    try:
+        client.clients.users.change(name, rules)
+    except RuleError as error:
+        return ReplyError(f"ERR {error}")
+    client.clients.users_changed()
+    return "OK"
+
+
+def get_user(client: "Client", arguments: list[bytes]) -> Answer:
+    user = client.clients.users.by_name.get(_text(arguments[0]))
+    return None if user is None else user.described()
+
+
+def list_users(client: "Client", arguments: list[bytes]) -> Answer:
+    return [str(user).encode("utf-8", "surrogateescape") for user in client.clients.users.sorted()]
+
+
+def user_names(client: "Client", arguments: list[bytes]) -> Answer:
+    return [user.name.encode("utf-8", "surrogateescape") for user in client.clients.users.sorted()]
+
+
+def who_am_i(client: "Client", arguments: list[bytes]) -> Answer:
+    return client.username.encode("utf-8", "surrogateescape")
+
+
+def generate_password(client: "Client", arguments: list[bytes]) -> Answer:
+    """Not from the environment's random numbers, which can be foretold."""
+    if len(arguments) > 1:
+        return wrong_use(client.request)
+    bits = _PASSWORD_BITS
+    if arguments:
+        asked = integer(arguments[0])
+        if asked is None:
+            return NOT_AN_INTEGER
+        bits = asked
+    if not 0 < bits <= _PASSWORD_BITS_MAX:
+        return ReplyError(
+            "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096"
+        )
+    digits = (bits + 3) // 4
+    return client.clients.process.secret((digits + 1) // 2).hex()[:digits].encode()
+
+
+def log(client: "Client", arguments: list[bytes]) -> Answer:
+    users = client.clients.users
+    if len(arguments) > 1:
+        return wrong_use(client.request)
+    count = _LOG_ENTRIES
+    if arguments:
+        if arguments[0].lower() == b"reset":
+            users.refusals.clear()
+            return "OK"
+        asked = integer(arguments[0])
+        if asked is None:
+            return NOT_AN_INTEGER
+        count = max(0, asked)
+    now = client.clients.env.now()
+    return [refusal.described(now) for refusal in list(users.refusals)[:count]]
+
+
+def dry_run(client: "Client", arguments: list[bytes]) -> Answer:
+    name = _text(arguments[0])
+    user: User | None = client.clients.users.by_name.get(name)
+    if user is None:
+        return ReplyError(f"ERR User '{name}' not found")
+    found = find(arguments[1:])
+    if isinstance(found, ReplyError):
+        if "wrong number" in found:
+            return found
+        return ReplyError(f"ERR Command '{_text(arguments[1])}' not found")
+    refusal = user.refuses(*found)
+    if refusal is None:
+        return "OK"
+    reason, thing = refusal
+    if reason == "channel":
+        return f"This user has no permissions to access the '{thing}' channel".encode("utf-8", "surrogateescape")
+    return f"This user has no permissions to run the '{thing}' command".encode()
+
+
+def save(client: "Client", arguments: list[bytes]) -> Answer:
+    clients = client.clients
+    if not clients.config.aclfile:
+        return _NO_FILE
+    later = Later()
+
+    def written(error: str) -> None:
+        later(
+            "OK"
+            if not error
+            else ReplyError(
+                "ERR There was an error trying to save the ACLs. Please check the server logs for more information"
+            )
+        )
+
+    clients.process.write_acl_file(clients.users.text(), written)
+    return later
+
+
+def load(client: "Client", arguments: list[bytes]) -> Answer:
+    clients = client.clients
+    if not clients.config.aclfile:
+        return _NO_FILE
+    try:
+        text = clients.process.read_acl_file()
+    except OSError as error:
+        return ReplyError(f"ERR Error loading ACLs, opening file '{clients.config.aclfile}': {error.strerror}")
+    wrong = clients.users.load(text)
+    if wrong:
+        return failure(wrong)
+    clients.users_changed()
+    return "OK"
+
+
+def show_help(client: "Client", arguments: list[bytes]) -> Value:
+    return COMMANDS["acl"].help()
+
+
+HANDLERS = {
+    "auth": auth,
+    "acl|cat": cat,
+    "acl|deluser": delete_user,
+    "acl|dryrun": dry_run,
+    "acl|genpass": generate_password,
+    "acl|getuser": get_user,
+    "acl|help": show_help,
+    "acl|list": list_users,
+    "acl|load": load,
+    "acl|log": log,
+    "acl|save": save,
+    "acl|setuser": set_user,
+    "acl|users": user_names,
+    "acl|whoami": who_am_i,
+}

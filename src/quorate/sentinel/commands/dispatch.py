@@ -1,0 +1,63 @@
+"""From a request to its command: does it exist, has it the right number of arguments, may this client run it, and then the command itself.
+
+The checks come in the order of Redis 7.0, so that a request with several mistakes gets the same error.
+"""
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from quorate.sentinel.commands import acl, pubsub, sentinel, server
+from quorate.sentinel.commands import client as commands_client
+from quorate.sentinel.commands.replies import client_line
+from quorate.sentinel.protocol.resp import ReplyError
+from quorate.sentinel.server.command_table import find
+from quorate.sentinel.server.responses import Answer, Several
+
+if TYPE_CHECKING:
+    from quorate.sentinel.server.connection import Client
+
+Handler = Callable[["Client", list[bytes]], Answer]
+"""Gets the words behind the command's name."""
+
+HANDLERS: dict[str, Handler] = {
+    **acl.HANDLERS,
+    **commands_client.HANDLERS,
+    **pubsub.HANDLERS,
+    **sentinel.HANDLERS,
+    **server.HANDLERS,
+}
+"""By the command's full name."""
+
+_WHILE_SUBSCRIBED = frozenset(("ping", "subscribe", "unsubscribe", "psubscribe", "punsubscribe"))
+_FOREIGN = frozenset((b"post", b"host:"))
+"""How a request of HTTP begins, or goes on: a web page may have made a browser send it."""
+
+
+def run(client: "Client", request: list[bytes]) -> Answer:
+    """The answer to a request, or a promise of it."""
+    clients = client.clients
+    clients.traffic.commands += 1
+    if client.tracking is not None and request[0].lower() != b"client":
+        client.tracking.caching = ""  # it was for one command
+    found = find(request)
+    if isinstance(found, ReplyError):
+        if request[0].lower() in _FOREIGN:
+            client.drop()
+            return Several()
+        return found
+    command, arguments = found
+    if not client.authenticated and not clients.users.open and "no_auth" not in command.flags:
+        return ReplyError("NOAUTH Authentication required.")
+    client.last_command = command.name
+    user = clients.users.by_name.get(client.username)
+    refusal = None if user is None or "no_auth" in command.flags else user.refuses(command, arguments)
+    if refusal is not None:
+        clients.users.refused(*refusal, client.username, client_line(client), clients.env.now())
+        if refusal[0] == "channel":
+            return ReplyError("NOPERM this user has no permissions to access one of the channels used as arguments")
+        return ReplyError(f"NOPERM this user has no permissions to run the '{command.name}' command")
+    if client.protocol == 2 and (client.channels or client.patterns) and command.name not in _WHILE_SUBSCRIBED:
+        return ReplyError(
+            f"ERR Can't execute '{command.name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
+        )
+    return HANDLERS[command.name](client, arguments)

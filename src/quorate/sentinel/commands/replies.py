@@ -1,0 +1,149 @@
+"""How masters, replicas, sentinels and clients look in replies: the fields and their order are the original's, some clients count them."""
+
+from typing import TYPE_CHECKING
+
+from quorate.common.environment import MILLISECOND
+from quorate.sentinel.config.model import SentinelConfig
+from quorate.sentinel.monitor.instances import (
+    FAILOVER_STATES,
+    Endpoint,
+    Instance,
+    Master,
+    RedisReplica,
+    Sentinel,
+    age_ms,
+)
+from quorate.sentinel.protocol.resp import Value
+
+if TYPE_CHECKING:
+    from quorate.sentinel.server.connection import Client
+
+
+def _bulk(text: str | int) -> bytes:
+    return str(text).encode("utf-8", "surrogateescape")
+
+
+def address(endpoint: Endpoint, config: SentinelConfig) -> list[Value]:
+    """Host and port, as clients connect to them."""
+    return [_bulk(endpoint.shown(config.announce_hostnames)), _bulk(endpoint.port)]
+
+
+def instance(one: Instance, config: SentinelConfig, now: int) -> dict[Value, Value]:
+    """The map of SENTINEL MASTERS, REPLICAS and SENTINELS."""
+    link = one.link
+    fields: dict[str, str | int] = {
+        "name": one.name,
+        "ip": one.address.shown(config.announce_hostnames),
+        "port": one.address.port,
+        "runid": one.runid,
+        "flags": ",".join(one.flag_names()),
+        "link-pending-commands": link.pending,
+        "link-refcount": link.references,
+    }
+    if isinstance(one, Master) and one.failover_state != FAILOVER_STATES[0]:
+        fields["failover-state"] = one.failover_state
+    fields |= {
+        "last-ping-sent": age_ms(now, link.ping_since),
+        "last-ok-ping-reply": age_ms(now, link.last_ok_at),
+        "last-ping-reply": age_ms(now, link.last_pong_at),
+    }
+    if one.s_down_at:
+        fields["s-down-time"] = age_ms(now, one.s_down_at)
+    if one.o_down_at:
+        fields["o-down-time"] = age_ms(now, one.o_down_at)
+    fields["down-after-milliseconds"] = one.down_after_ms
+    if isinstance(one, Master | RedisReplica):
+        fields |= {
+            "info-refresh": age_ms(now, one.info_at),
+            "role-reported": one.role_reported,
+            "role-reported-time": age_ms(now, one.role_reported_at),
+        }
+    if isinstance(one, Master):
+        fields |= _master(one)
+    elif isinstance(one, RedisReplica):
+        fields |= _replica(one)
+    elif isinstance(one, Sentinel):
+        fields |= {
+            "last-hello-message": age_ms(now, one.hello_at),
+            "voted-leader": one.leader or "?",
+            "voted-leader-epoch": one.leader_epoch,
+        }
+    return {name.encode(): _bulk(value) for name, value in fields.items()}
+
+
+def _master(master: Master) -> dict[str, str | int]:
+    config = master.config
+    fields: dict[str, str | int] = {
+        "config-epoch": master.config_epoch,
+        "num-slaves": len(master.replicas),
+        "num-other-sentinels": len(master.sentinels),
+        "quorum": config.quorum,
+        "failover-timeout": config.failover_timeout_ms,
+        "parallel-syncs": config.parallel_syncs,
+    }
+    if config.notification_script:
+        fields["notification-script"] = config.notification_script
+    if config.client_reconfig_script:
+        fields["client-reconfig-script"] = config.client_reconfig_script
+    return fields
+
+
+def _replica(replica: RedisReplica) -> dict[str, str | int]:
+    return {
+        "master-link-down-time": replica.master_link_down_ms,
+        "master-link-status": "ok" if replica.master_link_up else "err",
+        "master-host": replica.master_host or "?",
+        "master-port": replica.master_port,
+        "slave-priority": replica.priority,
+        "slave-repl-offset": replica.offset,
+        "replica-announced": int(replica.announced),
+    }
+
+
+def joined(host: str, port: int) -> str:
+    """An address as one word."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def client_line(client: "Client") -> str:
+    """A client as CLIENT LIST shows it. Buffers are not divided as in Redis: what it tells of their parts is 0."""
+    now = client.clients.env.now()
+    second = 1000 * MILLISECOND
+    subscribed = bool(client.channels or client.patterns)
+    tracking = client.tracking
+    flags = "P" * subscribed
+    if tracking is not None:
+        flags += "t" + "B" * ("bcast" in tracking.modes)
+    flags += "e" * client.kept
+    fields: dict[str, str | int] = {
+        "id": client.id,
+        "addr": joined(*client.address),
+        "laddr": joined(*client.local),
+        "fd": -1,
+        "name": client.name.decode("utf-8", "surrogateescape"),
+        "age": (now - client.connected_at) // second,
+        "idle": (now - client.heard_at) // second,
+        "flags": flags or "N",
+        "db": 0,
+        "sub": len(client.channels),
+        "psub": len(client.patterns),
+        "ssub": 0,
+        "multi": -1,
+        "qbuf": client.unread,
+        "qbuf-free": 0,
+        "argv-mem": 0,
+        "multi-mem": 0,
+        "rbs": 0,
+        "rbp": 0,
+        "obl": 0,
+        "oll": 0,
+        "omem": client.unsent,
+        "tot-mem": client.unread + client.unsent,
+        "events": "r",
+        "cmd": client.last_command,
+        "user": client.username,
+        "redir": -1 if tracking is None else tracking.redirect,
+        "resp": client.protocol,
+    }
+    fields |= {name.decode(): value.decode("utf-8", "surrogateescape") for name, value in client.library.items()}
+    return " ".join(f"{name}={value}" for name, value in fields.items())

@@ -1,0 +1,250 @@
+"""SENTINEL with all its subcommands, also by the names that Valkey gave them.
+
+The forms of arguments are checked here, what they mean is checked by the monitor.
+"""
+
+from typing import TYPE_CHECKING
+
+from quorate.sentinel.commands import replies
+from quorate.sentinel.monitor.instances import Instance, Master, age_ms
+from quorate.sentinel.protocol.resp import NULL_ARRAY, ReplyError, Value, integer
+from quorate.sentinel.server.command_table import COMMANDS
+from quorate.sentinel.server.responses import NOT_AN_INTEGER, Answer, Later, failure
+
+if TYPE_CHECKING:
+    from quorate.sentinel.server.connection import Client
+
+NO_SUCH_MASTER = ReplyError("ERR No such master with that name")
+_FAILURES = {"crash-after-election": 1, "crash-after-promotion": 2}
+_CONFIG_USAGE = ReplyError(
+    "ERR Only SENTINEL CONFIG GET <param> [<param> <param> ...] / SET <param> <value> [<param> <value> ...] are supported."
+)
+
+
+def _text(word: bytes) -> str:
+    return word.decode("utf-8", "surrogateescape")
+
+
+def _bulk(text: str) -> bytes:
+    return text.encode("utf-8", "surrogateescape")
+
+
+def _master(client: "Client", name: bytes) -> Master | None:
+    return client.clients.monitor.masters.get(_text(name))
+
+
+def _described(client: "Client", one: Instance) -> Value:
+    return replies.instance(one, client.clients.config, client.clients.env.now())
+
+
+# ---- what is known
+
+
+def masters(client: "Client", arguments: list[bytes]) -> Answer:
+    return [_described(client, master) for master in client.clients.monitor.masters.values()]
+
+
+def master(client: "Client", arguments: list[bytes]) -> Answer:
+    found = _master(client, arguments[0])
+    return NO_SUCH_MASTER if found is None else _described(client, found)
+
+
+def replicas(client: "Client", arguments: list[bytes]) -> Answer:
+    found = _master(client, arguments[0])
+    if found is None:
+        return NO_SUCH_MASTER
+    return [_described(client, replica) for replica in found.replicas.values() if replica.announced]
+
+
+def sentinels(client: "Client", arguments: list[bytes]) -> Answer:
+    found = _master(client, arguments[0])
+    return NO_SUCH_MASTER if found is None else [_described(client, one) for one in found.sentinels.values()]
+
+
+def master_address(client: "Client", arguments: list[bytes]) -> Answer:
+    found = client.clients.monitor.master_address(_text(arguments[0]))
+    return NULL_ARRAY if found is None else replies.address(found, client.clients.config)
+
+
+def my_id(client: "Client", arguments: list[bytes]) -> Answer:
+    return _bulk(client.clients.config.my_id)
+
+
+def info_cache(client: "Client", arguments: list[bytes]) -> Answer:
+    """Names and lists in turn, an array also in RESP3."""
+    now = client.clients.env.now()
+    cached: list[Value] = []
+    for name in dict.fromkeys(arguments):
+        found = _master(client, name)
+        if found is not None:
+            instances: list[Instance] = [found, *found.replicas.values()]
+            known: list[Value] = [
+                [age_ms(now, one.info_at), _bulk(one.info) if one.info else None] for one in instances
+            ]
+            cached += [name, known]
+    return cached
+
+
+def check_quorum(client: "Client", arguments: list[bytes]) -> Answer:
+    found = _master(client, arguments[0])
+    if found is None:
+        return NO_SUCH_MASTER
+    usable, quorum, majority = client.clients.monitor.check_quorum(found)
+    if quorum and majority:
+        return f"OK {usable} usable Sentinels. Quorum and failover authorization can be reached"
+    text = f"NOQUORUM {usable} usable Sentinels. "
+    if not quorum:
+        text += "Not enough available Sentinels to reach the specified quorum for this master"
+    if not majority:
+        text += ". " * (not quorum) + "Not enough available Sentinels to reach the majority and authorize a failover"
+    return ReplyError(text)
+
+
+def pending_scripts(client: "Client", arguments: list[bytes]) -> Answer:
+    scripts = client.clients.process.scripts
+    return (
+        []
+        if scripts is None
+        else [{_bulk(name): _shown(value) for name, value in job.items()} for job in scripts.pending()]
+    )
+
+
+def _shown(value: object) -> Value:
+    return [_bulk(word) for word in value] if isinstance(value, list) else _bulk(str(value))
+
+
+def is_master_down(client: "Client", arguments: list[bytes]) -> Answer:
+    """Also how other sentinels ask for a vote, which is durable before it is answered."""
+    port, epoch = integer(arguments[1]), integer(arguments[2])
+    if port is None or epoch is None:
+        return NOT_AN_INTEGER
+    later = Later()
+
+    def answered(down: int, leader: str, leader_epoch: int) -> None:
+        later([int(down), _bulk(leader), leader_epoch])
+
+    client.clients.monitor.is_master_down(_text(arguments[0]), port, epoch, _text(arguments[3]), answered)
+    return later
+
+
+# ---- orders
+
+
+def monitor(client: "Client", arguments: list[bytes]) -> Answer:
+    name, host, port, quorum = arguments
+    votes = integer(quorum)
+    if votes is None:
+        return ReplyError("ERR Invalid quorum")
+    number = integer(port)
+    if number is None:
+        return ReplyError("ERR Invalid port")
+    if votes <= 0:
+        return ReplyError("ERR Quorum must be 1 or greater.")
+    later = Later()
+    client.clients.monitor.monitor(_text(name), _text(host), number, votes, later.outcome)
+    return later
+
+
+def remove(client: "Client", arguments: list[bytes]) -> Answer:
+    if _master(client, arguments[0]) is None:
+        return NO_SUCH_MASTER
+    later = Later()
+    client.clients.monitor.remove(_text(arguments[0]), later.outcome)
+    return later
+
+
+def reset(client: "Client", arguments: list[bytes]) -> Answer:
+    return client.clients.monitor.reset(_text(arguments[0]))
+
+
+def set_options(client: "Client", arguments: list[bytes]) -> Answer:
+    if _master(client, arguments[0]) is None:
+        return NO_SUCH_MASTER
+    later = Later()
+    name, *options = map(_text, arguments)
+    client.clients.monitor.set_options(name, options, later.outcome)
+    return later
+
+
+def failover(client: "Client", arguments: list[bytes]) -> Answer:
+    """``COORDINATED`` is Valkey's word for a switchover that loses nothing."""
+    coordinated = len(arguments) == 2 and arguments[1].lower() == b"coordinated"
+    if len(arguments) > 1 and not coordinated:
+        return ReplyError("ERR wrong number of arguments for 'sentinel|failover' command")
+    found = _master(client, arguments[0])
+    if found is None:
+        return NO_SUCH_MASTER
+    error = client.clients.monitor.failover(found, coordinated)
+    return failure(error) if error else "OK"
+
+
+def flush_config(client: "Client", arguments: list[bytes]) -> Answer:
+    later = Later()
+    client.clients.monitor.flush_config(later.outcome)
+    return later
+
+
+def config(client: "Client", arguments: list[bytes]) -> Answer:
+    action, *words = map(_text, arguments)
+    if action.lower() == "get" and words:
+        found = client.clients.monitor.config_get(words)
+        return {_bulk(name): _bulk(value) for name, value in found.items()}
+    if action.lower() == "set" and words and not len(words) % 2:
+        later = Later()
+        pairs = list(zip(words[::2], words[1::2], strict=True))
+        client.clients.monitor.config_set(pairs, later.outcome)
+        return later
+    return _CONFIG_USAGE
+
+
+def debug(client: "Client", arguments: list[bytes]) -> Answer:
+    if not arguments:
+        parameters = client.clients.monitor.debug_parameters()
+        return {_bulk(name): b"%d" % value for name, value in parameters.items()}
+    error = client.clients.monitor.set_debug_parameters([_text(word) for word in arguments])
+    return failure(error) if error else "OK"
+
+
+def simulate_failure(client: "Client", arguments: list[bytes]) -> Answer:
+    client.clients.monitor.simulate_failure_flags = 0
+    for word in arguments:
+        name = _text(word).lower()
+        if name == "help":
+            return [_bulk(failure_name) for failure_name in _FAILURES]
+        if name not in _FAILURES:
+            return ReplyError("ERR Unknown failure simulation specified")
+        client.clients.monitor.simulate_failure_flags |= _FAILURES[name]
+    return "OK"
+
+
+def show_help(client: "Client", arguments: list[bytes]) -> Value:
+    return COMMANDS["sentinel"].help()
+
+
+HANDLERS = {
+    "sentinel|ckquorum": check_quorum,
+    "sentinel|config": config,
+    "sentinel|debug": debug,
+    "sentinel|failover": failover,
+    "sentinel|flushconfig": flush_config,
+    "sentinel|get-master-addr-by-name": master_address,
+    "sentinel|get-primary-addr-by-name": master_address,
+    "sentinel|help": show_help,
+    "sentinel|info-cache": info_cache,
+    "sentinel|is-master-down-by-addr": is_master_down,
+    "sentinel|is-primary-down-by-addr": is_master_down,
+    "sentinel|master": master,
+    "sentinel|masters": masters,
+    "sentinel|monitor": monitor,
+    "sentinel|myid": my_id,
+    "sentinel|pending-scripts": pending_scripts,
+    "sentinel|primaries": masters,
+    "sentinel|primary": master,
+    "sentinel|remove": remove,
+    "sentinel|replicas": replicas,
+    "sentinel|reset": reset,
+    "sentinel|sentinels": sentinels,
+    "sentinel|set": set_options,
+    "sentinel|simulate-failure": simulate_failure,
+    "sentinel|slaves": replicas,
+}

@@ -1,0 +1,172 @@
+"""SENTINEL SET and SENTINEL CONFIG: settings that change while the sentinel runs, with the original's checks and texts.
+
+Options are applied from left to right; the ones before a wrong one hold. The answer comes when the file is written.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING
+
+from quorate.common.address import is_address
+from quorate.sentinel.config.debug_parameters import positive
+from quorate.sentinel.monitor.events import WARNING
+from quorate.sentinel.monitor.instances import Master
+from quorate.sentinel.monitor.resolver import is_name
+from quorate.sentinel.protocol.glob import Pattern
+
+if TYPE_CHECKING:
+    from quorate.sentinel.monitor.monitor import Monitor
+
+NOT_SAVED = "ERR Failed to save config file. Check server logs."
+_DENIED = (
+    "ERR Reconfiguration of scripts path is denied for security reasons. Check the deny-scripts-reconfig configuration "
+    "directive in your Sentinel configuration"
+)
+_NO_SCRIPT = {
+    "notification-script": "ERR Notification script seems non existing or non executable",
+    "client-reconfig-script": "ERR Client reconfiguration script seems non existing or non executable",
+}
+_NUMBERS = {
+    "down-after-milliseconds": ("down_after_ms", 1),
+    "failover-timeout": ("failover_timeout_ms", 1),
+    "parallel-syncs": ("parallel_syncs", 1),
+    "quorum": ("quorum", 1),
+    "master-reboot-down-after-period": ("reboot_down_after_ms", 0),
+    "primary-reboot-down-after-period": ("reboot_down_after_ms", 0),
+    "forget-replicas-after-milliseconds": ("forget_replicas_after_ms", 0),
+    "forget-sentinels-after-milliseconds": ("forget_sentinels_after_ms", 0),
+}
+"""Field of MasterConfig and the least value."""
+
+
+class SettingCommands:
+    __slots__ = ("_monitor",)
+
+    def __init__(self, monitor: "Monitor") -> None:
+        self._monitor = monitor
+
+    # ---- SENTINEL SET
+
+    def change(self, master: Master, arguments: Sequence[str], answer: Callable[[str], None]) -> None:
+        at = 0
+        problem = ""
+        while at < len(arguments):
+            option = arguments[at]
+            count = 2 if option.lower() == "rename-command" else 1
+            values = arguments[at + 1 : at + 1 + count]
+            if len(values) < count:
+                problem = _unknown(option)
+            else:
+                problem = self._set(master, option, values)
+            if problem:
+                break
+            shown = ["******"] if option.lower() == "auth-pass" else values
+            self._monitor.events.about(WARNING, "+set", master, f" {option} {' '.join(shown)}")
+            at += 1 + count
+        if at:
+            # a wrong option does not undo the ones before it
+            self._monitor.state.changed(master)
+            self._monitor.state.save(lambda failed: answer(problem or (NOT_SAVED if failed else "")))
+        else:
+            answer(problem)
+
+    def _set(self, master: Master, option: str, values: Sequence[str]) -> str:
+        config = master.config
+        name, value = option.lower(), values[0]
+        if name in _NUMBERS:
+            field, least = _NUMBERS[name]
+            number = positive(value, least)
+            if number is None:
+                return f"ERR Invalid argument '{value}' for SENTINEL SET '{option}'"
+            setattr(config, field, number)
+            if name == "down-after-milliseconds":
+                self._monitor.down_after_changed(master)
+            return ""
+        if name in _NO_SCRIPT:
+            if self._monitor.config.deny_scripts_reconfig:
+                return _DENIED
+            if value and not self._monitor.executable(value):
+                return _NO_SCRIPT[name]
+            setattr(config, name.replace("-", "_"), value or None)
+        elif name in ("auth-pass", "auth-user"):
+            setattr(config, name.replace("-", "_"), value or None)
+            for instance in (master, *master.replicas.values()):
+                instance.link.drop()
+        elif name == "rename-command":
+            old, new = values
+            if not old or not new:
+                return f"ERR Invalid argument '{old if new else new}' for SENTINEL SET '{option}'"
+            config.renamed_commands.pop(old.lower(), None)
+            if old.lower() != new.lower():
+                config.renamed_commands[old.lower()] = new
+        elif name == "consistency" and value.lower() in ("strict", "default"):
+            config.strict = value.lower() == "strict"
+        else:
+            return _unknown(option)
+        return ""
+
+    # ---- SENTINEL CONFIG
+
+    def values(self) -> dict[str, str]:
+        config = self._monitor.config
+        return {
+            "resolve-hostnames": _yes_no(config.resolve_hostnames),
+            "announce-hostnames": _yes_no(config.announce_hostnames),
+            "announce-ip": config.announce_ip,
+            "announce-port": str(config.announce_port),
+            "sentinel-user": config.sentinel_user,
+            "sentinel-pass": config.sentinel_pass,
+            "loglevel": config.loglevel,
+        }
+
+    def get(self, patterns: Iterable[str]) -> dict[str, str]:
+        wanted = [Pattern(pattern.encode("utf-8", "surrogateescape"), ignore_case=True) for pattern in patterns]
+        return {
+            name: value
+            for name, value in self.values().items()
+            if any(pattern.matches(name.encode()) for pattern in wanted)
+        }
+
+    def set(self, pairs: Sequence[tuple[str, str]], answer: Callable[[str], None]) -> None:
+        """All or nothing."""
+        checked = {}
+        for option, value in pairs:
+            name = option.lower()
+            if name not in self.values():
+                answer(f"ERR Invalid argument '{option}' to SENTINEL CONFIG SET")
+                return
+            if name in checked:
+                answer(f"ERR Duplicate argument '{option}' to SENTINEL CONFIG SET")
+                return
+            parsed = _parsed(name, value)
+            if parsed is None:
+                answer(f"ERR Invalid value '{value}' to SENTINEL CONFIG SET '{option}'")
+                return
+            checked[name] = parsed
+        for name, parsed in checked.items():
+            setattr(self._monitor.config, name.replace("-", "_"), parsed)
+        if "sentinel-user" in checked or "sentinel-pass" in checked:
+            for link in self._monitor.topology.peer_links():
+                link.drop()
+        self._monitor.state.save(lambda failed: answer(NOT_SAVED if failed else ""))
+
+
+def _parsed(name: str, value: str) -> bool | int | str | None:
+    """The value in its type; None if it is wrong."""
+    if name in ("resolve-hostnames", "announce-hostnames"):
+        return {"yes": True, "no": False}.get(value.lower())
+    if name == "announce-port":
+        port = positive(value, 0)
+        return port if port is not None and port <= 65535 else None
+    if name == "announce-ip":
+        return value if not value or is_address(value) or is_name(value) else None
+    if name == "loglevel":
+        return value.lower() if value.lower() in ("debug", "verbose", "notice", "warning", "nothing") else None
+    return value
+
+
+def _yes_no(value: bool) -> str:
+    return "yes" if value else "no"
+
+
+def _unknown(option: str) -> str:
+    return f"ERR Unknown option or number of arguments for SENTINEL SET '{option}'"

@@ -1,0 +1,1 @@
+"""The parser and writer of sentinel.conf, and the typed configuration."""

@@ -1,0 +1,241 @@
+"""The ``sentinel …`` lines of a sentinel.conf: into a SentinelConfig, and out of it again.
+
+The original's texts are used where it has one, for people search for them. A number is one as a whole: where the original reads ``5000ms`` as 5000, that is an error here.
+"""
+
+import os
+from collections.abc import Callable, Iterator, Sequence
+from ipaddress import ip_address
+from typing import Any, NamedTuple
+
+from quorate.sentinel.config.directives import number, port, truth
+from quorate.sentinel.config.model import (
+    DOWN_AFTER_MS,
+    FAILOVER_TIMEOUT_MS,
+    PARALLEL_SYNCS,
+    Address,
+    KnownSentinel,
+    MasterConfig,
+    SentinelConfig,
+)
+
+_ID_LENGTH = 40
+_EPOCH_MOST = (1 << 64) - 1
+_FIRST = ("resolve-hostnames", "announce-hostnames")
+"""What monitor lines depend on."""
+_ALIASES = {"known-slave": "known-replica", "primary-reboot-down-after-period": "master-reboot-down-after-period"}
+
+
+def order(name: str) -> int:
+    """Lines are taken over in this order, whatever theirs in the file."""
+    return 0 if name in _FIRST else 1 if name == "monitor" else 2
+
+
+def usual(name: str) -> str:
+    """The name of a statement, in lower case, of which there may be two."""
+    return _ALIASES.get(name, name)
+
+
+# ---- reading --------------------------------------------------------------------------------------------------------
+
+
+def apply(config: SentinelConfig, name: str, values: Sequence[str], folder: str, again: bool) -> None:
+    """Take over one statement by its ``usual`` name. ``folder`` is where relative paths begin. ``again``: another file may have said it before. Raises ValueError."""
+    if name == "monitor":
+        _monitor(config, _counted(values, 4, "NAME HOST PORT QUORUM"), again)
+    elif name == "current-epoch":
+        epoch = _epoch(_counted(values, 1, "one value")[0])
+        config.current_epoch = max(config.current_epoch, epoch)
+    elif name in _GLOBAL:
+        field, read = _GLOBAL[name]
+        setattr(config, field, read(_counted(values, 1, "one value")[0]))
+    elif name == "consistency":
+        mode, master = _counted(values, 2, "strict NAME or default NAME")
+        if mode.lower() not in ("strict", "default"):
+            raise ValueError(f"expected strict or default, found {mode!r}")
+        _master(config, master).strict = mode.lower() == "strict"
+    elif name in _OF_MASTER:
+        field, read = _OF_MASTER[name]
+        master, value = _counted(values, 2, "NAME VALUE")
+        found = _master(config, master)
+        if name in _SCRIPTS and not os.access(os.path.join(folder, value), os.X_OK):
+            raise ValueError(_SCRIPTS[name])
+        setattr(found, field, read(value))
+        if name == "config-epoch":
+            config.current_epoch = max(config.current_epoch, found.config_epoch)
+    elif name == "known-replica":
+        master, host, at = _counted(values, 3, "NAME HOST PORT")
+        replicas = _master(config, master).replicas
+        address = Address(host, port(at))
+        if address not in replicas:
+            replicas.append(address)
+    elif name == "known-sentinel":
+        if len(values) == 3:
+            return  # from Redis 2.8.0, which did not write the id
+        master, host, at, run_id = _counted(values, 4, "NAME HOST PORT ID")
+        found = _master(config, master)
+        found.sentinels = [one for one in found.sentinels if one.run_id != run_id]
+        found.sentinels.append(KnownSentinel(host, port(at), _id(run_id)))
+    elif name == "rename-command":
+        master, command, new = _counted(values, 3, "NAME COMMAND NEW-NAME")
+        renamed = _master(config, master).renamed_commands
+        if command.lower() in renamed and not again:
+            raise ValueError("Same command renamed multiple times with rename-command.")
+        renamed[command.lower()] = new
+    else:
+        raise ValueError("Unrecognized sentinel configuration statement.")
+
+
+def _counted(values: Sequence[str], count: int, expected: str) -> Sequence[str]:
+    if len(values) != count:
+        raise ValueError(f"expected {expected}, found {len(values)} values")
+    return values
+
+
+def _monitor(config: SentinelConfig, values: Sequence[str], again: bool) -> None:
+    name, host, at, quorum = values
+    if not quorum.isdigit() or int(quorum) < 1:
+        raise ValueError("Quorum must be 1 or greater.")
+    if not config.resolve_hostnames and not is_address(host):
+        raise ValueError(
+            f"Can't resolve instance hostname. {host!r} is a name, which needs the line `sentinel resolve-hostnames yes`"
+        )
+    known = config.masters.get(name)
+    if known is None:
+        config.masters[name] = MasterConfig(name, host, port(at), number(quorum))
+    elif again:
+        known.host, known.port, known.quorum = host, port(at), number(quorum)
+    else:
+        raise ValueError("Duplicate master name.")
+
+
+def is_address(host: str) -> bool:
+    try:
+        ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def _master(config: SentinelConfig, name: str) -> MasterConfig:
+    if name not in config.masters:
+        raise ValueError(f"No such master with specified name. No line `sentinel monitor {name} …` was found")
+    return config.masters[name]
+
+
+def _id(text: str) -> str:
+    if len(text) != _ID_LENGTH:
+        raise ValueError(f"Malformed Sentinel id. Expected {_ID_LENGTH} characters, found {len(text)}")
+    return text
+
+
+def _positive(text: str) -> int:
+    return number(text, 1)
+
+
+def _epoch(text: str) -> int:
+    return number(text, 0, _EPOCH_MOST)
+
+
+_Reader = Callable[[str], Any]
+_GLOBAL: dict[str, tuple[str, _Reader]] = {
+    "myid": ("my_id", _id),
+    "deny-scripts-reconfig": ("deny_scripts_reconfig", truth),
+    "resolve-hostnames": ("resolve_hostnames", truth),
+    "announce-hostnames": ("announce_hostnames", truth),
+    "announce-ip": ("announce_ip", str),
+    "announce-port": ("announce_port", port),
+    "sentinel-user": ("sentinel_user", str),
+    "sentinel-pass": ("sentinel_pass", str),
+    "state-config-file": ("state_config_file", str),
+    "metrics-port": ("metrics_port", port),
+}
+_OF_MASTER: dict[str, tuple[str, _Reader]] = {
+    "down-after-milliseconds": ("down_after_ms", _positive),
+    "failover-timeout": ("failover_timeout_ms", _positive),
+    "parallel-syncs": ("parallel_syncs", number),
+    "notification-script": ("notification_script", str),
+    "client-reconfig-script": ("client_reconfig_script", str),
+    "auth-pass": ("auth_pass", str),
+    "auth-user": ("auth_user", str),
+    "master-reboot-down-after-period": ("reboot_down_after_ms", number),
+    "forget-replicas-after-milliseconds": ("forget_replicas_after_ms", number),
+    "forget-sentinels-after-milliseconds": ("forget_sentinels_after_ms", number),
+    "config-epoch": ("config_epoch", _epoch),
+    "leader-epoch": ("leader_epoch", _epoch),
+}
+_SCRIPTS = {
+    "notification-script": "Notification script seems non existing or non executable.",
+    "client-reconfig-script": "Client reconfiguration script seems non existing or non executable.",
+}
+
+
+# ---- writing --------------------------------------------------------------------------------------------------------
+
+KEPT = frozenset(("state-config-file", "metrics-port"))
+"""Lines that only people change. A sentinel never writes them."""
+
+
+class Statement(NamedTuple):
+    """One line to be written. ``usual``: it says what holds without it, and is written only if the file has it already."""
+
+    name: str
+    master: str
+    words: tuple[str, ...]
+    """All after ``sentinel NAME``."""
+    usual: bool = False
+
+
+def general(config: SentinelConfig) -> Iterator[Statement]:
+    """What ``config`` says of no single master."""
+
+    def one(name: str, value: object, default: object = None) -> Statement:
+        return Statement(name, "", (_text(value),), value == default)
+
+    yield one("myid", config.my_id, "")
+    yield one("deny-scripts-reconfig", config.deny_scripts_reconfig, True)
+    yield one("resolve-hostnames", config.resolve_hostnames, False)
+    yield one("announce-hostnames", config.announce_hostnames, False)
+    yield one("current-epoch", config.current_epoch)
+    yield one("announce-ip", config.announce_ip, "")
+    yield one("announce-port", config.announce_port, 0)
+    yield one("sentinel-user", config.sentinel_user, "")
+    yield one("sentinel-pass", config.sentinel_pass, "")
+
+
+def of_master(master: MasterConfig) -> Iterator[Statement]:
+    def one(name: str, value: object, default: object = None) -> Statement:
+        return Statement(name, master.name, (master.name, _text(value)), value == default)
+
+    def many(name: str, *values: object) -> Statement:
+        return Statement(name, master.name, (master.name, *map(_text, values)))
+
+    yield many("monitor", master.host, master.port, master.quorum)
+    yield one("down-after-milliseconds", master.down_after_ms, DOWN_AFTER_MS)
+    yield one("failover-timeout", master.failover_timeout_ms, FAILOVER_TIMEOUT_MS)
+    yield one("parallel-syncs", master.parallel_syncs, PARALLEL_SYNCS)
+    for name, value in (
+        ("notification-script", master.notification_script),
+        ("client-reconfig-script", master.client_reconfig_script),
+        ("auth-pass", master.auth_pass),
+        ("auth-user", master.auth_user),
+    ):
+        if value:
+            yield one(name, value)
+    yield one("master-reboot-down-after-period", master.reboot_down_after_ms, 0)
+    yield one("forget-replicas-after-milliseconds", master.forget_replicas_after_ms, 0)
+    yield one("forget-sentinels-after-milliseconds", master.forget_sentinels_after_ms, 0)
+    mode = "strict" if master.strict else "default"
+    yield Statement("consistency", master.name, (mode, master.name), not master.strict)
+    yield one("config-epoch", master.config_epoch)
+    yield one("leader-epoch", master.leader_epoch)
+    for replica in master.replicas:
+        yield many("known-replica", *replica)
+    for sentinel in master.sentinels:
+        yield many("known-sentinel", *sentinel)
+    for command, new in master.renamed_commands.items():
+        yield many("rename-command", command.upper(), new)
+
+
+def _text(value: object) -> str:
+    return ("yes" if value else "no") if isinstance(value, bool) else str(value)

@@ -1,0 +1,1 @@
+"""Failure detection, leader election and failover for the monitored masters."""

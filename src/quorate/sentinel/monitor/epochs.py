@@ -1,0 +1,47 @@
+"""The bound on epochs that other sentinels send (docs/decisions/0025).
+
+Epochs only grow, and every sentinel saves the highest one. A fixed limit would leave no room for the election after an epoch at the limit.
+So the bound follows the clock, and grows faster than honest epochs do.
+"""
+
+from logging import getLogger
+
+from quorate.common.environment import MILLISECOND, Environment
+
+log = getLogger(__name__)
+
+_PER_MILLISECOND = 1000
+"""Five times the pace of the longest ``election.LEAP``, which comes after a wait of ``election.FORCED_ROUND``."""
+_LEAST = 1 << 32
+"""Room for honest epochs on a host whose clock was never set."""
+_WARN_EVERY = 60_000 * MILLISECOND
+
+
+def highest_epoch(wall_ms: int) -> int:
+    """The highest valid epoch at ``wall_ms``, milliseconds since 1970."""
+    return _LEAST + max(wall_ms, 0) * _PER_MILLISECOND
+
+
+class Epochs:
+    __slots__ = ("_env", "_warned_at")
+
+    def __init__(self, env: Environment) -> None:
+        self._env = env
+        self._warned_at: dict[str, int] = {}
+
+    def check(self, epoch: int, kind: str, source: str) -> bool:
+        """Whether ``epoch`` is within the bound. If not, log a warning, at most once a minute for each ``kind`` of source."""
+        highest = highest_epoch(self._env.wall_ms())
+        if epoch <= highest:
+            return True
+        now = self._env.now()
+        if kind not in self._warned_at or now - self._warned_at[kind] >= _WARN_EVERY:
+            self._warned_at[kind] = now
+            log.warning(
+                "invalid epoch %d in the %s of %.100r, expected at most %d by this host's clock (see Epochs in docs/sentinel.md)",
+                epoch,
+                kind,
+                source,
+                highest,
+            )
+        return False

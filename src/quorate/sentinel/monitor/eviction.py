@@ -1,0 +1,69 @@
+"""Replicas and sentinels that are gone for good are forgotten, where a setting says after how long. The original keeps them until SENTINEL RESET.
+
+A replica is forgotten while its master is well and does not list it. A sentinel is forgotten only while a majority of all known ones answers: in a partition one side at most
+has that, so that the others, who keep counting everybody, cannot elect a leader of their own.
+"""
+
+from logging import getLogger
+from typing import TYPE_CHECKING
+
+from quorate.common.environment import MILLISECOND, Timer
+from quorate.sentinel.monitor.instances import NO_FAILOVER, S_DOWN, Master, RedisReplica
+
+if TYPE_CHECKING:
+    from quorate.sentinel.monitor.monitor import Monitor
+
+log = getLogger(__name__)
+
+EVERY = 1000 * MILLISECOND
+
+
+class Ageing:
+    __slots__ = ("_monitor", "_timer")
+
+    def __init__(self, monitor: "Monitor") -> None:
+        self._monitor = monitor
+        self._timer: Timer | None = None
+
+    def start(self) -> None:
+        env = self._monitor.env
+        self._timer = env.call_at(env.now() + EVERY, self._look)
+
+    def stop(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _look(self) -> None:
+        if not self._monitor.tilt.active:
+            for master in self._monitor.masters.values():
+                config = master.config
+                if master.flags & S_DOWN or master.failover_state != NO_FAILOVER:
+                    continue
+                if config.forget_replicas_after_ms:
+                    self._forget_replicas(master, config.forget_replicas_after_ms * MILLISECOND)
+                if config.forget_sentinels_after_ms:
+                    self._forget_sentinels(master, config.forget_sentinels_after_ms * MILLISECOND)
+        self.start()
+
+    def _forget_replicas(self, master: Master, limit: int) -> None:
+        now = self._monitor.env.now()
+        for replica in list(master.replicas.values()):
+            if replica.flags & S_DOWN and now - replica.s_down_at >= limit and not _listed(master, replica):
+                log.info("replica %s of %s is forgotten: it is down for long", replica.name, master.name)
+                self._monitor.topology.remove_replica(replica)
+
+    def _forget_sentinels(self, master: Master, limit: int) -> None:
+        now = self._monitor.env.now()
+        known = len(master.sentinels) + 1
+        gone = [sentinel for sentinel in master.sentinels.values() if sentinel.flags & S_DOWN]
+        if 2 * (known - len(gone)) <= known:
+            return
+        for sentinel in gone:
+            if now - max(sentinel.s_down_at, sentinel.hello_at) >= limit:
+                log.warning("sentinel %s of %s is forgotten: it is silent for long", sentinel.name, master.name)
+                self._monitor.topology.remove_sentinel(sentinel)
+
+
+def _listed(master: Master, replica: RedisReplica) -> bool:
+    """By the master's last INFO; it would be found there again at once."""
+    return f"ip={replica.address.ip},port={replica.address.port}," in master.info

@@ -1,0 +1,144 @@
+"""Who is down: by what this sentinel sees (``s_down``), and by what enough sentinels say (``o_down``, masters only).
+
+An instance is subjectively down when
+
+1. its oldest PING is unanswered for down-after-milliseconds; the time since the connection broke counts as well;
+2. or it should be a master, but has reported to be a replica for down-after-milliseconds and two INFO periods more;
+3. or it is a master that started anew, and still loads its data after master-reboot-down-after-period.
+
+A master whose host name has never been resolved, because look-ups fail, has not been tried. Rule 1 applies to it only
+while a replica reports that its own link to the master is down.
+
+A master is objectively down while this sentinel and others, ``quorum`` in all, take it for down. That is a weak agreement: the answers of the others are up
+to five ask-periods old. The vote that follows is what makes a failover safe.
+
+The original looks ten times a second; here a timer fires at the moment in which a rule begins to hold, and an answer is judged when it comes.
+"""
+
+from typing import TYPE_CHECKING
+
+from quorate.common.environment import MILLISECOND
+from quorate.sentinel.monitor.events import WARNING
+from quorate.sentinel.monitor.instances import (
+    MASTER_DOWN,
+    MASTER_REBOOT,
+    O_DOWN,
+    S_DOWN,
+    SCRIPT_KILL_SENT,
+    SENTINEL,
+    SLAVE,
+    Instance,
+    Master,
+)
+from quorate.sentinel.monitor.links import Link
+
+if TYPE_CHECKING:
+    from quorate.sentinel.monitor.monitor import Monitor
+
+HELLOS_MISSED = 3
+"""A subscription that has heard nothing for so many publish-periods, not even our own hellos, is replaced."""
+
+
+class Detection:
+    __slots__ = ("_monitor",)
+
+    def __init__(self, monitor: "Monitor") -> None:
+        self._monitor = monitor
+
+    def deadline(self, link: Link, now: int) -> int:
+        """The next instant at which one of the rules may begin to hold; 0 if none is in sight."""
+        least = 0
+        for user in link.users:
+            if user.flags & S_DOWN:
+                continue
+            for since, limit in self._reasons(user):
+                if since and (not least or since + limit < least):
+                    least = since + limit
+        tilt = self._monitor.tilt
+        if least and tilt.active:
+            # nothing is judged before that
+            least = max(least, tilt.at + self._monitor.parameters.tilt_period * MILLISECOND)
+        return least
+
+    def examine(self, link: Link, now: int) -> None:
+        """Judge everything that uses ``link``."""
+        self._replace_silent(link, now)
+        if self._monitor.tilt.active:
+            return
+        suspected = False
+        for user in list(link.users):
+            down = any(since and now >= since + limit for since, limit in self._reasons(user))
+            suspected |= down
+            if down and not user.flags & S_DOWN:
+                user.flags |= S_DOWN
+                user.s_down_at = now
+                self._monitor.events.about(WARNING, "+sdown", user)
+                if isinstance(user, Master):
+                    self._monitor.agreement.suspect(user)
+            elif not down and user.flags & S_DOWN:
+                user.flags &= ~(S_DOWN | SCRIPT_KILL_SENT)
+                self._monitor.events.about(WARNING, "-sdown", user)
+            if isinstance(user, Master):
+                self.agree(user)
+        link.suspected = suspected
+
+    def _reasons(self, instance: Instance) -> list[tuple[int, int]]:
+        """Since when each rule counts (0: it does not apply), and for how long it must."""
+        limit = instance.down_after_ms * MILLISECOND
+        reasons = [(instance.link.ping_since, limit)]
+        if isinstance(instance, Master):
+            if instance.link.unresolved and not _replicas_lost(instance):
+                return []
+            if instance.role_reported == SLAVE:
+                patience = 2 * self._monitor.parameters.info_period * MILLISECOND
+                reasons.append((instance.role_reported_at, limit + patience))
+            if instance.flags & MASTER_REBOOT:
+                reasons.append((instance.reboot_at, instance.config.reboot_down_after_ms * MILLISECOND))
+        return reasons
+
+    def _replace_silent(self, link: Link, now: int) -> None:
+        """Close connections that look open but have carried nothing for too long; new ones follow at once."""
+        parameters = self._monitor.parameters
+        half = link.users[0].down_after_ms * MILLISECOND // 2
+        if (
+            link.ping_since
+            and now - link.ping_since > half
+            and now - link.last_pong_at > half
+            and link.commands_age_ms() > parameters.min_link_reconnect_period
+        ):
+            link.drop_commands()
+        if (
+            link.users[0].kind != SENTINEL
+            and now - link.heard_at > HELLOS_MISSED * parameters.publish_period * MILLISECOND
+            and link.subscription_age_ms() > parameters.min_link_reconnect_period
+        ):
+            link.drop_subscription()
+
+    def agree(self, master: Master) -> None:
+        """Count the sentinels that take the master for down, and act on the outcome."""
+        if self._monitor.tilt.active:
+            return
+        count = 0
+        if master.flags & S_DOWN:
+            count = 1 + sum([1 for sentinel in master.sentinels.values() if sentinel.flags & MASTER_DOWN])
+        if count and count >= master.config.quorum:
+            if not master.flags & O_DOWN:
+                master.flags |= O_DOWN
+                master.o_down_at = self._monitor.env.now()
+                tail = f" #quorum {count}/{master.config.quorum}"
+                self._monitor.events.about(WARNING, "+odown", master, tail)
+                for replica in master.replicas.values():
+                    self._monitor.heartbeat.ask_info(replica)  # the choice among them needs fresh offsets
+            self._monitor.elections.consider(master)
+        elif master.flags & O_DOWN:
+            master.flags &= ~O_DOWN
+            master.lost_votes = 0
+            self._monitor.events.about(WARNING, "-odown", master)
+
+
+def _replicas_lost(master: Master) -> bool:
+    """Whether a reachable replica has lost its link to the master, and none still has one."""
+    reachable = [replica for replica in master.replicas.values() if replica.link.usable]
+    return any(each.master_link_down_ms > 0 for each in reachable) and not any(
+        each.master_link_up for each in reachable
+    )

@@ -1,0 +1,226 @@
+"""What is sent regularly to every watched instance: PING, INFO and hellos; and when to connect again.
+
+Each link has one timer, set to the next thing that is due, so a thousand quiet masters cost little. A connection that is lost is opened again at once;
+attempts that fail come slower, up to one in each ping-period.
+
+Where ours differs from the original, which looks at everything ten times a second: instances with a short down-after-milliseconds are pinged four times in
+it, so a hung server is noticed soon after it, and a server that is replaced is never taken for down because nobody had connected to it yet.
+"""
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from quorate.common.environment import MILLISECOND
+from quorate.sentinel.monitor.events import DEBUG
+from quorate.sentinel.monitor.instances import (
+    FAILOVER_IN_PROGRESS,
+    MASTER_REBOOT,
+    O_DOWN,
+    S_DOWN,
+    SCRIPT_KILL_SENT,
+    SENTINEL,
+    Instance,
+    Master,
+    RedisReplica,
+)
+from quorate.sentinel.monitor.links import LOST, PENDING_MAX, Link
+from quorate.sentinel.protocol.resp import Value
+
+if TYPE_CHECKING:
+    from quorate.sentinel.monitor.monitor import Monitor
+
+RETRY_FIRST = 20 * MILLISECOND
+PING_LEAST = 25 * MILLISECOND
+INFO_OFTEN = 1000
+"""Milliseconds between INFO of a replica whose master is in trouble, or that has lost it."""
+LATE = 10 * MILLISECOND
+"""A timer that fires so late may have been held up together with the replies that it would miss."""
+
+
+class Heartbeat:
+    """The owner of all links."""
+
+    __slots__ = ("_monitor",)
+
+    def __init__(self, monitor: "Monitor") -> None:
+        self._monitor = monitor
+
+    def watch(self, link: Link, delay: int = 0) -> None:
+        """Begin with a new link, ``delay`` nanoseconds from now."""
+        link.retry_at = max(self._monitor.env.now() + delay, 1)
+        self.arm(link)
+
+    def hurry(self, link: Link) -> None:
+        """Connect and ask for INFO at once, whatever was planned."""
+        now = self._monitor.env.now()
+        link.failures = 0
+        link.info_due = now
+        if link.disconnected:
+            link.retry_at = now
+        self.arm(link)
+
+    def sooner(self, link: Link) -> None:
+        """A period has changed: nothing is due later than it says now."""
+        now = self._monitor.env.now()
+        link.ping_due = min(link.ping_due, now + self._ping_period(link))
+        link.hello_due = min(link.hello_due, now + self._monitor.parameters.publish_period * MILLISECOND)
+        if link.users[0].kind != SENTINEL:
+            link.info_due = min(link.info_due, now + self._info_period(link.users[0]) * MILLISECOND)
+        self.arm(link)
+
+    # ---- links.Owner
+
+    def opened(self, link: Link) -> None:
+        now = self._monitor.env.now()
+        link.ping_due = link.info_due = now
+        if not link.hello_due:
+            link.hello_due = now
+        self._send(link, now)
+        if link.users[0].kind == SENTINEL:
+            link.send(lambda answer: self._recognise(link, answer), "INFO", "server")
+        self.arm(link)
+
+    def _recognise(self, link: Link, answer: Value) -> None:
+        if answer is not LOST:
+            link.ours = isinstance(answer, bytes) and b"\r\nquorate_version:" in answer
+
+    def lost(self, link: Link, reason: str) -> None:
+        now = self._monitor.env.now()
+        delay = 0
+        if link.failures:
+            most = self._monitor.parameters.ping_period * MILLISECOND
+            delay = min(RETRY_FIRST << min(link.failures - 1, 10), most)
+            delay = int(delay * (0.8 + 0.4 * self._monitor.env.random.random()))
+        link.retry_at = now + delay
+        if link.failures <= 1:
+            event = "-pubsub-link-reconnection" if link.usable else "-cmd-link-reconnection"
+            self._monitor.events.about(DEBUG, event, link.users[0], f" #{reason}")
+        self.arm(link)
+
+    def heard(self, link: Link, payload: bytes) -> None:
+        self._monitor.hellos.heard(payload)
+
+    # ---- the timer
+
+    def arm(self, link: Link) -> None:
+        """Set the link's timer to whatever comes next."""
+        if link.ended:
+            return
+        now = self._monitor.env.now()
+        due = self._monitor.detection.deadline(link, now)
+        if link.retry_at:
+            due = min(due, link.retry_at) if due else link.retry_at
+        if link.usable:
+            regular = min(link.ping_due, link.hello_due)
+            if link.users[0].kind != SENTINEL:
+                regular = min(regular, link.info_due)
+            due = min(due, regular) if due else regular
+        if not due:
+            return
+        due = max(due, now)
+        if link.timer is not None:
+            if link.timer_at <= due:
+                return  # it looks again when it fires
+            link.timer.cancel()
+        link.timer_at = due
+        link.timer = self._monitor.env.call_at(due, lambda: self._fire(link))
+
+    def _fire(self, link: Link) -> None:
+        link.timer = None
+        if link.ended:
+            return
+        self._monitor.tilt.beat()
+        now = self._monitor.env.now()
+        if link.retry_at and now >= link.retry_at:
+            link.retry_at = 0
+            link.open()
+        if link.usable:
+            self._send(link, now)
+        if now - link.timer_at > LATE and not link.reconsidered:
+            # read what has come meanwhile before judging
+            link.reconsidered = True
+            link.timer_at = now + MILLISECOND
+            link.timer = self._monitor.env.call_at(link.timer_at, lambda: self._fire(link))
+            return
+        link.reconsidered = False
+        self._monitor.detection.examine(link, now)
+        self.arm(link)
+
+    # ---- what is sent
+
+    def _send(self, link: Link, now: int) -> None:
+        """Everything that is due, in one write."""
+        room = link.pending < PENDING_MAX * len(link.users)
+        link.hold()
+        if now >= link.ping_due:
+            link.ping_due = now + self._ping_period(link)
+            if room:
+                self._ping(link, now)
+        if link.users[0].kind != SENTINEL and now >= link.info_due:
+            link.info_due = now + self._info_period(link.users[0]) * MILLISECOND
+            if room:
+                self.ask_info(link.users[0])
+        if now >= link.hello_due:
+            link.hello_due = now + self._monitor.parameters.publish_period * MILLISECOND
+            if room:
+                for user in link.users:
+                    self._monitor.hellos.send(user)
+        link.flush()
+
+    def _ping_period(self, link: Link) -> int:
+        shortest = min([user.down_after_ms for user in link.users]) * MILLISECOND // 4
+        return min(max(shortest, PING_LEAST), self._monitor.parameters.ping_period * MILLISECOND)
+
+    def _info_period(self, instance: Instance) -> int:
+        period = self._monitor.parameters.info_period
+        if isinstance(instance, RedisReplica) and (
+            instance.master.flags & (S_DOWN | O_DOWN | FAILOVER_IN_PROGRESS) or instance.master_link_down_ms
+        ):
+            return min(period, INFO_OFTEN)
+        if isinstance(instance, Master) and instance.config.strict:
+            return min(period, INFO_OFTEN)  # to know which replicas may acknowledge writes
+        return period
+
+    def _ping(self, link: Link, now: int) -> None:
+        if link.send(lambda answer: self._pong(link, answer), "PING") and not link.ping_since:
+            link.ping_since = now
+
+    def _pong(self, link: Link, answer: Value) -> None:
+        if answer is LOST or link.ended:
+            return
+        now = self._monitor.env.now()
+        link.last_pong_at = now
+        if not isinstance(answer, str):
+            return
+        user = link.users[0]
+        if answer.startswith(("PONG", "LOADING", "MASTERDOWN")):
+            link.answered()
+            if user.flags & MASTER_REBOOT and answer.startswith("PONG"):
+                user.flags &= ~MASTER_REBOOT
+            if link.suspected:
+                self._monitor.detection.examine(link, now)
+        elif answer.startswith("BUSY") and user.flags & S_DOWN and not user.flags & SCRIPT_KILL_SENT:
+            # a script runs for too long: end it, once
+            link.send(None, "SCRIPT", "KILL")
+            user.flags |= SCRIPT_KILL_SENT
+
+    def ask_info(self, instance: Instance, done: Callable[[bool], None] | None = None) -> bool:
+        """Send INFO now. ``done(True)`` once its answer was taken in, ``done(False)`` if there is none. False if it could not be sent."""
+        link, asked_at = instance.link, self._monitor.env.now()
+
+        def answered(answer: Value) -> None:
+            heard = isinstance(answer, bytes) and not link.ended
+            if isinstance(answer, bytes) and heard:
+                # after a switch the link belongs to another record of the same server
+                self._monitor.reports.received(link.users[0], answer, asked_at)
+            if done is not None:
+                done(heard)
+
+        return link.send(answered, "INFO")
+
+    def ask_info_in(self, instance: Instance, delay_ms: int) -> None:
+        """Send the next INFO in ``delay_ms`` already."""
+        due = self._monitor.env.now() + delay_ms * MILLISECOND
+        if due < instance.link.info_due:
+            instance.link.info_due = due
+            self.arm(instance.link)

@@ -1,0 +1,126 @@
+"""State that has to outlive the process: epochs, votes, known replicas and sentinels.
+
+The rule: a vote or a new epoch leaves this sentinel only after it is on disk, so that a restart cannot make it vote twice in one epoch.
+One save is under way at a time and covers everything that was changed before it began.
+"""
+
+from collections import deque
+from collections.abc import Callable
+from logging import getLogger
+from typing import TYPE_CHECKING
+
+from quorate.common.environment import MILLISECOND, Timer
+from quorate.sentinel.config import model
+from quorate.sentinel.monitor.instances import RECONF_SLAVES, UPDATE_CONFIG, Master
+
+if TYPE_CHECKING:
+    from quorate.sentinel.monitor.monitor import Monitor
+
+log = getLogger(__name__)
+
+SAVE_DELAY = 50 * MILLISECOND
+"""Changes that nothing waits for are collected for so long."""
+
+
+class State:
+    """What was changed, and who waits until it is saved."""
+
+    def __init__(self, monitor: "Monitor") -> None:
+        self._monitor = monitor
+        self._changed: dict[str, Master] = {}
+        """Masters whose part of the configuration is out of date."""
+        self._recorded: dict[Master, int] = {}
+        """The ``config_epoch`` of each master that is in the configuration, and not yet on disk."""
+        self._changes = 0
+        self._saved = 0
+        self._saving = False
+        self._waiting: deque[tuple[int, Callable[[str], None]]] = deque()
+        self._timer: Timer | None = None
+        self.save_time = 0
+        """Nanoseconds that the last save took."""
+
+    def changed(self, master: Master | None = None) -> None:
+        """Something that the file keeps is different now. It is saved soon."""
+        self._changes += 1
+        if master is not None:
+            self._changed[master.name] = master
+        self._soon()
+
+    def _soon(self) -> None:
+        if self._timer is None and not self._saving:
+            env = self._monitor.env
+            self._timer = env.call_at(env.now() + SAVE_DELAY, self._save)
+
+    def when_durable(self, done: Callable[[str], None]) -> None:
+        """Call ``done("")`` once all changes so far are on disk, or ``done(why not)``. At once if they are."""
+        if self._saved == self._changes:
+            done("")
+            return
+        self._waiting.append((self._changes, done))
+        if not self._saving:
+            self._save()
+
+    def save(self, done: Callable[[str], None]) -> None:
+        """Write the file, changed or not."""
+        self._changes += 1
+        self.when_durable(done)
+
+    def stop(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _save(self) -> None:
+        self.stop()
+        for master in self._changed.values():
+            record(master)
+            self._recorded[master] = master.config_epoch
+        self._changed.clear()
+        self._saving = True
+        covered = self._changes
+        began = self._monitor.env.now()
+
+        def saved(problem: str) -> None:
+            self.save_time = self._monitor.env.now() - began
+            self._done(covered, problem)
+
+        self._monitor.save(saved)
+
+    def _done(self, covered: int, problem: str) -> None:
+        self._saving = False
+        if problem:
+            log.warning("the configuration could not be saved: %s", problem)
+        else:
+            self._saved = covered
+            for master, epoch in self._recorded.items():
+                master.saved_epoch = epoch
+            self._recorded.clear()
+        ready = []
+        while self._waiting and self._waiting[0][0] <= covered:
+            ready.append(self._waiting.popleft()[1])
+        if self._waiting:
+            self._save()
+        elif self._changes != covered:
+            self._soon()
+        for done in ready:
+            done(problem)
+
+
+def record(master: Master) -> None:
+    """Bring the configuration of ``master`` up to date."""
+    kept = master.config
+    current = master.current
+    kept.host, kept.port = current.host, current.port
+    kept.config_epoch = master.config_epoch
+    kept.leader_epoch = master.leader_epoch
+    # while a failover is being finished the promoted replica is the master, and the old master a replica
+    switching = master.promoted is not None and master.failover_state in (RECONF_SLAVES, UPDATE_CONFIG)
+    kept.replicas = [
+        model.Address(address.host, address.port)
+        for replica in master.replicas.values()
+        for address in (master.address if switching and replica is master.promoted else replica.address,)
+    ]
+    kept.sentinels = [
+        model.KnownSentinel(sentinel.address.host, sentinel.address.port, sentinel.runid)
+        for sentinel in master.sentinels.values()
+    ]

@@ -1,0 +1,94 @@
+"""What a sentinel tells a Redis server to do: whom to follow.
+
+The order is one transaction: the new role, CONFIG REWRITE so that it outlives a restart, and the end of all client connections, so that clients ask a sentinel
+for the master again. Where the user that sentinels log in as may not run a part of it, the server refuses the whole; then SLAVEOF is sent alone.
+
+Strict mode depends on CONFIG REWRITE. There it also follows a SLAVEOF that is sent alone, and each failure is logged.
+"""
+
+from collections.abc import Callable
+from logging import getLogger
+from typing import TYPE_CHECKING
+
+from quorate.sentinel.monitor.instances import Endpoint, Instance, master_config
+from quorate.sentinel.monitor.links import LOST
+from quorate.sentinel.protocol.resp import ReplyError, Value
+
+if TYPE_CHECKING:
+    from quorate.sentinel.monitor.monitor import Monitor
+
+log = getLogger(__name__)
+
+KILL_CLIENTS = (("CLIENT", "KILL", "TYPE", "normal"), ("CLIENT", "KILL", "TYPE", "pubsub"))
+REWRITE = ("CONFIG", "REWRITE")
+NEVER_SAVES = (
+    "without a config file",
+    "permission denied",
+    "operation not permitted",
+    "read-only file system",
+    "resource busy",  # a container has the file itself mounted
+    "noperm",
+    "unknown command",
+)
+"""Parts of the errors of CONFIG REWRITE that come from a server's setup. A later attempt would fail, too."""
+
+
+def warn_unsaved(instance: Instance, why: str) -> None:
+    log.warning(
+        "%s cannot save its role (%s): if it restarts during or after a failover, %s can lose writes that WAIT acknowledged;"
+        " strict mode needs a file that CONFIG REWRITE can write",
+        instance.address,
+        why,
+        master_config(instance).name,
+    )
+
+
+def write_error(instance: Instance, answer: Value) -> str:
+    """Take in the answer to CONFIG REWRITE in strict mode. Its error, unless the server is set up never to save."""
+    if not isinstance(answer, ReplyError):
+        return ""
+    if answer is not LOST:
+        warn_unsaved(instance, answer)
+    return "" if any(part in answer.lower() for part in NEVER_SAVES) else answer
+
+
+def follow(
+    monitor: "Monitor",
+    instance: Instance,
+    master: Endpoint | None,
+    done: Callable[[str], None] | None = None,
+    unsaved: Callable[[str], None] | None = None,
+) -> bool:
+    """Make ``instance`` a replica of ``master``, or a master if that is None. ``done`` gets why it was refused, or an empty text.
+
+    In strict mode ``unsaved`` gets a ``write_error``, before any command that ``done`` sends is answered. False if there is no connection.
+    """
+    strict = master_config(instance).strict
+    role = ("SLAVEOF", "NO", "ONE") if master is None else ("SLAVEOF", monitor.shown(master), str(master.port))
+
+    def alone(answer: Value) -> None:
+        if isinstance(answer, ReplyError):
+            log.warning("%s refuses %s: %s", instance.address, " ".join(role), answer)
+        if done is not None:
+            done(answer if isinstance(answer, ReplyError) else "")
+
+    def rewritten(answer: Value) -> None:
+        problem = write_error(instance, answer)
+        if problem and unsaved is not None:
+            unsaved(problem)
+
+    def answered(answer: Value) -> None:
+        if isinstance(answer, ReplyError) and answer is not LOST:
+            log.warning("%s refuses a part of the transaction for %s: %s", instance.address, " ".join(role), answer)
+            if not instance.link.send(alone, *role) and done is not None:
+                done(LOST)
+            if strict:
+                instance.link.send(rewritten, *REWRITE)
+        elif isinstance(answer, list) and len(answer) > 1:
+            if strict:
+                rewritten(answer[1])
+            alone(answer[0])
+        elif done is not None:
+            done(LOST)
+
+    return instance.link.send_all(answered, ("MULTI",), role, REWRITE, *KILL_CLIENTS, ("EXEC",))

@@ -1,0 +1,185 @@
+"""``sentinel consistency strict NAME``: a failover loses nothing that ``WAIT 1`` acknowledged, or it does not take place.
+
+The original promotes by priority first, and by offsets that are up to a second old: a write that WAIT acknowledged may be missing on the replica that it picks. And an
+old master collects acknowledgements from any replica that still follows it. One replica is enough for WAIT 1, so the leader needs all of them (decision 35):
+
+1. It **fences** every replica: each is told to follow an address where nothing answers, and to write that into its file. The replicas keep their data and their place in
+   the stream, so that they continue without a full copy later. The order closes their other connections, and with them all orders of earlier leaders.
+2. It reads their offsets after that, and promotes the highest one, whatever its priority (``replication_ids``).
+3. It gives up if a replica is not fenced, has a write error at its file, or has another history and may hold more. Then it undoes its own fences, and no others.
+4. It points the others to the new master once a majority of the sentinels has saved that. Before, the new master gets no acknowledgement.
+
+``may_follow`` keeps any other sentinel from undoing the fences of a failover that it has not heard of. docs/sentinel.md has the limits of the promise.
+A real redis-sentinel applies its own rules if it is elected; this sentinel does not vote for one in strict mode.
+"""
+
+from functools import partial
+from logging import getLogger
+from typing import TYPE_CHECKING
+
+from quorate.common.environment import MILLISECOND
+from quorate.sentinel.monitor import replicaof, replication_ids
+from quorate.sentinel.monitor.instances import NO_FAILOVER, S_DOWN, SELECT_SLAVE, SLAVE, Endpoint, Master, RedisReplica
+
+if TYPE_CHECKING:
+    from quorate.sentinel.monitor.monitor import Monitor
+
+log = getLogger(__name__)
+
+NOWHERE = Endpoint("127.0.0.1", 1)
+"""Whom a fenced replica follows."""
+ANSWER_WITHIN = 1000 * MILLISECOND
+FENCED_MOST = 3000 * MILLISECOND
+"""A leader that has fenced a replica has promoted one by then, or has given up."""
+WARN_EVERY = 60_000 * MILLISECOND
+
+
+class Fencing:
+    """One attempt to fence all replicas of a master."""
+
+    __slots__ = ("answered", "began", "epoch", "followed", "master", "unsaved", "waiting")
+
+    def __init__(self, master: Master, now: int, waiting: int) -> None:
+        self.master = master
+        self.epoch = master.failover_epoch
+        self.began = now
+        self.waiting = waiting
+        """For so many replicas."""
+        self.followed: list[RedisReplica] = []
+        """Those that followed the master until this attempt."""
+        self.answered: list[RedisReplica] = []
+        """Those that have reported since their order."""
+        self.unsaved: list[str] = []
+        """The write error of each replica that has its fence in memory only."""
+
+    @property
+    def under_way(self) -> bool:
+        return self.master.failover_epoch == self.epoch and self.master.failover_state == SELECT_SLAVE
+
+
+class Strict:
+    __slots__ = ("_monitor", "_quiet_until")
+
+    def __init__(self, monitor: "Monitor") -> None:
+        self._monitor = monitor
+        self._quiet_until = 0
+
+    # ---- the leader
+
+    def begin(self, master: Master) -> None:
+        """Fence, compare and choose; the failover is in ``select_slave``."""
+        reached = [one for one in master.replicas.values() if one.link.usable and not one.flags & S_DOWN]
+        fencing = Fencing(master, self._monitor.env.now(), len(reached))
+        missing = self._missing(master, reached)
+        if missing or not reached:
+            self._refuse(fencing, missing or "it has no replica")
+            return
+        self._monitor.failovers.step_at(master, fencing.began + ANSWER_WITHIN, lambda _master: self._choose(fencing))
+        for replica in reached:
+            self._fence(fencing, replica)
+
+    def _fence(self, fencing: Fencing, replica: RedisReplica) -> None:
+        monitor = self._monitor
+
+        def before(heard: bool) -> None:
+            if heard and replica.role_reported == SLAVE and monitor.follows(replica, fencing.master.address):
+                fencing.followed.append(replica)
+
+        def ordered(problem: str) -> None:
+            after = partial(self._answered, fencing, replica)
+            if problem or not monitor.heartbeat.ask_info(replica, after):
+                after(False)
+
+        def unsaved(problem: str) -> None:
+            fencing.unsaved.append(f"{replica.address} cannot save its fence ({problem})")
+
+        replica.link.hold()
+        monitor.heartbeat.ask_info(replica, before)
+        replicaof.follow(monitor, replica, NOWHERE, ordered, unsaved)
+        replica.link.flush()
+
+    def _answered(self, fencing: Fencing, replica: RedisReplica, heard: bool) -> None:
+        if heard:
+            fencing.answered.append(replica)
+        fencing.waiting -= 1
+        if not fencing.waiting:
+            self._choose(fencing)
+
+    def _holds(self, fencing: Fencing, replica: RedisReplica) -> bool:
+        """Whether our fence is the replica's last order. Another sentinel's order would have closed our connection."""
+        unbroken = replica.link.unbroken_since(fencing.began)
+        return unbroken and replica in fencing.answered and self._monitor.follows(replica, NOWHERE)
+
+    def _missing(self, master: Master, reached: list[RedisReplica]) -> str:
+        """The replicas that are not among ``reached``. Each may hold acknowledged writes, or go back to the old master and acknowledge more."""
+        absent = [replica for replica in master.replicas.values() if replica not in reached]
+        return ", ".join([f"{replica.address} cannot be fenced" for replica in absent])
+
+    def _choose(self, fencing: Fencing) -> None:
+        if not fencing.under_way:
+            return
+        master = fencing.master
+        missing = self._missing(master, [one for one in master.replicas.values() if self._holds(fencing, one)])
+        if missing or fencing.unsaved:
+            self._refuse(fencing, missing or ", ".join(fencing.unsaved))
+            return
+        heirs = replication_ids.heirs(master)
+        best = next((heir for heir in heirs if replication_ids.ahead_of(heir, master) is None), None)
+        if best is not None:
+            log.info("%s has the highest offset of %s, %d", best.address, master.name, best.offset)
+            self._monitor.failovers.choose(master, best)
+            return
+        ahead = replication_ids.ahead_of(heirs[0], master) if heirs else None
+        why = "no replica has the master's data"
+        self._refuse(fencing, why if ahead is None else f"{ahead.address} may have acknowledged more than any has")
+        self._reinstate(master)
+
+    def _reinstate(self, master: Master) -> None:
+        """A leader that had not heard of the master's promotion may have fenced it. If it lacks nothing, it becomes a master again.
+
+        So it does if it has restarted: without the fence it would have come back as the master.
+        """
+        answers = self._monitor.env.now() - master.asked_at <= 2 * ANSWER_WITHIN
+        complete = master.restarted or replication_ids.ahead_of(master, master) is None
+        if answers and master.role_reported == SLAVE and complete:
+            log.warning("%s was left a replica: it becomes the master of %s again", master.address, master.name)
+            replicaof.follow(self._monitor, master, None)
+
+    def _refuse(self, fencing: Fencing, why: str) -> None:
+        master = fencing.master
+        log.warning("no failover of %s, which could lose acknowledged writes: %s", master.name, why)
+        for replica in fencing.followed:
+            if self._holds(fencing, replica):
+                replicaof.follow(self._monitor, replica, master.address)
+        self._monitor.failovers.abort(master, "-failover-abort-no-good-slave")
+
+    # ---- every sentinel
+
+    def current(self, master: Master) -> bool:
+        """Whether a majority of the sentinels has lately named our master. A sentinel that is alone may have missed a failover."""
+        return master.failover_state == NO_FAILOVER and master.confirmed(self._monitor.env.now() - FENCED_MOST)
+
+    def may_follow(self, replica: RedisReplica) -> bool:
+        """Whether ``replica`` may be given to our master. Its fence may belong to a later failover that we have not heard of.
+
+        There is none if the majority knows no later epoch. Otherwise all other servers must have just reported to be replicas:
+        such a failover would have left one a master. Those that have not reported are asked.
+        """
+        master, now = replica.master, self._monitor.env.now()
+        # a leader's order would have closed our connection
+        if not self.current(master) or not replica.link.unbroken_since(now - FENCED_MOST):
+            return False
+        if self._monitor.config.current_epoch == master.config_epoch:
+            return True
+        others = master.replicas.values()
+        doubtful = [other for other in others if other.role_reported != SLAVE or now - other.asked_at > ANSWER_WITHIN]
+        for other in doubtful:
+            self._monitor.heartbeat.ask_info_in(other, 0)
+        if doubtful and doubtful[0].flags & S_DOWN and now >= self._quiet_until:
+            self._quiet_until = now + WARN_EVERY
+            log.warning(
+                "%s does not get its master back while %s cannot be reached, which may have been promoted",
+                replica.address,
+                doubtful[0].address,
+            )
+        return not doubtful

@@ -1,0 +1,230 @@
+"""The planned failover: SENTINEL FAILOVER while the master is well. No acknowledged write is lost, and no data set is copied again.
+
+The original promotes a replica and leaves the old master alone until it has claimed to be one for eight seconds. Clients go on writing to it for 11 s, and lose that.
+Here the old master stops taking writes before the new one begins:
+
+* **Paused**, where the rights of our user allow CLIENT PAUSE (Redis 6.2): writes wait, the replica reaches the old master's offset, and is promoted; the old master
+  becomes its replica, closes its clients, and ends the pause.
+* **Demoted first** else, with nothing but SLAVEOF: the old master is fenced as in ``strict``, and refuses writes. It follows the replica only after the promotion,
+  because a copy of a replica that lags would replace its own data.
+
+In strict mode a paused master is demoted before the promotion, too: a pause ends by itself, and with a restart. If the replica does not catch up in time, the old master takes writes again.
+
+Both take some ten milliseconds. Redis's own FAILOVER, which Valkey 9 uses for ``COORDINATED``, takes up to a second with writes paused (it waits for an acknowledgement that
+replicas send once a second), and needs rights that minimal access lists lack; so ``COORDINATED`` is the same here. The rest, and all events, are those of any failover.
+"""
+
+from logging import getLogger
+from typing import TYPE_CHECKING
+
+from quorate.common.environment import MILLISECOND
+from quorate.sentinel.monitor import replicaof
+from quorate.sentinel.monitor.events import NOTICE
+from quorate.sentinel.monitor.instances import FORCE_FAILOVER, S_DOWN, SLAVE, WAIT_PROMOTION, Master, RedisReplica
+from quorate.sentinel.monitor.links import LOST, Link
+from quorate.sentinel.monitor.strict import NOWHERE
+from quorate.sentinel.monitor.versions import can_copy, drops_replicas
+from quorate.sentinel.protocol.resp import ReplyError, Value
+
+if TYPE_CHECKING:
+    from quorate.sentinel.monitor.monitor import Monitor
+
+log = getLogger(__name__)
+
+PAUSED, DEMOTED = "with its writes paused", "after it was made a replica"
+FENCED = "with its writes paused, and after it was made a replica"
+"""How an old master hands over, in the words of the log."""
+PAUSE_MOST_MS = 5000
+"""For so long writes may wait for a replica that lags; half of down-after-milliseconds if that is shorter, because a paused server does not answer hellos."""
+SPREAD = 5 * MILLISECOND
+"""Until the old master's clients are closed: the other sentinels know the new master by then."""
+LOOK_EVERY = 2 * MILLISECOND
+RELEASE_TRIES = 200
+
+
+class Switchover:
+    __slots__ = ("_monitor",)
+
+    def __init__(self, monitor: "Monitor") -> None:
+        self._monitor = monitor
+
+    def possible(self, master: Master) -> bool:
+        """Whether this failover was asked for, and the old master can take part."""
+        return bool(master.flags & FORCE_FAILOVER) and not master.flags & S_DOWN and master.link.usable
+
+    def prefer(self, master: Master, found: list[RedisReplica]) -> RedisReplica | None:
+        """The best candidate that is connected to the master; of those with its priority the one that most others can copy. The offset does not matter:
+        the new master will have everything."""
+        connected = [
+            replica
+            for replica in found
+            # a server that has become a master keeps the link's last state, and another one's replica has other data
+            if replica.role_reported == SLAVE
+            and replica.master_link_up
+            and self._monitor.follows(replica, master.address)
+        ]
+        alike = [replica for replica in connected if replica.priority == connected[0].priority]
+        return min(alike, key=lambda replica: len(self._left_out(master, replica)), default=None)
+
+    def _left_out(self, master: Master, chosen: RedisReplica) -> list[str]:
+        others = (master, *[replica for replica in master.replicas.values() if replica is not chosen])
+        return [f"{other.address} ({other.version})" for other in others if not can_copy(other.version, chosen.version)]
+
+    def warn(self, master: Master, replica: RedisReplica) -> None:
+        """Say in the log who could not copy the data of the next master."""
+        left_out = self._left_out(master, replica)
+        if left_out:
+            log.warning(
+                "%s becomes the master of %s and has %s: %s cannot load its snapshots, and will lose all data if one is ever needed; upgrade soon",
+                replica.address,
+                master.name,
+                replica.version,
+                ", ".join(left_out),
+            )
+
+    def begin(self, master: Master) -> None:
+        """Hand over from ``master`` to its chosen replica."""
+        replica = master.promoted
+        assert replica is not None
+        self._monitor.failovers.enter(master, WAIT_PROMOTION)
+        self._monitor.events.about(NOTICE, "+failover-state-wait-promotion", replica)
+        epoch = master.failover_epoch
+
+        def answered(answer: Value) -> None:
+            if master.failover_epoch != epoch or master.failover_state != WAIT_PROMOTION:
+                return
+            if answer is LOST:
+                self._monitor.failovers.abort(master, "-failover-abort-slave-timeout")
+            elif isinstance(answer, ReplyError):
+                log.info("%s cannot pause its writes (%s): it becomes a replica first", master.address, answer)
+                self._demote(master, DEMOTED)
+            else:
+                master.handover = PAUSED
+                self._monitor.heartbeat.ask_info(master, lambda _heard: self._catch_up(master))
+
+        master.link.muted = True  # a hello would wait for the end of the pause, and all other commands behind it
+        master.link.send(answered, "CLIENT", "PAUSE", 2 * self._patience(master), "WRITE")
+
+    def _patience(self, master: Master) -> int:
+        return min(PAUSE_MOST_MS, master.down_after_ms // 2, master.config.failover_timeout_ms)
+
+    def _late(self, master: Master) -> bool:
+        return self._monitor.env.now() - master.failover_state_changed_at > self._patience(master) * MILLISECOND
+
+    def _demote(self, master: Master, handover: str) -> None:
+        epoch, strict = master.failover_epoch, master.config.strict
+
+        def answered(answer: Value) -> None:
+            if master.failover_epoch != epoch or master.failover_state != WAIT_PROMOTION:
+                return
+            if isinstance(answer, ReplyError) and answer is not LOST:
+                master.handover = PAUSED if handover == FENCED else ""
+                self._give_up(master, f"it refuses to become a replica ({answer})")
+            elif not strict and not self._monitor.heartbeat.ask_info(master, lambda _heard: self._catch_up(master)):
+                self._catch_up(master)
+
+        master.handover = handover
+        master.link.muted = handover == FENCED
+        if not master.link.send(answered, "SLAVEOF", NOWHERE.host, NOWHERE.port):
+            self._give_up(master, "its connection is lost")
+        elif strict:
+            self._save_fence(master)
+
+    def _save_fence(self, master: Master) -> None:
+        """Without the fence in its file, the old master would restart as a master."""
+        epoch = master.failover_epoch
+
+        def answered(answer: Value) -> None:
+            if master.failover_epoch != epoch or master.failover_state != WAIT_PROMOTION:
+                return
+            if answer is LOST and not self._late(master):
+                self._monitor.failovers.step_at(master, self._monitor.env.now() + LOOK_EVERY, self._save_fence)
+            elif problem := replicaof.write_error(master, answer):
+                self._give_up(master, f"it cannot save its fence ({problem})")
+            elif master.role_reported != SLAVE:
+                self._give_up(master, "it did not become a replica")
+            else:
+                self._catch_up(master)
+
+        self._monitor.heartbeat.ask_info(master)  # shows the role that the file gets
+        if not master.link.send(answered, *replicaof.REWRITE):
+            answered(LOST)
+
+    def _catch_up(self, master: Master) -> None:
+        """The old master takes no more writes: promote the replica when it has everything."""
+        replica = master.promoted
+        if replica is None or master.failover_state != WAIT_PROMOTION:
+            return
+        demoted = master.handover != PAUSED
+        final = not demoted or master.role_reported == SLAVE  # whether its offset is the last one
+        # a master that has started anew counts from the beginning, under another id
+        comparable = final and replica.replid == master.replid and not master.restarted
+        fresh = comparable and (master.handover == FENCED or replica.info_at > master.info_at)
+        drained = not replica.master_link_up and drops_replicas(master.version) and not master.config.strict
+        if fresh and demoted and (replica.offset >= master.offset or drained):
+            self._monitor.failovers.promote(master)
+        elif fresh and not demoted and replica.offset >= master.offset:
+            if master.config.strict:
+                self._demote(master, FENCED)
+            else:
+                self._confirm(master, master.replid, master.offset)
+        elif self._late(master):
+            self._give_up(master, f"{replica.address} lags too far behind" if final else "it did not become a replica")
+        else:
+            self._monitor.heartbeat.ask_info(replica if final else master)
+            self._monitor.failovers.step_at(master, self._monitor.env.now() + LOOK_EVERY, self._catch_up)
+
+    def _confirm(self, master: Master, replid: str, offset: int) -> None:
+        """Anybody can end a pause: make sure that nothing was written since."""
+
+        def heard(heard: bool) -> None:
+            if master.failover_state != WAIT_PROMOTION:
+                return
+            if heard and (master.replid, master.offset) == (replid, offset):
+                self._monitor.failovers.promote(master)
+            else:
+                self._catch_up(master)
+
+        if not self._monitor.heartbeat.ask_info(master, heard):
+            self._give_up(master, "its connection is lost")
+
+    def _give_up(self, master: Master, why: str) -> None:
+        log.warning("%s stays the master of %s: %s", master.address, master.name, why)
+        self._monitor.failovers.abort(master, "-failover-abort-slave-timeout")
+
+    def cancel(self, master: Master) -> None:
+        """The failover ends before the promotion."""
+        master.link.muted = False
+        if master.handover in (DEMOTED, FENCED):
+            replicaof.follow(self._monitor, master, None, lambda _problem: self._look_at(master))
+        if master.handover in (PAUSED, FENCED):
+            master.link.send(None, "CLIENT", "UNPAUSE")
+
+    def _look_at(self, master: Master) -> None:
+        """The next attempt must not start from the role and the offset that this one saw."""
+        self._monitor.heartbeat.ask_info(master)
+
+    def release(self, master: Master, replica: RedisReplica) -> None:
+        """The replica is a master: make the old one follow it, and send the clients there as soon as the other sentinels know."""
+        log.info("%s handed %s over to %s %s", master.address, master.name, replica.address, master.handover)
+        link, paused = master.link, master.handover != DEMOTED
+        # no transaction: the server would refuse all of it if our user may not rewrite the file
+        role = ("SLAVEOF", self._monitor.shown(replica.address), replica.address.port)
+        link.send_all(None, role, replicaof.REWRITE)
+        # hellos leave when the new configuration is on disk
+        self._monitor.state.when_durable(lambda _problem: self._close_clients(link, paused, RELEASE_TRIES))
+
+    def _close_clients(self, link: Link, paused: bool, tries: int) -> None:
+        """Where the connection has just been lost, the next one does it."""
+
+        def close() -> None:
+            if link.usable:
+                link.send_all(None, ("MULTI",), *replicaof.KILL_CLIENTS, ("EXEC",))
+                if paused:
+                    link.send(None, "CLIENT", "UNPAUSE")
+                link.muted = False
+            elif tries and not link.ended:
+                self._close_clients(link, paused, tries - 1)
+
+        env = self._monitor.env
+        env.call_at(env.now() + SPREAD, close)

@@ -1,0 +1,57 @@
+"""TILT: after a pause of this process, or of the whole machine, everything looks as if it had not answered for long.
+
+A sentinel that wakes up so must not start a failover. It watches for 30 seconds without acting, and says of no master that it is down.
+Every timer tells the time here before it does anything else; a clock of its own makes sure that there is a timer ten times a second.
+"""
+
+from typing import TYPE_CHECKING
+
+from quorate.common.environment import MILLISECOND, Timer
+from quorate.sentinel.monitor.events import WARNING
+
+if TYPE_CHECKING:
+    from quorate.sentinel.monitor.monitor import Monitor
+
+EVERY = 100 * MILLISECOND
+
+
+class Tilt:
+    __slots__ = ("_last", "_monitor", "_timer", "active", "at", "total")
+
+    def __init__(self, monitor: "Monitor") -> None:
+        self._monitor = monitor
+        self._timer: Timer | None = None
+        self._last = 0
+        self.active = False
+        self.at = 0
+        """When it began."""
+        self.total = 0
+        """How often it began."""
+
+    def start(self) -> None:
+        self._last = self._monitor.env.now()
+        self._again()
+
+    def stop(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _again(self) -> None:
+        self.beat()
+        env = self._monitor.env
+        self._timer = env.call_at(env.now() + EVERY, self._again)
+
+    def beat(self) -> bool:
+        """Whether this sentinel may act now."""
+        now = self._monitor.env.now()
+        parameters = self._monitor.parameters
+        if now - self._last > parameters.tilt_trigger * MILLISECOND:
+            self.active = True
+            self.at = now
+            self.total += 1
+            self._monitor.events.plain(WARNING, "+tilt", "#tilt mode entered")
+        elif self.active and now - self.at >= parameters.tilt_period * MILLISECOND:
+            self.active = False
+            self._monitor.events.plain(WARNING, "-tilt", "#tilt mode exited")
+        self._last = now
+        return not self.active

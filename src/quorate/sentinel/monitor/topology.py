@@ -1,0 +1,265 @@
+"""Which instances there are: masters, replicas and sentinels come, go, and change places.
+
+A switch keeps all connections: the promoted replica's become the master's. So the new master is never taken for down because nobody had connected to it, and the
+next failover can follow at once. What the other sentinels said of the old master is forgotten.
+"""
+
+from typing import TYPE_CHECKING
+
+from quorate.sentinel.config.model import MasterConfig
+from quorate.sentinel.monitor.events import NOTICE, WARNING
+from quorate.sentinel.monitor.instances import (
+    FAILOVER_IN_PROGRESS,
+    MASTER,
+    MASTER_DOWN,
+    PROMOTED,
+    RECONF,
+    RECONF_DONE,
+    Endpoint,
+    Instance,
+    Master,
+    RedisReplica,
+    Sentinel,
+)
+from quorate.sentinel.monitor.links import Link
+
+if TYPE_CHECKING:
+    from quorate.sentinel.monitor.monitor import Monitor
+
+REPLICAS_MAX = 10_000
+SENTINELS_MAX = 1000
+"""Known for one master; more are ignored, for anybody who can publish a hello can invent them."""
+
+
+class Topology:
+    __slots__ = ("_monitor", "_peers", "_places")
+
+    def __init__(self, monitor: "Monitor") -> None:
+        self._monitor = monitor
+        self._peers: dict[str, Link] = {}
+        """The links to other sentinels by run id."""
+        self._places: dict[tuple[str, int], Master] = {}
+        """Masters by the address that they were last asked about with."""
+
+    def _link(self) -> Link:
+        return Link(self._monitor, self._monitor.heartbeat)
+
+    # ---- masters
+
+    def add_master(self, config: MasterConfig, address: Endpoint, delay: int = 0) -> Master:
+        """Watch a master, and the replicas and sentinels that its configuration knows."""
+        monitor = self._monitor
+        now = monitor.env.now()
+        link = self._link()
+        master = Master(config, address, link, now)
+        link.users.append(master)
+        monitor.masters[master.name] = master
+        monitor.heartbeat.watch(link, delay)
+        for known in config.replicas:
+            self.add_replica(master, monitor.names.known(known.host, known.port), delay)
+        for sentinel in config.sentinels:
+            if sentinel.run_id != monitor.config.my_id:
+                self.add_sentinel(master, sentinel.run_id, monitor.names.known(sentinel.host, sentinel.port), delay)
+        return master
+
+    def master_at(self, host: str, port: int) -> Master | None:
+        """The first master at an address. Where hundreds are down at once, others ask for each of them again and again."""
+        same = self._monitor.names.same
+        found = self._places.get((host, port))
+        if found is None or not same(found.address, host, port):
+            found = next(
+                (master for master in self._monitor.masters.values() if same(master.address, host, port)), None
+            )
+            if found is None:
+                self._places.pop((host, port), None)
+            else:
+                self._places[host, port] = found
+        return found
+
+    def remove_master(self, master: Master) -> None:
+        self.forget_all(master)
+        self._release(master)
+        del self._monitor.masters[master.name]
+        self._places.clear()
+
+    def forget_all(self, master: Master) -> None:
+        """Stop everything that is under way for a master, and forget its replicas and sentinels."""
+        self._monitor.failovers.clear(master)
+        for timer in (master.ask_timer, master.start_timer):
+            if timer is not None:
+                timer.cancel()
+        master.ask_timer = master.start_timer = None
+        for replica in master.replicas.values():
+            self._release(replica)
+        master.replicas.clear()
+        for sentinel in master.sentinels.values():
+            self._release(sentinel)
+        master.sentinels.clear()
+        self._monitor.hellos.forget_seen()
+
+    def _release(self, instance: Instance) -> None:
+        """Its link ends with the last record that uses it."""
+        link = instance.link
+        link.users.remove(instance)
+        if not link.users:
+            link.users.append(instance)  # for what is still on its way
+            link.end()
+
+    def reset(self, master: Master) -> None:
+        """SENTINEL RESET: as if the master had just been added."""
+        self.forget_all(master)
+        self._clean(master)
+        master.runid = ""
+        master.link.drop()
+        self._monitor.state.changed(master)
+        self._monitor.events.about(WARNING, "+reset-master", master)
+
+    def _clean(self, master: Master) -> None:
+        """What holds for one address only."""
+        now = self._monitor.env.now()
+        master.flags &= FAILOVER_IN_PROGRESS
+        master.leader = ""
+        master.voted_at = master.retry_at = master.failover_start_at = master.attempts = master.lost_votes = 0
+        master.s_down_at = master.o_down_at = master.reboot_at = 0
+        master.role_reported = MASTER
+        master.role_reported_at = now
+        self._monitor.hellos.forget_seen()
+        for sentinel in master.sentinels.values():
+            sentinel.flags &= ~MASTER_DOWN
+            sentinel.leader = ""
+            sentinel.leading_epoch = 0
+
+    # ---- replicas
+
+    def add_replica(self, master: Master, address: Endpoint, delay: int = 0) -> RedisReplica | None:
+        """A replica that was not known yet; None if there are too many."""
+        if len(master.replicas) >= REPLICAS_MAX:
+            return None
+        link = self._link()
+        replica = self._place(master, address, link)
+        self._monitor.heartbeat.watch(link, delay)
+        return replica
+
+    def _place(self, master: Master, address: Endpoint, link: Link) -> RedisReplica:
+        replica = RedisReplica(master, address, link, self._monitor.env.now())
+        host = self._monitor.shown(address)
+        replica.name = f"[{host}]:{address.port}" if ":" in host else f"{host}:{address.port}"
+        link.users[:] = [replica]
+        master.replicas[replica.name] = replica
+        return replica
+
+    def find_replica(self, master: Master, host: str, port: int) -> RedisReplica | None:
+        same = self._monitor.names.same
+        return next((replica for replica in master.replicas.values() if same(replica.address, host, port)), None)
+
+    def remove_replica(self, replica: RedisReplica) -> None:
+        del replica.master.replicas[replica.name]
+        self._release(replica)
+        self._monitor.state.changed(replica.master)
+
+    def remove_if_duplicate(self, instance: Instance) -> bool:
+        """Remove a replica whose name has resolved, for the first time, to a server that has a record already."""
+        if not isinstance(instance, RedisReplica):
+            return False
+        records = (instance.master, *instance.master.replicas.values())
+        duplicate = any(other is not instance and other.address == instance.address for other in records)
+        if duplicate:
+            self.remove_replica(instance)
+        return duplicate
+
+    # ---- the switch
+
+    def switch(self, master: Master, address: Endpoint, finished: bool = True) -> None:
+        """The master is at ``address`` now, and its old address is that of a replica.
+
+        ``finished``: no failover is under way any more; else this sentinel still points replicas to the new master.
+        """
+        monitor = self._monitor
+        now = monitor.env.now()
+        old_address, old_link, old_replid = master.address, master.link, master.replid
+        promoted = self.find_replica(master, address.host, address.port)
+        others = [replica for replica in master.replicas.values() if replica is not promoted]
+        if promoted is None:
+            master.link = self._link()
+            master.runid = master.info = master.version = master.replid = ""
+            master.info_at = master.offset = 0
+        else:
+            master.link = promoted.link
+            master.runid, master.version = promoted.runid, promoted.version
+            master.info, master.info_at = promoted.info, promoted.info_at
+            master.offset = promoted.offset
+            master.replid = promoted.replid if promoted.role_reported == MASTER else ""
+            promoted.flags &= ~PROMOTED
+        master.branched_from, master.branched_at, master.restarted = "", 0, False
+        if promoted is not None and master.replid:
+            master.branched_from, master.branched_at = promoted.branched_from, promoted.branched_at
+        master.link.users[:] = [master]
+        master.address = address
+        master.former = old_address
+        master.switched_at = now
+        master.promoted = None
+        if finished:
+            monitor.failovers.clear(master)
+        else:
+            master.switched = True
+        self._clean(master)
+        master.replicas = {replica.name: replica for replica in others}
+        for replica in others:
+            replica.flags &= 0 if finished else RECONF
+            replica.s_down_at = 0
+            replica.conf_changed_at = now
+            replica.has_followed = False
+        former = self._place(master, old_address, old_link)
+        former.flags = 0 if finished else RECONF_DONE
+        former.in_step = False
+        former.led = old_replid
+        for replica in master.replicas.values():
+            monitor.events.about(NOTICE, "+slave", replica)
+        monitor.state.changed(master)
+        for instance in (master, *master.replicas.values()):
+            monitor.heartbeat.hurry(instance.link)
+
+    # ---- sentinels
+
+    def add_sentinel(self, master: Master, runid: str, address: Endpoint, delay: int = 0) -> Sentinel | None:
+        """Another sentinel of this master; it shares the link that other masters' records of it have."""
+        if len(master.sentinels) >= SENTINELS_MAX:
+            return None
+        link = self._peers.get(runid)
+        new = link is None or link.ended
+        if link is None or link.ended:
+            link = self._peers[runid] = self._link()
+        sentinel = Sentinel(master, runid, address, link, self._monitor.env.now())
+        link.users.append(sentinel)
+        master.sentinels[runid] = sentinel
+        if new:
+            self._monitor.heartbeat.watch(link, delay)
+        return sentinel
+
+    def records(self, runid: str) -> list[Sentinel]:
+        """What the masters know of one sentinel."""
+        masters = self._monitor.masters.values()
+        return [master.sentinels[runid] for master in masters if runid in master.sentinels]
+
+    def remove_sentinel(self, sentinel: Sentinel) -> None:
+        del sentinel.master.sentinels[sentinel.runid]
+        self._monitor.hellos.forget_seen()
+        self._release(sentinel)
+        self._monitor.state.changed(sentinel.master)
+
+    def move_sentinel(self, runid: str, address: Endpoint) -> int:
+        """A sentinel has another address now; for how many masters that is news."""
+        moved = 0
+        for sentinel in self.records(runid):
+            if sentinel.address != address:
+                sentinel.address = Endpoint(address.host, address.port, address.ip)
+                self._monitor.state.changed(sentinel.master)
+                moved += 1
+        if moved:
+            self._monitor.hellos.forget_seen()
+            self._peers[runid].drop()
+        return moved
+
+    def peer_links(self) -> list[Link]:
+        """To all other sentinels."""
+        return [link for link in self._peers.values() if not link.ended]

@@ -1,0 +1,1 @@
+"""RESP and Redis's other text formats."""

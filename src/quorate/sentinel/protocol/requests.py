@@ -1,0 +1,130 @@
+"""What a client sends: arrays of bulk strings, and inline commands, which are lines of words as people type them.
+
+The texts of errors are those that Redis sends before it closes the connection.
+"""
+
+from quorate.sentinel.protocol.resp import INLINE_MAX, ProtocolError, integer
+from quorate.sentinel.protocol.split_args import words
+
+BYTES_MAX = 256 * 1024
+"""In one request. A sentinel stores nothing for its clients, so its longest requests are the rules of a user."""
+ARGUMENTS_MAX = 1 << 20
+UNAUTHENTICATED_ARGUMENTS = 10
+UNAUTHENTICATED_BULK = 16 * 1024
+
+
+def _words(line: bytes) -> list[bytes]:
+    try:
+        found = words(line.decode("utf-8", "surrogateescape"))
+    except ValueError:
+        raise ProtocolError("unbalanced quotes in request") from None
+    return [word.encode("utf-8", "surrogateescape") for word in found]
+
+
+class Requests:
+    """The requests of one connection."""
+
+    __slots__ = ("_arguments", "_at", "_buffer", "_left", "_size", "trusted")
+
+    def __init__(self) -> None:
+        self.trusted = True
+        """False until the client has logged in, where it must: it may then send short requests only."""
+        self._buffer = bytearray()
+        self._at = 0
+        """What comes before it in the buffer was taken."""
+        self._arguments: list[bytes] = []
+        self._left = 0
+        """Arguments still to come of the request that has begun."""
+        self._size = 0
+        """Bytes of its arguments so far."""
+
+    @property
+    def held(self) -> int:
+        """Bytes kept that were not taken."""
+        return len(self._buffer) - self._at + self._size
+
+    def add(self, data: bytes) -> None:
+        """Take what has come; ``take`` reads it."""
+        self._buffer += data
+
+    def take(self) -> list[bytes] | None:
+        """The next complete request, None if there is none; empty ones are left out."""
+        buffer = self._buffer
+        while self._at < len(buffer):
+            at = self._at
+            if self._left:
+                following = self._argument(at)
+                if following >= 0 and not self._left:
+                    self._at = following
+                    request, self._arguments = self._arguments, []
+                    self._size = 0
+                    return request
+            elif buffer[at] == 0x2A:  # *
+                following = self._head(at)
+            else:
+                end = buffer.find(b"\n", at)
+                if end < 0:
+                    if len(buffer) - at > INLINE_MAX:
+                        raise ProtocolError("too big inline request")
+                    break
+                found = _words(bytes(buffer[at:end]))
+                following = self._at = end + 1
+                if found:
+                    return found
+            if following < 0:
+                break
+            self._at = following
+        del buffer[: self._at]
+        self._at = 0
+        return None
+
+    def feed(self, data: bytes) -> list[list[bytes]]:
+        """All requests that ``data`` completes, in order; a ProtocolError has those that came before it."""
+        self.add(data)
+        requests: list[list[bytes]] = []
+        try:
+            while (request := self.take()) is not None:
+                requests.append(request)
+        except ProtocolError as error:
+            error.requests = requests
+            raise
+        return requests
+
+    def _line(self, at: int, what: str) -> int:
+        """Where the line that starts at ``at`` ends; -1 if that has not come."""
+        end = self._buffer.find(b"\r", at)
+        if end < 0 and len(self._buffer) - at > INLINE_MAX:
+            raise ProtocolError(f"too big {what} count string")
+        return end if end + 1 < len(self._buffer) else -1
+
+    def _head(self, at: int) -> int:
+        end = self._line(at, "mbulk")
+        if end < 0:
+            return -1
+        count = integer(bytes(self._buffer[at + 1 : end]))
+        if count is None or count > ARGUMENTS_MAX:
+            raise ProtocolError("invalid multibulk length")
+        if count > UNAUTHENTICATED_ARGUMENTS and not self.trusted:
+            raise ProtocolError("unauthenticated multibulk length")
+        self._left = max(count, 0)
+        return end + 2
+
+    def _argument(self, at: int) -> int:
+        end = self._line(at, "bulk")
+        if end < 0:
+            return -1
+        buffer = self._buffer
+        if buffer[at] != 0x24:  # $
+            raise ProtocolError(f"expected '$', got '{chr(buffer[at])}'")
+        length = integer(bytes(buffer[at + 1 : end]))
+        if length is None or length < 0 or self._size + length > BYTES_MAX:
+            raise ProtocolError("invalid bulk length")
+        if length > UNAUTHENTICATED_BULK and not self.trusted:
+            raise ProtocolError("unauthenticated bulk length")
+        following = end + 4 + length
+        if len(buffer) < following:
+            return -1
+        self._arguments.append(bytes(buffer[end + 2 : following - 2]))
+        self._size += length + 16
+        self._left -= 1
+        return following

@@ -1,0 +1,1 @@
+"""Client connections, users, publish/subscribe and metrics."""

@@ -1,0 +1,343 @@
+"""Users: their passwords, and which commands and channels each may use. The rule language is that of Redis 7.
+
+A user has one set of rules, and further ones in parentheses (selectors): a command is allowed if one of them allows all of it. Rules about keys are
+kept and shown, though no command of a sentinel has keys. Commands are listed as the rules were given, as Redis does since 7.2.
+
+Sources: the ACL page of redis.io, and the answers of redis-sentinel 7.0.15.
+"""
+
+import copy
+from collections.abc import Callable
+from hashlib import sha256
+
+from quorate.sentinel.protocol.glob import Pattern
+from quorate.sentinel.protocol.resp import Members, Value
+from quorate.sentinel.server.command_table import ALL, CATEGORIES, COMMANDS, Command
+
+DEFAULT = "default"
+
+_SYNTAX = "Syntax error"
+_UNKNOWN = "Unknown command or category name in ACL"
+_FULL = (
+    "Adding a pattern after the * pattern (or the '{0}' flag) is not valid and does not have any effect. "
+    "Try '{1}' to start with an empty list of {2}"
+)
+_NO_HASH = "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters"
+_SPACES = frozenset(" \t\n\r\v\f\0")
+
+
+class RuleError(Exception):
+    """A rule that cannot be applied; the text says why, as Redis does."""
+
+
+def _bytes(text: str) -> bytes:
+    return text.encode("utf-8", "surrogateescape")
+
+
+def password_hash(password: bytes) -> str:
+    return sha256(password).hexdigest()
+
+
+class Selector:
+    """One set of rules for commands, keys and channels."""
+
+    __slots__ = ("allowed", "channels", "commands", "first_arguments", "keys")
+
+    def __init__(self, all_channels: bool = False) -> None:
+        self.allowed: set[str] = set()
+        """Full names of commands; never iterated."""
+        self.first_arguments: dict[str, list[str]] = {}
+        """Commands of which only calls with one of these first arguments are allowed."""
+        self.commands = ["-@all"]
+        """The rules for commands, without those that later ones made void."""
+        self.keys: dict[str, str] = {}
+        """Access by pattern: ``RW``, ``R`` or ``W``."""
+        self.channels: dict[str, Pattern] = {}
+        if all_channels:
+            self.apply("allchannels")
+
+    def copy(self) -> "Selector":
+        other = Selector()
+        other.allowed = set(self.allowed)
+        other.first_arguments = {name: list(words) for name, words in self.first_arguments.items()}
+        other.commands = list(self.commands)
+        other.keys = dict(self.keys)
+        other.channels = dict(self.channels)
+        return other
+
+    # ---- questions
+
+    def runs(self, command: Command, first: bytes) -> bool:
+        return command.name in self.allowed or first.decode("utf-8", "replace").lower() in self.first_arguments.get(
+            command.name, ()
+        )
+
+    def refused_channel(self, channels: list[bytes], literally: bool) -> bytes | None:
+        """The first channel that is not allowed. ``literally``: they are patterns, which must be among the rules as they are."""
+        if "*" in self.channels:
+            return None
+        for channel in channels:
+            if not any(
+                channel == pattern.text if literally else pattern.matches(channel) for pattern in self.channels.values()
+            ):
+                return channel
+        return None
+
+    # ---- text
+
+    def key_rules(self) -> str:
+        return " ".join(f"~{key}" if access == "RW" else f"%{access}~{key}" for key, access in self.keys.items())
+
+    def channel_rules(self) -> str:
+        return " ".join(f"&{channel}" for channel in self.channels)
+
+    def __str__(self) -> str:
+        channels = self.channel_rules()
+        if "*" not in self.channels:
+            channels = f"resetchannels {channels}".rstrip()
+        return " ".join(filter(None, (self.key_rules(), channels, *self.commands)))
+
+    # ---- rules
+
+    def apply(self, rule: str) -> None:
+        word = rule.lower()
+        if word in ("allcommands", "+@all", "nocommands", "-@all"):
+            everything = word in ("allcommands", "+@all")
+            self.allowed = set(ALL) if everything else set()
+            self.first_arguments = {}
+            self.commands = ["+@all" if everything else "-@all"]
+        elif word == "resetkeys":
+            self.keys = {}
+        elif word in ("allkeys", "~*"):
+            self.keys = {"*": "RW"}
+        elif word == "resetchannels":
+            self.channels = {}
+        elif word in ("allchannels", "&*"):
+            self.channels = {"*": Pattern(b"*")}
+        elif rule[:1] in ("~", "%"):
+            self._key(rule)
+        elif rule[:1] == "&":
+            self._channel(rule[1:])
+        elif word[:2] in ("+@", "-@"):
+            self._category(word)
+        elif word[:1] in ("+", "-"):
+            self._command(word)
+        elif rule:
+            raise RuleError(_SYNTAX)
+
+    def _key(self, rule: str) -> None:
+        access, tilde, key = rule[1:].partition("~") if rule[0] == "%" else ("RW", "~", rule[1:])
+        marks = set(access.upper())
+        if not tilde or not marks or marks - {"R", "W"}:
+            raise RuleError(_SYNTAX)
+        if self.keys.get("*") == "RW":
+            raise RuleError(_FULL.format("allkeys", "resetkeys", "patterns"))
+        if _SPACES & set(key):
+            raise RuleError(_SYNTAX)
+        marks |= set(self.keys.get(key, ""))
+        self.keys[key] = "RW" if len(marks) == 2 else marks.pop()
+
+    def _channel(self, channel: str) -> None:
+        if "*" in self.channels:
+            raise RuleError(_FULL.format("allchannels", "resetchannels", "channels"))
+        if _SPACES & set(channel):
+            raise RuleError(_SYNTAX)
+        self.channels[channel] = Pattern(_bytes(channel))
+
+    def _category(self, rule: str) -> None:
+        category = rule[2:]
+        if category not in CATEGORIES:
+            raise RuleError(_UNKNOWN)
+        members = [name for name, command in ALL.items() if category in command.categories]
+        for name in members:
+            self._switch(name, rule[0] == "+")
+        self._note(rule, lambda known: known == category, "@")
+
+    def _command(self, rule: str) -> None:
+        name, bar, rest = rule[1:].partition("|")
+        command = COMMANDS.get(name)
+        if command is None:
+            raise RuleError(_UNKNOWN)
+        if not bar:
+            for one in (command, *command.subcommands.values()):
+                self._switch(one.name, rule[0] == "+")
+            self._note(rule, lambda known: known.partition("|")[0] == name)
+        elif not rest:
+            raise RuleError(_SYNTAX)
+        elif rule[1:] in ALL:
+            self._switch(rule[1:], rule[0] == "+")
+            self._note(rule, lambda known: known == rule[1:])
+        elif f"{name}|{rest.partition('|')[0]}" in ALL:
+            raise RuleError("Allowing first-arg of a subcommand is not supported")
+        elif rule[0] == "-" or command.subcommands:
+            raise RuleError(_UNKNOWN)
+        else:
+            words = self.first_arguments.setdefault(name, [])
+            if rest not in words:
+                words.append(rest)
+            self._note(rule, lambda known: known == rule[1:])
+
+    def _switch(self, name: str, on: bool) -> None:
+        self.first_arguments.pop(name, None)
+        if on:
+            self.allowed.add(name)
+        else:
+            self.allowed.discard(name)
+
+    def _note(self, rule: str, void: Callable[[str], bool], kind: str = "") -> None:
+        """Keep ``rule``, and drop the earlier ones about the same."""
+        kept = [
+            known
+            for known in self.commands[1:]
+            if known.startswith("@", 1) != bool(kind) or not void(known[1 + len(kind) :])
+        ]
+        self.commands = [self.commands[0], *kept, rule]
+
+
+class User:
+    """One user with its rules."""
+
+    __slots__ = ("all_channels", "enabled", "name", "no_password", "passwords", "sanitize", "selectors")
+
+    def __init__(self, name: str, all_channels: bool = False) -> None:
+        """``all_channels``: what rules start with (acl-pubsub-default)."""
+        self.name = name
+        self.all_channels = all_channels
+        self.enabled = False
+        self.no_password = False
+        """Any password will do."""
+        self.passwords: dict[str, None] = {}
+        """SHA-256 in hexadecimal digits."""
+        self.sanitize = ""
+        """``sanitize-payload`` or ``skip-sanitize-payload`` if it was set; it concerns RESTORE only."""
+        self.selectors = [Selector(all_channels)]
+        """The first one has the rules outside parentheses."""
+
+    def copy(self) -> "User":
+        other = copy.copy(self)
+        other.passwords = dict(self.passwords)
+        other.selectors = [selector.copy() for selector in self.selectors]
+        return other
+
+    def accepts(self, password: bytes) -> bool:
+        return self.enabled and (self.no_password or password_hash(password) in self.passwords)
+
+    # ---- questions
+
+    def refuses(self, command: Command, arguments: list[bytes]) -> tuple[str, str] | None:
+        """Why a command may not be run: ``command`` and its name, or ``channel`` and the channel."""
+        first = arguments[0] if arguments else b""
+        reason: tuple[str, str] = "command", command.name
+        for selector in self.selectors:
+            if not selector.runs(command, first):
+                continue
+            channels = arguments if "subscribe" in command.name else arguments[:1]
+            if "pubsub" not in command.flags or "unsubscribe" in command.name:
+                return None
+            refused = selector.refused_channel(channels, command.name == "psubscribe")
+            if refused is None:
+                return None
+            reason = "channel", refused.decode("utf-8", "surrogateescape")
+        return reason
+
+    def may_hear(self, channels: list[bytes], patterns: list[bytes]) -> bool:
+        return any(
+            selector.refused_channel(channels, False) is None and selector.refused_channel(patterns, True) is None
+            for selector in self.selectors
+        )
+
+    # ---- text
+
+    def flags(self) -> list[str]:
+        return [
+            "on" if self.enabled else "off",
+            *(["nopass"] if self.no_password else []),
+            *([self.sanitize] if self.sanitize else []),
+        ]
+
+    def rules(self) -> list[str]:
+        """All of it, in the words that ACL SETUSER and the configuration file take."""
+        main, *others = self.selectors
+        passwords = [f"#{one}" for one in self.passwords]
+        return " ".join([*self.flags(), *passwords, str(main), *(f"({one})" for one in others)]).split()
+
+    def __str__(self) -> str:
+        return f"user {self.name} {' '.join(self.rules())}"
+
+    def described(self) -> dict[Value, Value]:
+        """As ACL GETUSER has it."""
+        main, *others = self.selectors
+        return {
+            b"flags": Members(flag.encode() for flag in self.flags()),
+            b"passwords": [one.encode() for one in self.passwords],
+            **_described(main),
+            b"selectors": [_described(other) for other in others],
+        }
+
+    # ---- rules
+
+    def apply(self, rule: str) -> None:
+        word = rule.lower()
+        if word in ("on", "off"):
+            self.enabled = word == "on"
+        elif word == "nopass":
+            self.no_password = True
+            self.passwords = {}
+        elif word == "resetpass":
+            self.no_password = False
+            self.passwords = {}
+        elif word in ("sanitize-payload", "skip-sanitize-payload"):
+            self.sanitize = word
+        elif word == "clearselectors":
+            del self.selectors[1:]
+        elif word == "reset":
+            self.enabled = self.no_password = False
+            self.passwords = {}
+            self.sanitize = "sanitize-payload"
+            self.selectors = [Selector(self.all_channels)]
+        elif rule[:1] in (">", "#", "<", "!"):
+            self._password(rule)
+        elif rule[:1] == "(":
+            selector = Selector(self.all_channels)
+            for inner in rule[1:-1].split():
+                selector.apply(inner)
+            self.selectors.append(selector)
+        else:
+            self.selectors[0].apply(rule)
+
+    def _password(self, rule: str) -> None:
+        hashed = rule[1:] if rule[0] in "#!" else password_hash(_bytes(rule[1:]))
+        if len(hashed) != 64 or set(hashed) - set("0123456789abcdef"):
+            raise RuleError(_NO_HASH)
+        if rule[0] in ">#":
+            self.passwords[hashed] = None
+            self.no_password = False
+        elif hashed in self.passwords:
+            del self.passwords[hashed]
+        else:
+            raise RuleError("The password you are trying to remove from the user does not exist")
+
+
+def _described(selector: Selector) -> dict[Value, Value]:
+    return {
+        b"commands": _bytes(" ".join(selector.commands)),
+        b"keys": _bytes(selector.key_rules()),
+        b"channels": _bytes(selector.channel_rules()),
+    }
+
+
+def merge_selectors(rules: list[str]) -> list[str]:
+    """Put together what spaces divided inside parentheses."""
+    merged: list[str] = []
+    opened = ""
+    for rule in rules:
+        if opened:
+            merged[-1] += " " + rule
+        else:
+            merged.append(rule)
+            opened = rule if rule.startswith("(") else ""
+        if opened and rule.endswith(")"):
+            opened = ""
+    if opened:
+        raise RuleError(f"Unmatched parenthesis in acl selector starting at '{opened}'.")
+    return merged

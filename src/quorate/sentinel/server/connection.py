@@ -1,0 +1,338 @@
+"""One client's connection: requests in, their answers out in the same order, and the events it subscribed to.
+
+A request whose answer has to wait (a vote that must reach the disk first) holds back the ones behind it, of this connection only. Nothing is read
+from a client that waits for an answer or does not take what it is sent. Input, output and the time for a request are bounded; the limits for
+subscribers are Redis's defaults (client-output-buffer-limit pubsub 32mb 8mb 60).
+"""
+
+from collections.abc import Callable
+from functools import partial
+from logging import getLogger
+from typing import TYPE_CHECKING
+
+from quorate.common.environment import MILLISECOND, Connection, Timer
+from quorate.sentinel.commands import dispatch
+from quorate.sentinel.protocol.requests import Requests
+from quorate.sentinel.protocol.resp import ProtocolError, ReplyError, Value, encode
+from quorate.sentinel.server.acl import DEFAULT
+from quorate.sentinel.server.responses import INTERNAL_ERROR, REPLIES_ON, REPLIES_SKIP, Answer, Later, Several
+
+if TYPE_CHECKING:
+    from quorate.sentinel.server.clients import Clients
+    from quorate.sentinel.server.tracking import Tracking
+
+log = getLogger(__name__)
+
+SECOND = 1000 * MILLISECOND
+TURN_BYTES = 64 * 1024
+"""So many bytes of answers are made for a client before it is the others' turn."""
+UNREAD_MAX = 32 << 20
+"""Bytes queued for a subscriber that does not read, before it is dropped."""
+UNREAD_LONG_MAX = 8 << 20
+"""Bytes queued for longer than ``UNREAD_TIME``, before it is dropped."""
+UNREAD_TIME = 60 * SECOND
+REQUEST_TIME = 60 * SECOND
+"""For how long a request may be incomplete."""
+
+
+class Client:
+    """A runtime.environment.Handler, and a publishing.Subscriber."""
+
+    __slots__ = (
+        "_busy",
+        "_called",
+        "_connection",
+        "_ending",
+        "_incomplete_since",
+        "_out",
+        "_out_bytes",
+        "_reading",
+        "_requests",
+        "_slow",
+        "_timer",
+        "_unread_since",
+        "_waiting",
+        "address",
+        "authenticated",
+        "channels",
+        "clients",
+        "connected_at",
+        "heard_at",
+        "id",
+        "kept",
+        "last_command",
+        "library",
+        "local",
+        "name",
+        "patterns",
+        "protocol",
+        "replies",
+        "request",
+        "tracking",
+        "username",
+    )
+
+    def __init__(self, clients: "Clients") -> None:
+        self.clients = clients
+        self._connection: Connection | None = None
+        self._requests = Requests()
+        self._out: list[bytes] = []
+        self._out_bytes = 0
+        self._busy = False
+        """Requests are being run; what they give is written at the end."""
+        self._called = False
+        """More requests are there, and will be run in the next turn."""
+        self._reading = True
+        self._waiting: Later | None = None
+        """The answer to the last request, while it is still to come."""
+        self._slow = False
+        """The client does not take what it is sent."""
+        self._ending = False
+        self._incomplete_since = 0
+        """Since when a request is incomplete; 0 if none is."""
+        self._unread_since = 0
+        """Since when more than ``UNREAD_LONG_MAX`` bytes are queued; 0 if there are fewer."""
+        self._timer: Timer | None = None
+        self.id = 0
+        self.address = ("", 0)
+        self.local = ("", 0)
+        self.connected_at = self.heard_at = clients.env.now()
+        self.protocol = 2
+        self.authenticated = clients.users.open
+        """Logged in, or came when that was not needed."""
+        self.username = DEFAULT
+        self.name = b""
+        self.library: dict[bytes, bytes] = {}
+        """What CLIENT SETINFO told: lib-name and lib-ver."""
+        self.last_command = "NULL"
+        self.request: list[bytes] = []
+        """The words of the request that is being run, as the client wrote them."""
+        self.replies = REPLIES_ON
+        self.kept = False
+        """CLIENT NO-EVICT; a sentinel evicts nobody."""
+        self.tracking: Tracking | None = None
+        self.channels: dict[bytes, None] = {}
+        self.patterns: dict[bytes, None] = {}
+
+    # ---- the stream
+
+    def connected(self, connection: Connection) -> None:
+        self._connection = connection
+        self.address = connection.peer
+        self.local = connection.local
+        refusal = self.clients.admit(self)
+        if refusal:
+            log.warning("refused a client from %s:%d: %s", *self.address, refusal)
+            connection.write(encode(ReplyError(refusal)))
+            self.close()
+        elif self.clients.config.timeout_s:
+            self._watch()
+
+    def received(self, data: bytes) -> None:
+        traffic = self.clients.traffic
+        traffic.reads += 1
+        traffic.input += len(data)
+        self.heard_at = self.clients.env.now()
+        self._requests.add(data)
+        if not self._called:
+            if self.clients.arrivals.full():
+                self._wait()
+            else:
+                self.go_on()
+
+    def writing_paused(self) -> None:
+        self._slow = True
+        self._read(False)
+
+    def writing_resumed(self) -> None:
+        self._slow = False
+        self.clients.env.call_soon(self.go_on)
+
+    def closed(self, reason: str) -> None:
+        log.debug("client %d, %s:%d: %s", self.id, *self.address, reason)
+        self._ending = True
+        self._connection = None
+        self._out.clear()
+        if self._timer is not None:
+            self._timer.cancel()
+        for channel in self.channels:
+            self.clients.channels.unsubscribe(self, channel)
+        for pattern in self.patterns:
+            self.clients.channels.unsubscribe_pattern(self, pattern)
+        self.clients.left(self)
+
+    def close(self) -> None:
+        """Send what is queued and hang up; no more requests are run."""
+        self._ending = True
+        if not self._busy:
+            self._flush()
+            if self._connection is not None:
+                self._connection.close()
+
+    def kill(self) -> None:
+        """Hang up at once, or after the answer if the client itself asked for it."""
+        self._ending = True
+        if not self._busy and self._connection is not None:
+            self._connection.abort()
+
+    @property
+    def unread(self) -> int:
+        """Bytes received of requests that have not been run."""
+        return self._requests.held
+
+    @property
+    def unsent(self) -> int:
+        """Bytes that the network has not taken."""
+        return self._out_bytes + (0 if self._connection is None else self._connection.queued())
+
+    def drop(self) -> None:
+        """Hang up without a word."""
+        self._out.clear()
+        self._out_bytes = 0
+        self.kill()
+
+    # ---- requests and answers
+
+    def _read(self, reading: bool) -> None:
+        if reading != self._reading and self._connection is not None:
+            self._reading = reading
+            (self._connection.resume_reading if reading else self._connection.pause_reading)()
+
+    def _wait(self) -> None:
+        """Go on in one of the next turns of the loop."""
+        self._called = True
+        self._read(False)
+        self.clients.arrivals.wait(self._turn)
+
+    def _turn(self) -> None:
+        self._called = False
+        self.go_on()
+
+    def go_on(self) -> None:
+        """Run the requests that are there, as far as nothing is in the way."""
+        if self._busy:
+            return
+        clients = self.clients
+        first = True
+        self._busy = True
+        try:
+            while not (self._ending or self._waiting or self._slow or clients.paused):
+                if not first and (self._out_bytes >= TURN_BYTES or clients.arrivals.full()):
+                    if not self._called:
+                        self._wait()
+                    break
+                first = False
+                self._requests.trusted = self.authenticated or clients.users.open
+                request = self._requests.take()
+                if request is None:
+                    break
+                self._incomplete_since = 0
+                self.request = request
+                try:
+                    self._answer(dispatch.run(self, request))
+                except Exception:
+                    log.exception("command %s of client %d failed", self.last_command, self.id)
+                    self._answer(INTERNAL_ERROR)
+                self.request = []
+        except ProtocolError as error:
+            log.warning("client %d, %s:%d, broke the protocol: %s", self.id, *self.address, error)
+            self._send(encode(ReplyError(f"ERR Protocol error: {error}")))
+            self._ending = True
+        finally:
+            self._busy = False
+        self._flush()
+        if self._ending:
+            self.close()
+            return
+        self._read(not (self._called or self._waiting or self._slow or clients.paused))
+        self._note_incomplete()
+
+    def _answer(self, answer: Answer) -> None:
+        if isinstance(answer, Later):
+            if not answer.done:
+                self._waiting = answer
+                answer.then(partial(self._late, answer))
+                return
+            answer = answer.value
+        if isinstance(answer, Several):
+            for value in answer:
+                self._send(encode(value, self.protocol))
+            return
+        if isinstance(answer, ReplyError):
+            self.clients.traffic.errors += 1
+        if self.replies == REPLIES_ON:
+            self._send(encode(answer, self.protocol))
+        elif self.replies == REPLIES_SKIP:
+            self.replies = REPLIES_ON
+
+    def failure(self) -> Callable[[], None] | None:
+        """A function that fails the command under way, if there is one, unless it has its answer by then."""
+        return None if self._waiting is None else partial(self._late, self._waiting, INTERNAL_ERROR)
+
+    def _late(self, later: Later, value: Value) -> None:
+        if later is not self._waiting:
+            return
+        self._waiting = None
+        if self._connection is not None:
+            self._answer(value)
+            self.go_on()
+
+    def _send(self, data: bytes) -> None:
+        self._out.append(data)
+        self._out_bytes += len(data)
+
+    def _flush(self) -> None:
+        if self._out and self._connection is not None:
+            traffic = self.clients.traffic
+            traffic.writes += 1
+            traffic.output += self._out_bytes
+            self._connection.write(self._out[0] if len(self._out) == 1 else b"".join(self._out))
+        self._out.clear()
+        self._out_bytes = 0
+
+    # ---- events
+
+    def deliver(self, data: bytes) -> None:
+        if self._ending or self._connection is None:
+            return
+        self._send(data)
+        if self._busy:
+            return
+        self._flush()
+        queued = self._connection.queued()
+        now = self.clients.env.now()
+        if queued <= UNREAD_LONG_MAX:
+            self._unread_since = 0
+        elif not self._unread_since:
+            self._unread_since = now
+        if queued > UNREAD_MAX or (self._unread_since and now - self._unread_since > UNREAD_TIME):
+            log.warning("dropped subscriber %d, %s:%d: it left %d bytes unread", self.id, *self.address, queued)
+            self.kill()
+
+    # ---- time
+
+    def _note_incomplete(self) -> None:
+        if not self._reading or not self._requests.held:
+            self._incomplete_since = 0
+        elif not self._incomplete_since:
+            self._incomplete_since = self.clients.env.now()
+            if self._timer is None:
+                self._watch()
+
+    def _watch(self) -> None:
+        """Hang up if the client is late; else look again when it would be."""
+        now = self.clients.env.now()
+        deadlines = [self._incomplete_since + REQUEST_TIME] if self._incomplete_since else []
+        idle = self.clients.config.timeout_s * SECOND
+        if idle:
+            # a subscriber may be silent for ever
+            last = now if self.channels or self.patterns or self._waiting else self.heard_at
+            deadlines.append(last + idle)
+        self._timer = None
+        if not deadlines or self._connection is None:
+            return
+        if min(deadlines) <= now:
+            log.info("closing client %d, %s:%d: it was silent for too long", self.id, *self.address)
+            self.kill()
+        else:
+            self._timer = self.clients.env.call_at(min(deadlines), self._watch)

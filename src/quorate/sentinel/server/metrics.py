@@ -1,0 +1,108 @@
+"""What a sentinel shows to Prometheus under ``/metrics``: each master as this sentinel sees it, its events, its clients, its state on disk, and its process."""
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Protocol
+
+from quorate.common import internal_errors
+from quorate.net.http.message import Request, Response, method_not_allowed, not_found
+from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, Master
+from quorate.sentinel.server.clients import Clients
+
+if TYPE_CHECKING:
+    from prometheus_client import Metric
+
+PATH = "/metrics"
+CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+
+_Sample = tuple[dict[str, str], float]
+
+
+class Writes(Protocol):
+    """How often the state was written, and how long that took."""
+
+    writes: int
+    failures: int
+    seconds: float
+
+
+class Metrics:
+    """A router for PATH; a collector of prometheus_client's."""
+
+    def __init__(self, clients: Clients, writes: Writes, events: Mapping[str, int]) -> None:
+        """``events``: how often each was published."""
+        self._clients = clients
+        self._writes = writes
+        self._events = events
+
+    def __call__(self, request: Request) -> Response:
+        if request.path != PATH:
+            return not_found()
+        if request.method != "GET":
+            return method_not_allowed("GET, HEAD")
+        # imported here because it takes longer than a sentinel has to start, and not every one is scraped
+        from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
+
+        registry = CollectorRegistry(auto_describe=False)
+        registry.register(self)
+        ProcessCollector(registry=registry)
+        return Response(200, generate_latest(registry), CONTENT_TYPE)
+
+    def collect(self) -> "Iterator[Metric]":
+        masters = self._clients.monitor.masters.values()
+
+        def each(name: str, text: str, values: Iterable[float]) -> "Metric":
+            labels = [{"master": master.name} for master in masters]
+            return _family(f"master_{name}", text, "gauge", zip(labels, values, strict=True))
+
+        addresses = [
+            ({"master": master.name, "address": f"{master.current.host}:{master.current.port}"}, 1.0)
+            for master in masters
+        ]
+        yield _family("master_address", "Where the master is", "gauge", addresses)
+        yield each(
+            "s_down", "1 if this sentinel takes it for down", (bool(master.flags & S_DOWN) for master in masters)
+        )
+        yield each("o_down", "1 if a quorum takes it for down", (bool(master.flags & O_DOWN) for master in masters))
+        yield each("replicas", "Replicas known", (len(master.replicas) for master in masters))
+        yield each("replicas_usable", "Replicas that are not down", map(_usable_replicas, masters))
+        yield each("sentinels", "Sentinels known, this one included", (len(master.sentinels) + 1 for master in masters))
+        yield each(
+            "sentinels_usable", "Sentinels that are not down, this one included", map(_usable_sentinels, masters)
+        )
+        yield each("config_epoch", "Epoch of the election that chose this master", (m.config_epoch for m in masters))
+        yield _one("current_epoch", "The highest epoch seen", "gauge", self._clients.config.current_epoch)
+        yield _one(
+            "tilt", "1 while it takes no decisions, for its clock jumped", "gauge", self._clients.monitor.tilt.active
+        )
+        events = [({"event": name}, float(count)) for name, count in self._events.items()]
+        yield _family("events", "Events published", "counter", events)
+        yield internal_errors.metric()
+        traffic = self._clients.traffic
+        yield _one("clients", "Clients connected", "gauge", len(self._clients.connected))
+        yield _one("connections", "Connections accepted", "counter", traffic.connections)
+        yield _one("commands", "Commands of clients", "counter", traffic.commands)
+        yield _one("state_writes", "Times that the configuration file was written", "counter", self._writes.writes)
+        yield _one("state_write_failures", "Times that it could not be", "counter", self._writes.failures)
+        yield _one("state_write_seconds", "Time that writing took", "counter", self._writes.seconds)
+
+
+def _usable_replicas(master: Master) -> int:
+    return sum(not replica.flags & S_DOWN for replica in master.replicas.values())
+
+
+def _usable_sentinels(master: Master) -> int:
+    return 1 + sum(not sentinel.flags & S_DOWN for sentinel in master.sentinels.values())
+
+
+def _one(name: str, text: str, kind: str, value: float) -> "Metric":
+    return _family(name, text, kind, [({}, float(value))])
+
+
+def _family(name: str, text: str, kind: str, samples: Iterable[_Sample]) -> "Metric":
+    from prometheus_client import Metric
+
+    name = f"quorate_sentinel_{name}"
+    family = Metric(name, text, kind)
+    for labels, value in samples:
+        family.add_sample(f"{name}_total" if kind == "counter" else name, labels, float(value))
+    return family

@@ -1,0 +1,136 @@
+"""CLIENT TRACKING: clients that cache keys ask for it on every connection, also at a sentinel, which has no keys to tell about.
+
+So the choice is only checked and kept, as Redis does it, for CLIENT TRACKINGINFO, CACHING and GETREDIR.
+"""
+
+from typing import TYPE_CHECKING
+
+from quorate.sentinel.protocol.resp import Members, ReplyError, Value, integer
+from quorate.sentinel.server.responses import NOT_AN_INTEGER, SYNTAX_ERROR, Answer
+
+if TYPE_CHECKING:
+    from quorate.sentinel.server.connection import Client
+
+
+def _text(word: bytes) -> str:
+    return word.decode("utf-8", "surrogateescape")
+
+
+class Tracking:
+    """What one client asked for."""
+
+    __slots__ = ("caching", "modes", "prefixes", "redirect")
+
+    def __init__(self) -> None:
+        self.modes: set[str] = set()
+        """Of bcast, optin, optout, noloop."""
+        self.prefixes: list[bytes] = []
+        self.redirect = 0
+        """The connection that gets the invalidations; 0 for the client's own."""
+        self.caching = ""
+        """``caching-yes`` or ``caching-no``: what CLIENT CACHING said for the next command."""
+
+
+def track(client: "Client", arguments: list[bytes]) -> Answer:
+    """CLIENT TRACKING."""
+    asked = Tracking()
+    words = iter(arguments[1:])
+    for word in words:
+        option = word.decode("utf-8", "replace").lower()
+        if option in ("bcast", "optin", "optout", "noloop"):
+            asked.modes.add(option)
+            continue
+        value = next(words, None) if option in ("redirect", "prefix") else None
+        if value is None:
+            return SYNTAX_ERROR
+        if option == "prefix":
+            asked.prefixes.append(value)
+        elif asked.redirect:
+            return ReplyError("ERR A client can only redirect to a single other client")
+        else:
+            number = integer(value)
+            if number is None:
+                return NOT_AN_INTEGER
+            if number not in client.clients.connected:
+                return ReplyError("ERR The client ID you want redirect to does not exist")
+            asked.redirect = number
+    switch = arguments[0].lower()
+    if switch == b"off":
+        client.tracking = None
+        return "OK"
+    if switch != b"on":
+        return SYNTAX_ERROR
+    error = _conflict(asked, client.tracking)
+    if error:
+        return ReplyError("ERR " + error)
+    if client.tracking is not None:
+        asked.prefixes = client.tracking.prefixes + asked.prefixes
+    client.tracking = asked
+    return "OK"
+
+
+def _conflict(asked: Tracking, before: Tracking | None) -> str:
+    """Why these choices do not go together."""
+    modes = asked.modes
+    if asked.prefixes and "bcast" not in modes:
+        return "PREFIX option requires BCAST mode to be enabled"
+    if before is not None and ("bcast" in modes) != ("bcast" in before.modes):
+        return "You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it with a different mode."
+    if "bcast" in modes and modes & {"optin", "optout"}:
+        return "OPTIN and OPTOUT are not compatible with BCAST"
+    if {"optin", "optout"} <= modes:
+        return "You can't specify both OPTIN mode and OPTOUT mode"
+    if before is not None and {"optin", "optout"} <= modes | before.modes:
+        return "You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it with a different mode."
+    for number, prefix in enumerate(asked.prefixes):
+        for others, kind in (
+            (before.prefixes if before else [], "an existing"),
+            (asked.prefixes[number + 1 :], "another provided"),
+        ):
+            for other in others:
+                if prefix.startswith(other) or other.startswith(prefix):
+                    return f"Prefix '{_text(prefix)}' overlaps with {kind} prefix '{_text(other)}'. Prefixes for a single client must not overlap."
+    return ""
+
+
+def caching(client: "Client", arguments: list[bytes]) -> Answer:
+    """CLIENT CACHING."""
+    tracking = client.tracking
+    if tracking is None:
+        return ReplyError(
+            "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled"
+        )
+    answer = arguments[0].lower()
+    if answer not in (b"yes", b"no"):
+        return SYNTAX_ERROR
+    mode = "optin" if answer == b"yes" else "optout"
+    if mode not in tracking.modes:
+        return ReplyError(
+            f"ERR CLIENT CACHING {answer.decode().upper()} is only valid when tracking is enabled in {mode.upper()} mode."
+        )
+    tracking.caching = "caching-" + answer.decode()
+    return "OK"
+
+
+def redirection(client: "Client", arguments: list[bytes]) -> Answer:
+    """CLIENT GETREDIR."""
+    return -1 if client.tracking is None else client.tracking.redirect
+
+
+def describe(client: "Client", arguments: list[bytes]) -> Answer:
+    """CLIENT TRACKINGINFO."""
+    tracking = client.tracking
+    flags = ["off"]
+    prefixes: list[Value] = []
+    if tracking is not None:
+        flags = ["on", *(mode for mode in ("bcast", "optin", "optout") if mode in tracking.modes)]
+        if tracking.caching:
+            flags.append(tracking.caching)
+        if "noloop" in tracking.modes:
+            flags.append("noloop")
+        prefixes = list(tracking.prefixes)
+    return {
+        b"flags": Members(flag.encode() for flag in flags),
+        b"redirect": redirection(client, arguments),  # type: ignore[dict-item]
+        b"prefixes": prefixes,
+    }

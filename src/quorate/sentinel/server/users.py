@@ -1,0 +1,152 @@
+"""All users of a sentinel, where they come from, and the log of what was refused to them."""
+
+from collections import deque
+
+from quorate.common.environment import MILLISECOND
+from quorate.errors import ConfigError
+from quorate.sentinel.config.model import SentinelConfig
+from quorate.sentinel.protocol.resp import Value
+from quorate.sentinel.server.acl import DEFAULT, RuleError, User, merge_selectors, password_hash
+
+GROUPING = 60_000 * MILLISECOND
+"""Refusals of the same kind within this time are one entry of the log."""
+
+
+class Refusal:
+    """One entry of ACL LOG."""
+
+    __slots__ = ("client", "count", "created", "key")
+
+    def __init__(self, reason: str, thing: str, username: str, client: str, now: int) -> None:
+        self.key = reason, thing, username
+        self.client = client
+        """The client's line of CLIENT LIST."""
+        self.created = now
+        self.count = 1
+
+    def described(self, now: int) -> dict[Value, Value]:
+        reason, thing, username = self.key
+        return {
+            b"count": self.count,
+            b"reason": reason.encode(),
+            b"context": b"toplevel",
+            b"object": thing.encode("utf-8", "surrogateescape"),
+            b"username": username.encode("utf-8", "surrogateescape"),
+            b"age-seconds": (now - self.created) // MILLISECOND / 1000,
+            b"client-info": self.client.encode("utf-8", "surrogateescape"),
+        }
+
+
+class Users:
+    """By name; there is always one called ``default``, as whom clients begin."""
+
+    def __init__(self, config: SentinelConfig) -> None:
+        """Raises ConfigError if a rule of the configuration is wrong. An ACL file is loaded by ``load``, before the first client."""
+        self._config = config
+        self.refusals: deque[Refusal] = deque()
+        """The newest first."""
+        default = User(DEFAULT)
+        for rule in ("on", "nopass", "allkeys", "allchannels", "allcommands"):
+            default.apply(rule)
+        if config.requirepass:
+            default.apply(">" + config.requirepass)
+        self.by_name = {DEFAULT: default}
+        for name, rules in config.users.items():
+            try:
+                self.by_name[name] = self._made(name, rules)
+            except RuleError as error:
+                raise ConfigError(f"user {name}: {error}") from None
+
+    def _made(self, name: str, rules: list[str]) -> User:
+        user = self._new(name)
+        for rule in merge_selectors(rules):
+            user.apply(rule)
+        return user
+
+    def _new(self, name: str) -> User:
+        return User(name, self._config.acl_pubsub_default == "allchannels")
+
+    def sorted(self) -> list[User]:
+        return [
+            self.by_name[name]
+            for name in sorted(self.by_name, key=lambda name: name.encode("utf-8", "surrogateescape"))
+        ]
+
+    @property
+    def open(self) -> bool:
+        """Whether clients need not log in."""
+        default = self.by_name[DEFAULT]
+        return default.enabled and default.no_password
+
+    def authenticate(self, name: str, password: bytes) -> User | None:
+        user = self.by_name.get(name)
+        if user is None:
+            password_hash(password)  # so that an unknown user takes as long as a wrong password
+            return None
+        return user if user.accepts(password) else None
+
+    # ---- changes
+
+    def change(self, name: str, rules: list[str]) -> User:
+        """Apply all rules or none; RuleError has the text of the reply."""
+        known = self.by_name.get(name)
+        user = self._new(name) if known is None else known.copy()
+        for rule in merge_selectors(rules):
+            try:
+                user.apply(rule)
+            except RuleError as error:
+                raise RuleError(f"Error in ACL SETUSER modifier '{rule}': {error}") from None
+        self.by_name[name] = user
+        self._remember()
+        return user
+
+    def remove(self, name: str) -> bool:
+        removed = self.by_name.pop(name, None) is not None
+        self._remember()
+        return removed
+
+    def _remember(self) -> None:
+        """So that the configuration file has them when it is written next."""
+        if not self._config.aclfile:
+            self._config.users = {user.name: user.rules() for user in self.sorted()}
+
+    # ---- the ACL file
+
+    def text(self) -> str:
+        return "".join(f"{user}\n" for user in self.sorted())
+
+    def load(self, text: str) -> str:
+        """Replace all users by those of the file; if one of its lines is wrong, none. Returns what is wrong."""
+        users: dict[str, User] = {}
+        errors = ""
+        for number, line in enumerate(text.splitlines(), 1):
+            words = line.split()
+            where = f"{self._config.aclfile}:{number}"
+            if not words:
+                continue
+            if words[0] != "user" or len(words) < 2:
+                errors += f"{where} should start with user keyword followed by the username. "
+            elif words[1] in users:
+                errors += f"WARNING: Duplicate user '{words[1]}' found on line {number}. "
+            else:
+                try:
+                    users[words[1]] = self._made(words[1], words[2:])
+                except RuleError as error:
+                    errors += f"{where}: {error}. "
+        if errors:
+            return errors + "WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
+        self.by_name = {DEFAULT: self.by_name[DEFAULT], **users}
+        return ""
+
+    # ---- the log
+
+    def refused(self, reason: str, thing: str, username: str, client: str, now: int) -> None:
+        entry = Refusal(reason, thing, username, client, now)
+        for known in self.refusals:
+            if known.key == entry.key and now - known.created <= GROUPING:
+                entry.count += known.count
+                self.refusals.remove(known)
+                break
+        self.refusals.appendleft(entry)
+        while len(self.refusals) > self._config.acllog_max_len:
+            self.refusals.pop()
