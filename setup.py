@@ -71,20 +71,20 @@ COMPILED = {
         consensus/paxos/links
         consensus/paxos/log
         consensus/paxos/wire
-        kv/checks
-        kv/commands
-        kv/connections
-        kv/expiry
-        kv/front
-        kv/intents
-        kv/items
-        kv/machine
-        kv/mvcc
-        kv/results
-        kv/service
-        kv/turns
-        kv/watches
-        kv/wire
+        kv/protocol/validation
+        kv/protocol/commands
+        kv/server/connections
+        kv/server/expiry
+        kv/server/server
+        kv/store/intents
+        kv/protocol/items
+        kv/store/state_machine
+        kv/store/mvcc
+        kv/protocol/results
+        kv/server/service
+        kv/server/fair_queue
+        kv/server/watches
+        kv/protocol/wire
     """,
 }
 

@@ -28,7 +28,7 @@ from tests.support.raw import create_body, path_watch_body, set_body
 from benchmarks import report
 from quorate.common.jute import pack_buffer
 from quorate.kafka.protocol import Api, encode_request
-from quorate.kv import commands, wire
+from quorate.kv.protocol import commands, wire
 from quorate.sentinel.protocol.resp import command
 from quorate.zookeeper.protocol.constants import Op
 

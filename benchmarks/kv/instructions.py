@@ -21,10 +21,10 @@ from quorate.common.environment import Environment, Handler
 from quorate.consensus.paxos.host import Host, HostSettings
 from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.consensus.state_machine import LogReplica
-from quorate.kv import commands, wire
-from quorate.kv.commands import PUT, Write
-from quorate.kv.front import Front
-from quorate.kv.service import KvService
+from quorate.kv.protocol import commands, wire
+from quorate.kv.protocol.commands import PUT, Write
+from quorate.kv.server.server import Front
+from quorate.kv.server.service import KvService
 
 ROOT = Path(__file__).resolve().parents[2]
 CONNECTIONS = 4

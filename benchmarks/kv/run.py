@@ -146,7 +146,7 @@ def main() -> int:
     parser.add_argument("--etcd", type=Path, default=ETCD, help="the program to compare with; if not given it is built")
     arguments = report.parse(parser)
     stores = arguments.stores.split(",")
-    if "compiled" in stores and not list(PACKAGES["compiled"].glob("quorate/kv/*.so")):
+    if "compiled" in stores and not list(PACKAGES["compiled"].glob("quorate/kv/**/*.so")):
         parser.error(f"{PACKAGES['compiled']} holds no compiled store: run `make build/compiled COMPILED=1`")
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)

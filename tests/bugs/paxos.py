@@ -33,13 +33,13 @@ from quorate.consensus.paxos.messages import (
 from quorate.consensus.paxos.peer import Peer
 from quorate.consensus.paxos.settings import PaxosSettings
 from quorate.errors import StorageError
-from quorate.kv import service as services
-from quorate.kv.commands import Put
-from quorate.kv.commands import Write as StoreWrite
-from quorate.kv.expiry import Expiry
-from quorate.kv.machine import LEASE, Machine
-from quorate.kv.service import KvService
-from quorate.kv.snapshot import snapshot
+from quorate.kv.protocol.commands import Put
+from quorate.kv.protocol.commands import Write as StoreWrite
+from quorate.kv.server import service as services
+from quorate.kv.server.expiry import Expiry
+from quorate.kv.server.service import KvService
+from quorate.kv.store.snapshot import snapshot
+from quorate.kv.store.state_machine import LEASE, Machine
 from quorate.simulation.paxos.run import SIMULATION
 from quorate.simulation.scheduler import MILLISECOND
 

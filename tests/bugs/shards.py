@@ -6,13 +6,13 @@ from typing import Any, Final
 
 from tests.bugs import Bug, Catalogue, Patch
 
-from quorate.kv import commands, decisions, resolving
-from quorate.kv import service as services
-from quorate.kv.intents import Intent, Locks, Outcomes
-from quorate.kv.machine import Machine
-from quorate.kv.resolving import Work
-from quorate.kv.results import Locker
-from quorate.kv.snapshot import snapshot
+from quorate.kv.protocol import commands, decisions, intent_resolver
+from quorate.kv.protocol.intent_resolver import Work
+from quorate.kv.protocol.results import Locker
+from quorate.kv.server import service as services
+from quorate.kv.store.intents import Intent, Locks, Outcomes
+from quorate.kv.store.snapshot import snapshot
+from quorate.kv.store.state_machine import Machine
 from quorate.simulation.scheduler import MILLISECOND
 from quorate.simulation.shards.run import SIMULATION
 from quorate.transactions.flow import Failed, Flow, side_by_side
@@ -99,15 +99,15 @@ def _not_remembered(self: Machine, id_: bytes, writes: Any, until_ms: int) -> by
 
 
 def _abort_alone(place: decisions.Place, deadline: float, by: str) -> Work[bool | None]:
-    record = yield from resolving._look(place.key)
+    record = yield from intent_resolver._look(place.key)
     if record is not None:
         return decisions.is_commit(record)
-    time = yield from resolving._clock()
+    time = yield from intent_resolver._clock()
     return False if time > deadline + decisions.GRACE_SECONDS else None
 
 
 def _prepared_is_committed(place: decisions.Place, deadline: float, by: str) -> Work[bool | None]:
-    record = yield from resolving._look(place.key)
+    record = yield from intent_resolver._look(place.key)
     return record is None or decisions.is_commit(record)
 
 
@@ -155,7 +155,7 @@ _SNAPSHOTS: Final = {"snapshot_entries": 5, "kept_entries": 0}
 BUGS: Final = Catalogue(
     _bug("intents-not-in-snapshots", "what is prepared is not in snapshots", Patch(services, "snapshot", _without_intents), faults=("crash", "power"), options={**_DYING, **_SNAPSHOTS}),
     _bug("outcomes-not-in-snapshots", "what became of it is not in snapshots", Patch(services, "snapshot", _without_outcomes), faults=("crash", "power"), options={**_DYING, **_SNAPSHOTS}),
-    _bug("decided-is-not-in-force", "who meets an intent does not ask what was decided", Patch(resolving, "settle_all", _settle_none), options={**_BUSY, "early": 1.0, "single": 0.5}),
+    _bug("decided-is-not-in-force", "who meets an intent does not ask what was decided", Patch(intent_resolver, "settle_all", _settle_none), options={**_BUSY, "early": 1.0, "single": 0.5}),
     _bug("reads-not-locked", "what was read is not locked after the prepare", Patch(Intent, "__init__", _lock_only_writes), options=_BUSY),
     _bug("writes-not-locked", "what is written is not locked after the prepare", Patch(Locks, "changing", _lock_only_reads), options=_BUSY),
     _bug("quick-way-unlocked", "the quick way of single puts sees no locks", Patch(Machine, "_commit_one", _quickly), options={**_BUSY, "single": 0.5}),
@@ -163,8 +163,8 @@ BUGS: Final = Catalogue(
     _bug("no-fence", "what was aborted can be prepared", Patch(Machine, "_prepare", _prepare_whatever_was), options=_LATE),
     _bug("conditions-not-looked-at", "conditions are not looked at by the prepare", Patch(Machine, "_prepare", _prepare_on_no_conditions), options=_BUSY),
     _bug("outcome-not-remembered", "what was committed is not remembered", Patch(Machine, "_finished", _not_remembered), options=_LATE),
-    _bug("aborted-without-decision", "who waits too long aborts without a decision", Patch(resolving, "_decision", _abort_alone), options={**_BUSY, "timeout": 300 * MILLISECOND, "sleep_rate": 0.2, "skew": 2000 * MILLISECOND}),
-    _bug("prepared-is-committed", "what is prepared and not decided is taken for committed", Patch(resolving, "_decision", _prepared_is_committed), options=_BUSY),
+    _bug("aborted-without-decision", "who waits too long aborts without a decision", Patch(intent_resolver, "_decision", _abort_alone), options={**_BUSY, "timeout": 300 * MILLISECOND, "sleep_rate": 0.2, "skew": 2000 * MILLISECOND}),
+    _bug("prepared-is-committed", "what is prepared and not decided is taken for committed", Patch(intent_resolver, "_decision", _prepared_is_committed), options=_BUSY),
     _bug("readers-drop-out", "a shard where nothing is written drops out at its vote", Patch(Kv, "prepare", _readers_drop_out), options=_BUSY),
 )  # fmt: skip
 

@@ -21,7 +21,7 @@ from tests.support.raw import RawClient, create_body, path_watch_body
 from tests.unit.cli.test_up import Up
 
 from quorate.cli.datafolder import recorded_ports
-from quorate.kv import commands, wire
+from quorate.kv.protocol import commands, wire
 
 CREATE, GET_DATA = 1, 4
 HOST = "127.0.0.1"

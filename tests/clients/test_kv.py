@@ -37,7 +37,7 @@ from quorate.kv.client import (
 from quorate.kv.client.aio import Client as AsyncClient
 from quorate.kv.client.sync import Client, Transaction
 from quorate.kv.client.transaction import Transaction as AsyncTransaction
-from quorate.kv.commands import DELETE_RANGE, Write
+from quorate.kv.protocol.commands import DELETE_RANGE, Write
 
 
 @pytest.fixture(scope="module")

@@ -21,7 +21,6 @@ from tests.support.shards import SHARDS, Steps
 
 from quorate.cli.main import main
 from quorate.errors import UsageError
-from quorate.kv import commands, coordinators, items, wire
 from quorate.kv.client import (
     Conflict,
     DeadlineExceeded,
@@ -36,8 +35,9 @@ from quorate.kv.client import (
 )
 from quorate.kv.client.aio import Client as AsyncClient
 from quorate.kv.client.sync import Client, Transaction
-from quorate.kv.commands import Write
-from quorate.kv.decisions import GRACE_SECONDS
+from quorate.kv.protocol import commands, coordinator_auth, items, wire
+from quorate.kv.protocol.commands import Write
+from quorate.kv.protocol.decisions import GRACE_SECONDS
 from quorate.transactions.records import Decision
 
 KEYS = ("a", "n", "z")
@@ -466,7 +466,12 @@ def test_a_client_without_the_key_decides_nothing_and_is_not_held_up(
     with closing(raw), closing(other):
         challenge, foreign = (bytes.fromhex(json.loads(each.greeted[1])["challenge"]) for each in (raw, other))
         assert challenge != foreign
-        for proof in (b"", bytes(32), coordinators.proof(KEY.encode(), foreign), coordinators.proof(b"", challenge)):
+        for proof in (
+            b"",
+            bytes(32),
+            coordinator_auth.proof(KEY.encode(), foreign),
+            coordinator_auth.proof(b"", challenge),
+        ):
             assert raw.ask(wire.PROVE, proof)[0] == wire.REFUSED
         for op, body in _decide(steps):
             status, told = raw.ask(op, body)
@@ -482,7 +487,7 @@ def test_a_client_without_the_key_decides_nothing_and_is_not_held_up(
         cluster_key, own = cluster.folder / "1.key", tmp_path / "coordinators.key"
         assert main(["member", "key", str(own), "--for-coordinators", str(cluster_key)]) == 0
         assert KEY not in own.read_text()
-        assert raw.ask(wire.PROVE, coordinators.proof_from(str(own), "", challenge)) == (wire.DONE, b"")
+        assert raw.ask(wire.PROVE, coordinator_auth.proof_from(str(own), "", challenge)) == (wire.DONE, b"")
         assert [raw.ask(op, body)[0] for op, body in _decide(steps)] == [wire.DONE] * 4
 
 
@@ -507,9 +512,9 @@ def test_a_key_is_read_only_where_one_is_expected(tmp_path: Path) -> None:
         file.touch(0o644 if file is open_ else 0o600)
         file.write_text(KEY)
     found = [
-        coordinators.proof_from("", str(file), b"challenge") for file in (named, other, open_, tmp_path / "no.key")
+        coordinator_auth.proof_from("", str(file), b"challenge") for file in (named, other, open_, tmp_path / "no.key")
     ]
-    assert found == [coordinators.proof(KEY.encode(), b"challenge"), b"", b"", b""]
+    assert found == [coordinator_auth.proof(KEY.encode(), b"challenge"), b"", b"", b""]
     with pytest.raises(UsageError, match="others than its owner may read"):
         Client("127.0.0.1:1", key=open_)
 

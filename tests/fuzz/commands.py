@@ -3,8 +3,8 @@
 import json
 from random import Random
 
-from quorate.kv import commands
-from quorate.kv.commands import (
+from quorate.kv.protocol import commands
+from quorate.kv.protocol.commands import (
     ACQUIRE,
     COMMIT,
     DELETE,

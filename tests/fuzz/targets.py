@@ -16,8 +16,8 @@ from tests.fuzz.waves import Line, Steps, Target
 from quorate.cli.datafolder import CONTROL
 from quorate.consensus.paxos.handshake import NONCE_SIZE, Greeting
 from quorate.consensus.paxos.host import HostSettings
-from quorate.kv import coordinators, wire
-from quorate.kv.admin import SOCKET
+from quorate.kv.protocol import coordinator_auth, wire
+from quorate.kv.server.admin import SOCKET
 from quorate.testing import Cluster
 
 Draw = Callable[[Random], bytes]
@@ -69,7 +69,7 @@ class _Talks:
             return (yield from self._as_peer(name, member, random, line))
         if name == "kv/client" and random.random() < 0.3:
             greeted = json.loads((yield from _call(line, wire.HELLO, wire.MAGIC + bytes((wire.VERSION,)))))
-            yield from _call(line, wire.PROVE, coordinators.proof(self._key, bytes.fromhex(greeted["challenge"])))
+            yield from _call(line, wire.PROVE, coordinator_auth.proof(self._key, bytes.fromhex(greeted["challenge"])))
         elif name in self._recorded and random.random() < 0.3:
             return spoilt(random, random.choice(self._recorded[name]), name in _SIZED)
         return DRAW[name](random)

@@ -21,11 +21,11 @@ from tests.support.kvcluster import KEY, PATIENCE, KvCluster, prove
 from tests.support.processes import wait_until
 
 from quorate.errors import RemoteProtocolError
-from quorate.kv import checks, commands, wire
 from quorate.kv.consul.shapes import items_answer, session_shape, sessions_of
-from quorate.kv.machine import Machine
-from quorate.kv.results import Result, unpack_result
-from quorate.kv.snapshot import Restorer, snapshot
+from quorate.kv.protocol import commands, validation, wire
+from quorate.kv.protocol.results import Result, unpack_result
+from quorate.kv.store.snapshot import Restorer, snapshot
+from quorate.kv.store.state_machine import Machine
 
 SEED = soaking.seed("QUORATE_FUZZ_SEED")
 BIG = random.Random(1).randbytes(500_000)
@@ -209,7 +209,7 @@ def test_whatever_the_store_takes_it_applies_alike_and_can_show() -> None:
         for number in range(300):
             data = command(generator)
             try:
-                checks.check(data)
+                validation.check(data)
             except RemoteProtocolError:
                 continue
             results = one.apply(data)

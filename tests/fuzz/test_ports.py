@@ -31,7 +31,7 @@ from tests.support.processes import wait_until
 from tests.support.raw import RawClient, create_body, path_version_body
 
 from quorate.kafka.protocol import Api, encode_request
-from quorate.kv.admin import SOCKET
+from quorate.kv.server.admin import SOCKET
 from quorate.runtime.net import unix_socket
 from quorate.sentinel.protocol.resp import command as resp
 from quorate.testing import Cluster

@@ -11,7 +11,11 @@ from tests.support.processes import ROOT
 PURE = ROOT / "src"
 COMPILED = ROOT / "build" / "compiled"
 SEEDS = range(1, 13)
-MODULES = {"zab": "quorate.zookeeper.server.server", "paxos": "quorate.kv.machine", "shards": "quorate.kv.intents"}
+MODULES = {
+    "zab": "quorate.zookeeper.server.server",
+    "paxos": "quorate.kv.store.state_machine",
+    "shards": "quorate.kv.store.intents",
+}
 """Of each protocol's simulation a module that is compiled."""
 
 

@@ -16,10 +16,10 @@ from typing import Any
 from tests.support.namespaces import Network
 from tests.support.processes import free_ports, wait_until
 
-from quorate.kv import coordinators, wire
 from quorate.kv.client.aio import Client as AsyncClient
 from quorate.kv.client.errors import KvError
 from quorate.kv.client.sync import Client
+from quorate.kv.protocol import coordinator_auth, wire
 
 PATIENCE = 30.0
 KEY = "0123456789abcdef" * 4
@@ -40,7 +40,7 @@ def prove(sock: socket.socket, key: bytes) -> None:
         return answer
 
     greeted = json.loads(ask(wire.HELLO, wire.MAGIC + bytes((wire.VERSION,))))
-    ask(wire.PROVE, coordinators.proof(key, bytes.fromhex(greeted["challenge"])))
+    ask(wire.PROVE, coordinator_auth.proof(key, bytes.fromhex(greeted["challenge"])))
 
 
 class KvCluster:

@@ -51,11 +51,11 @@ def plant(command: str) -> None:
         patch(dispatch, "run", lambda _, request: request, responses.Later)
     else:
         from quorate.consul.router import Router
-        from quorate.kv import front
+        from quorate.kv.server import server
         from quorate.net.http.message import Pending
 
         patch(Router, "__call__", lambda _, request: request.path, Pending)
-        patch(front.Shards, "of_key", lambda _, key: key)
+        patch(server.Shards, "of_key", lambda _, key: key)
 
 
 if __name__ == "sitecustomize":

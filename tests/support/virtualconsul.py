@@ -11,9 +11,9 @@ from quorate.consul.router import Endpoint, Router
 from quorate.kv.consul.backend import Backend
 from quorate.kv.consul.endpoints import endpoints
 from quorate.kv.consul.settings import ConsulSettings
-from quorate.kv.forward import Forwarder
-from quorate.kv.front import Front
-from quorate.kv.service import KvService
+from quorate.kv.server.forward import Forwarder
+from quorate.kv.server.server import Front
+from quorate.kv.server.service import KvService
 from quorate.net.http.message import Pending, Request, Response
 from quorate.simulation.paxos.options import complete
 from quorate.simulation.paxos.world import World

@@ -4,8 +4,8 @@ import pytest
 
 from quorate.consul import rules
 from quorate.errors import RemoteProtocolError
-from quorate.kv import decisions
-from quorate.kv.items import StoredItem
+from quorate.kv.protocol import decisions
+from quorate.kv.protocol.items import StoredItem
 from quorate.registry import curator, records
 
 NESTED = b'{"a":' * 100_000

@@ -21,7 +21,7 @@ from quorate.common.disk import Done, Operation
 from quorate.consensus.paxos import snapshots
 from quorate.consensus.paxos.snapshot_transfer import CHUNK
 from quorate.errors import QuorateError, UsageError
-from quorate.kv.admin import PREFIX, SNAPSHOT
+from quorate.kv.server.admin import PREFIX, SNAPSHOT
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import keep_private, unusable
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment

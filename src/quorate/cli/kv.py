@@ -16,7 +16,7 @@ from quorate.kv.client import records
 from quorate.kv.client.errors import Conflict
 from quorate.kv.client.records import Event, Item
 from quorate.kv.client.sync import Client
-from quorate.kv.commands import Condition, Write
+from quorate.kv.protocol.commands import Condition, Write
 
 ENVIRONMENT = "QUORATE_KV"
 

@@ -19,7 +19,7 @@ from typing import Any
 from quorate.cli.table import table
 from quorate.common import toml
 from quorate.errors import QuorateError, UsageError
-from quorate.kv.coordinators import coordinators_key
+from quorate.kv.protocol.coordinator_auth import coordinators_key
 from quorate.runtime.disk.secret_files import make_key, read_keys
 from quorate.runtime.net import unix_socket
 

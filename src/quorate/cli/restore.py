@@ -20,10 +20,10 @@ from quorate.consensus.paxos import journal, offline, snapshots
 from quorate.consensus.paxos.members import PEER
 from quorate.errors import StorageError, UsageError
 from quorate.kv import config as kvconfig
-from quorate.kv.backup import renew
 from quorate.kv.config import KvConfig
-from quorate.kv.machine import Machine
-from quorate.kv.snapshot import Restorer, snapshot
+from quorate.kv.store.backup import renew
+from quorate.kv.store.snapshot import Restorer, snapshot
+from quorate.kv.store.state_machine import Machine
 from quorate.node import config as nodeconfig
 from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
 from quorate.runtime.disk.secret_files import act_for_owner, keep_private

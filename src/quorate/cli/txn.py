@@ -21,7 +21,7 @@ from quorate.cli import logs, txnviews
 from quorate.common.toml import is_address
 from quorate.errors import ConfigError, QuorateError, UsageError
 from quorate.kv.config import split
-from quorate.kv.decisions import GRACE_SECONDS
+from quorate.kv.protocol.decisions import GRACE_SECONDS
 from quorate.runtime.disk.secret_files import warn_of_passwords
 from quorate.transactions.config import Config, load
 from quorate.transactions.gtid import parse

@@ -39,8 +39,8 @@ from quorate.common import toml
 from quorate.common.toml import Table
 from quorate.consensus.paxos.members import Members, PaxosMember
 from quorate.errors import ConfigError
-from quorate.kv.commands import RESERVED
 from quorate.kv.consul import settings as consul_settings
+from quorate.kv.protocol.commands import RESERVED
 
 CLIENT_CERTIFICATES = ("none", "optional", "required")
 ADDRESSES = ("peer", "client", "http")

@@ -14,14 +14,14 @@ from quorate.consul import acl
 from quorate.consul.access import OPEN, Access
 from quorate.consul.router import Router
 from quorate.errors import UsageError
-from quorate.kv.admin import SOCKET, STATUS, Administration
 from quorate.kv.config import KvConfig, split
 from quorate.kv.consul.backend import Backend
 from quorate.kv.consul.endpoints import endpoints
-from quorate.kv.forward import Forwarder
-from quorate.kv.front import Front
-from quorate.kv.metrics import PATH, Metrics
-from quorate.kv.service import KvService
+from quorate.kv.server.admin import SOCKET, STATUS, Administration
+from quorate.kv.server.forward import Forwarder
+from quorate.kv.server.metrics import PATH, Metrics
+from quorate.kv.server.server import Front
+from quorate.kv.server.service import KvService
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, not_found
 from quorate.net.http.origin_check import Browsers

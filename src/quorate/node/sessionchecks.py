@@ -8,10 +8,10 @@ import logging
 from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
-from quorate.kv import commands
 from quorate.kv.consul.backend import Backend as Store
 from quorate.kv.consul.sessions import CRITICAL, checks_of
 from quorate.kv.consul.shapes import session_meta
+from quorate.kv.protocol import commands
 from quorate.registry.consul.backend import Backend as Services
 from quorate.registry.records import Instance, Key
 

@@ -1,7 +1,7 @@
 """Our own store as a participant: a branch is an intent in each shard that a transaction touches.
 
 The store that the decisions lie in takes part by itself, for what ``tx.kv`` has in other shards than the decision's: its intents name the key of the decision, so
-that readers and writers of the store finish them by themselves (``kv.resolving``). Other stores, and stores where the decisions lie elsewhere, are given to
+that readers and writers of the store finish them by themselves (``kv.protocol.intent_resolver``). Other stores, and stores where the decisions lie elsewhere, are given to
 the coordinator (``Kv("inventory", "host:port")``): who meets their intents waits for the coordinator, or for recovery.
 
 What was read is part of the branch: it is locked at the prepare like what is written, and a branch that only reads is prepared all the same. It must
@@ -14,12 +14,12 @@ from pathlib import Path
 from typing import Any
 
 from quorate.errors import QuorateError, UsageError
-from quorate.kv import commands
 from quorate.kv.client.aio import Client as AsyncClient
 from quorate.kv.client.errors import Conflict, Locked, Refused
 from quorate.kv.client.records import Held
 from quorate.kv.client.sync import Client
-from quorate.kv.commands import Condition, Write
+from quorate.kv.protocol import commands
+from quorate.kv.protocol.commands import Condition, Write
 from quorate.transactions.errors import ConnectionBroken, UnknownBranch, VotedNo
 from quorate.transactions.flow import Done, Failed, Flow, call, now, side_by_side
 from quorate.transactions.gtid import check_name, parse

@@ -9,7 +9,7 @@ from enum import Enum
 from typing import Any
 
 from quorate.errors import RemoteProtocolError
-from quorate.kv.decisions import RECORD_VERSION
+from quorate.kv.protocol.decisions import RECORD_VERSION
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.participant import Branch
 

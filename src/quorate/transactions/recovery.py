@@ -17,7 +17,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from quorate.errors import RemoteProtocolError
-from quorate.kv.decisions import GRACE_SECONDS
+from quorate.kv.protocol.decisions import GRACE_SECONDS
 from quorate.transactions.commit import Part, against, decide, finish_once
 from quorate.transactions.flow import Done, Failed, Flow, ask, now, side_by_side
 from quorate.transactions.gtid import Gtid

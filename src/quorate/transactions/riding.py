@@ -11,7 +11,7 @@ from quorate.errors import UsageError
 from quorate.kv.client.aio import Client as AsyncClient
 from quorate.kv.client.records import Item, delete, key_bytes, modified_at, put, version_is
 from quorate.kv.client.sync import Client
-from quorate.kv.commands import Condition, Write
+from quorate.kv.protocol.commands import Condition, Write
 from quorate.transactions.drivers import ensemble as znodes
 from quorate.transactions.drivers.ensemble import Operation, check_path
 from quorate.transactions.log import DecisionLog

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from quorate.errors import QuorateError
-from quorate.kv.decisions import GRACE_SECONDS
+from quorate.kv.protocol.decisions import GRACE_SECONDS
 from quorate.transactions.flow import Failed, Flow, ask, now, side_by_side
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.log import DecisionLog

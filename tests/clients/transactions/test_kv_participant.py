@@ -17,11 +17,11 @@ from tests.support.processes import wait_until
 from tests.support.shards import SHARDS, SPACE, Steps
 
 from quorate.errors import QuorateError, UsageError
-from quorate.kv import commands
 from quorate.kv.client import Locked, put
 from quorate.kv.client.errors import DeadlineExceeded
 from quorate.kv.client.sync import Client
-from quorate.kv.commands import Write
+from quorate.kv.protocol import commands
+from quorate.kv.protocol.commands import Write
 from quorate.optimistic import retry
 from quorate.transactions import Aborted, HeuristicOutcome, Kv, Outcome
 from quorate.transactions.aio import Coordinator as AsyncCoordinator

@@ -6,9 +6,9 @@ import pytest
 from tests.support.clock import Clock
 from tests.support.line import Line
 
-from quorate.kv import wire
-from quorate.kv.connections import STALLED_SECONDS
-from quorate.kv.front import Front
+from quorate.kv.protocol import wire
+from quorate.kv.server.connections import STALLED_SECONDS
+from quorate.kv.server.server import Front
 
 LATE = 2 * STALLED_SECONDS * 1000
 STATUS = wire.request(1, wire.STATUS, b"")

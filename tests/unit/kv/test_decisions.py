@@ -3,9 +3,9 @@
 import pytest
 
 from quorate.errors import RemoteProtocolError
-from quorate.kv import commands, decisions
-from quorate.kv.items import StoredItem
-from quorate.kv.results import Locker
+from quorate.kv.protocol import commands, decisions
+from quorate.kv.protocol.items import StoredItem
+from quorate.kv.protocol.results import Locker
 from quorate.transactions import gtid as gtids
 from quorate.transactions.participant import Branch
 from quorate.transactions.records import Decision, Record, unpack

@@ -4,10 +4,10 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any, cast
 
-from quorate.kv import commands, wire
 from quorate.kv.client.errors import DeadlineExceeded
-from quorate.kv.client.keeping import Keeper
+from quorate.kv.client.keepalive import Keeper
 from quorate.kv.client.routing import Router
+from quorate.kv.protocol import commands, wire
 
 
 class Loop(asyncio.SelectorEventLoop):

@@ -8,8 +8,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate.errors import CorruptionError, RemoteProtocolError
-from quorate.kv import checks, commands, items
-from quorate.kv.commands import (
+from quorate.kv.protocol import commands, items, validation
+from quorate.kv.protocol.commands import (
     ABSENT,
     ACQUIRE,
     COMMIT,
@@ -30,10 +30,10 @@ from quorate.kv.commands import (
     Write,
     pack_command,
 )
-from quorate.kv.items import StoredItem
-from quorate.kv.machine import REPLIES_MAX, Machine
-from quorate.kv.results import Result, unpack_result
-from quorate.kv.snapshot import Restorer, snapshot
+from quorate.kv.protocol.items import StoredItem
+from quorate.kv.protocol.results import Result, unpack_result
+from quorate.kv.store.snapshot import Restorer, snapshot
+from quorate.kv.store.state_machine import REPLIES_MAX, Machine
 
 KEYS = [b"a", b"b", b"ba", b"c", b"d\xff"]
 State = dict[bytes, tuple[bytes, int, int, int]]
@@ -121,7 +121,7 @@ def commit(
 
 
 def only(machine: Machine, command: bytes) -> Result:
-    checks.check(command)
+    validation.check(command)
     (result,) = machine.apply(command)
     return unpack_result(result)
 
@@ -160,7 +160,7 @@ def test_commits_and_reads_of_the_past_are_those_of_the_model(
     for number, (wanted, todo) in enumerate(steps):
         command = commit(wanted, todo)
         try:
-            checks.check(command)
+            validation.check(command)
         except RemoteProtocolError:
             continue  # a key twice, or ranges that overlap
         batch.append(command)
@@ -357,7 +357,7 @@ def test_what_is_no_snapshot_is_refused() -> None:
 @given(st.binary(max_size=120), st.integers(0, 9))
 def test_other_bytes_are_no_command(body: bytes, kind: int) -> None:
     try:
-        checks.check(pack_command(kind, body))
+        validation.check(pack_command(kind, body))
     except RemoteProtocolError:
         return
     machine = Machine()
@@ -377,7 +377,7 @@ def test_the_limits_of_a_command() -> None:
         (pack_command(commands.OPEN_SESSION, commands.open_session_body(1000, 7)), "the number 7, expected at least"),
     ):
         with pytest.raises(RemoteProtocolError, match=message):
-            checks.check(command)
+            validation.check(command)
 
 
 def test_an_item_is_what_it_was() -> None:
@@ -389,7 +389,7 @@ def test_an_item_is_what_it_was() -> None:
 def sequence(*commits: tuple[Sequence[Condition], Sequence[Write], Sequence[commands.Read]]) -> bytes:
     body = commands.sequence_body([commands.commit_body(*commit) for commit in commits])
     command = pack_command(SEQUENCE, body)
-    checks.check(command)
+    validation.check(command)
     return command
 
 
@@ -447,7 +447,7 @@ def test_a_revision_that_was_told_is_not_used_again() -> None:
 )
 def test_sequences_that_cannot_be_read_are_refused(body: bytes, message: str) -> None:
     with pytest.raises(RemoteProtocolError, match=message):
-        checks.check(pack_command(SEQUENCE, body))
+        validation.check(pack_command(SEQUENCE, body))
 
 
 @pytest.mark.parametrize("session", [0, 1], ids=["any commit", "the short way"])
@@ -484,7 +484,7 @@ def test_what_reads_too_much_is_refused_and_writes_nothing() -> None:
     before = machine.digest()
     many = commands.commit_body([], [Write(PUT, b"e", b"")], [(b"", b"")] * commands.PARTS_MAX)
     for kind, body in ((COMMIT, many), (SEQUENCE, commands.sequence_body([many]))):
-        checks.check(pack_command(kind, body))
+        validation.check(pack_command(kind, body))
         (result,) = machine.apply(pack_command(kind, body))
         assert unpack_result(result).status == commands.TOO_LARGE
         assert machine.digest() == before

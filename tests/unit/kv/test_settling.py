@@ -6,11 +6,11 @@ from typing import cast
 import pytest
 from tests.unit.kv.test_keeping import run
 
-from quorate.kv import commands
 from quorate.kv.client.aio import Client
 from quorate.kv.client.errors import DeadlineExceeded
-from quorate.kv.client.settling import Settler
-from quorate.kv.results import Locker, Result
+from quorate.kv.client.intent_resolver import Settler
+from quorate.kv.protocol import commands
+from quorate.kv.protocol.results import Locker, Result
 
 LATENCY_S = 0.1
 
@@ -35,7 +35,7 @@ def test_no_attempt_begins_too_late_to_be_answered(monkeypatch: pytest.MonkeyPat
 
     async def work() -> None:
         loop = asyncio.get_running_loop()
-        monkeypatch.setattr("quorate.kv.client.settling.time", loop)
+        monkeypatch.setattr("quorate.kv.client.intent_resolver.time", loop)
         settler = Settler(cast(Client, LockedStore()))
         for hundredths in range(100, 200):
             seconds = hundredths / 100

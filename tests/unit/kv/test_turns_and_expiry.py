@@ -2,10 +2,10 @@
 
 from functools import partial
 
-from quorate.kv import commands
-from quorate.kv.expiry import Expiry
-from quorate.kv.machine import Machine
-from quorate.kv.turns import TURN_NS, WAITING_MAX, Turns
+from quorate.kv.protocol import commands
+from quorate.kv.server.expiry import Expiry
+from quorate.kv.server.fair_queue import TURN_NS, WAITING_MAX, Turns
+from quorate.kv.store.state_machine import Machine
 
 _MS = 1_000_000
 

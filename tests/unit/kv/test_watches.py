@@ -7,10 +7,10 @@ from hypothesis import strategies as st
 from tests.support.virtualconsul import VirtualConsul
 from tests.unit.kv.test_machine import commit
 
-from quorate.kv import commands
-from quorate.kv.items import StoredItem
-from quorate.kv.mvcc import Store
-from quorate.kv.watches import PROGRESS, Watch, Watches
+from quorate.kv.protocol import commands
+from quorate.kv.protocol.items import StoredItem
+from quorate.kv.server.watches import PROGRESS, Watch, Watches
+from quorate.kv.store.mvcc import Store
 
 KEYS = [b"a", b"b", b"c", b"d"]
 

@@ -25,10 +25,10 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 from quorate.errors import UsageError
-from quorate.kv import commands, items, results, wire
 from quorate.kv.client.connection import DECIDES, LOST, Channel, ConnectionLost
 from quorate.kv.client.errors import Compacted, Conflict, DeadlineExceeded, Locked, Refused
-from quorate.kv.client.keeping import Keeper
+from quorate.kv.client.intent_resolver import Reading, Settler
+from quorate.kv.client.keepalive import Keeper
 from quorate.kv.client.records import (
     Committed,
     Event,
@@ -43,10 +43,10 @@ from quorate.kv.client.records import (
 )
 from quorate.kv.client.routing import Router, parse_addresses
 from quorate.kv.client.sessions import Session
-from quorate.kv.client.settling import Reading, Settler
 from quorate.kv.client.transaction import Transaction
-from quorate.kv.commands import Condition, Write, commit_body
-from quorate.kv.results import Result
+from quorate.kv.protocol import commands, items, results, wire
+from quorate.kv.protocol.commands import Condition, Write, commit_body
+from quorate.kv.protocol.results import Result
 from quorate.runtime.disk.secret_files import read_keys
 from quorate.runtime.process import fork
 

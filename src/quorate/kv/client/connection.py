@@ -12,7 +12,7 @@ from heapq import heapify, heappop, heappush
 from typing import cast
 
 from quorate.errors import RemoteProtocolError
-from quorate.kv import wire
+from quorate.kv.protocol import wire
 from quorate.runtime.process import fork
 
 Events = Callable[[int, bytes], None]

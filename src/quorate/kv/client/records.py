@@ -3,10 +3,10 @@
 from collections.abc import Iterable
 
 from quorate.errors import UsageError
-from quorate.kv import commands
-from quorate.kv.commands import Condition, Write
-from quorate.kv.items import StoredItem
-from quorate.kv.results import Locker
+from quorate.kv.protocol import commands
+from quorate.kv.protocol.commands import Condition, Write
+from quorate.kv.protocol.items import StoredItem
+from quorate.kv.protocol.results import Locker
 
 Key = str | bytes
 

@@ -6,13 +6,13 @@ Sources: the request ids of RIFL (Lee and others, 2015): a number for each comma
 import asyncio
 import secrets
 
-from quorate.kv import commands, wire
 from quorate.kv.client.connection import ConnectionLost
 from quorate.kv.client.errors import LeaseExpired, OutcomeUnknown, Refused
-from quorate.kv.client.keeping import Keeper
+from quorate.kv.client.keepalive import Keeper
 from quorate.kv.client.routing import Router
-from quorate.kv.commands import pack_command
-from quorate.kv.results import Result, unpack_result
+from quorate.kv.protocol import commands, wire
+from quorate.kv.protocol.commands import pack_command
+from quorate.kv.protocol.results import Result, unpack_result
 
 TTL_MS = 60_000
 _OPEN_SECONDS = 10.0

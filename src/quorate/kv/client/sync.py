@@ -20,7 +20,7 @@ from quorate.kv.client import aio
 from quorate.kv.client.errors import Refused
 from quorate.kv.client.records import Committed, Event, Held, Item, Key
 from quorate.kv.client.transaction import Transaction as AsyncTransaction
-from quorate.kv.commands import Condition, Write
+from quorate.kv.protocol.commands import Condition, Write
 from quorate.runtime.loop_thread import LoopThread
 
 Value = TypeVar("Value")

@@ -9,9 +9,9 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from quorate.errors import UsageError
-from quorate.kv import commands
 from quorate.kv.client.records import Item, Key, delete, key_bytes, prefix_end, put
-from quorate.kv.commands import Condition, Write
+from quorate.kv.protocol import commands
+from quorate.kv.protocol.commands import Condition, Write
 
 UNBOUNDED = 1e9
 """Seconds of staleness that are as good as any."""

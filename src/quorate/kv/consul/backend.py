@@ -8,15 +8,15 @@ from quorate.common.environment import Environment
 from quorate.consul.answers import NO_LEADER, Refusal
 from quorate.consul.blocking import HOLD, PAUSE, Answer, BlockingRead
 from quorate.errors import RemoteProtocolError
-from quorate.kv import checks, commands, wire
-from quorate.kv.commands import LOCKED
 from quorate.kv.consul.settling import Attempt, Settler, Told, locked, result_of
-from quorate.kv.forward import Forwarder
-from quorate.kv.front import Front
-from quorate.kv.intents import Intent
-from quorate.kv.results import Result, unpack_result
-from quorate.kv.service import KvService
-from quorate.kv.watches import Watch
+from quorate.kv.protocol import commands, validation, wire
+from quorate.kv.protocol.commands import LOCKED
+from quorate.kv.protocol.results import Result, unpack_result
+from quorate.kv.server.forward import Forwarder
+from quorate.kv.server.server import Front
+from quorate.kv.server.service import KvService
+from quorate.kv.server.watches import Watch
+from quorate.kv.store.intents import Intent
 from quorate.net.http.message import Request
 
 log = logging.getLogger(__name__)
@@ -92,7 +92,7 @@ class Backend:
 
     def _carry_out(self, service: KvService, kind: int, body: bytes, attempt: Attempt, told: Told[Result]) -> None:
         try:
-            _, keys, _ = checks.check(commands.pack_command(kind, body))
+            _, keys, _ = validation.check(commands.pack_command(kind, body))
         except RemoteProtocolError as error:
             told(Refusal(400, str(error)))
             return

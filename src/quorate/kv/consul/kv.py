@@ -7,15 +7,15 @@ from quorate.consul.access import Rights, denied
 from quorate.consul.answers import Refusal, answer, headers, later
 from quorate.consul.blocking import Answer
 from quorate.consul.parameters import has, number
-from quorate.kv import commands
-from quorate.kv.checks import overlaps_decisions
 from quorate.kv.client.records import prefix_end
-from quorate.kv.commands import Condition, Write
 from quorate.kv.consul.backend import Backend, KeyRead
 from quorate.kv.consul.shapes import PUT_OPTIONS, items_answer, known_lease_of, lease_of, named
-from quorate.kv.items import StoredItem
-from quorate.kv.results import Result
-from quorate.kv.service import KvService
+from quorate.kv.protocol import commands
+from quorate.kv.protocol.commands import Condition, Write
+from quorate.kv.protocol.items import StoredItem
+from quorate.kv.protocol.results import Result
+from quorate.kv.protocol.validation import overlaps_decisions
+from quorate.kv.server.service import KvService
 from quorate.net.http.message import Pending, Request, Response
 
 _RAW = (("X-Content-Type-Options", "nosniff"), ("Content-Security-Policy", "sandbox"))

@@ -15,7 +15,6 @@ from quorate.consul.answers import Refusal, answer, later
 from quorate.consul.blocking import Answer, BlockingRead
 from quorate.consul.decoding import Fields, decode
 from quorate.consul.parameters import duration, go_duration
-from quorate.kv import commands
 from quorate.kv.consul.backend import Backend
 from quorate.kv.consul.settings import TTL_MAX, ConsulSettings
 from quorate.kv.consul.shapes import (
@@ -26,8 +25,9 @@ from quorate.kv.consul.shapes import (
     session_shape,
     sessions_of,
 )
-from quorate.kv.machine import Lease
-from quorate.kv.service import KvService
+from quorate.kv.protocol import commands
+from quorate.kv.server.service import KvService
+from quorate.kv.store.state_machine import Lease
 from quorate.net.http.message import Pending, Request, Response
 
 LIFE = 2

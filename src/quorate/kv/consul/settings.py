@@ -10,7 +10,7 @@ They are the table ``[kv.consul]`` of a node's file:
 from quorate.common.toml import Table
 from quorate.consul.parameters import duration
 from quorate.errors import ConfigError
-from quorate.kv import commands
+from quorate.kv.protocol import commands
 
 TTL_MIN_DEFAULT = 10 * 10**9
 TTL_MAX = 24 * 3600 * 10**9

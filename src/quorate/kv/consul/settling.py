@@ -6,13 +6,13 @@ from typing import TypeVar
 from quorate.common.environment import Environment
 from quorate.consul.answers import NO_LEADER, Refusal
 from quorate.errors import RemoteProtocolError
-from quorate.kv import commands, resolving, wire
-from quorate.kv.forward import Forwarder
-from quorate.kv.front import Front
-from quorate.kv.intents import Intent
-from quorate.kv.resolving import Look, Pause, Settle, Submit, Work
-from quorate.kv.results import Locker, Result, unpack_result
-from quorate.kv.service import KvService
+from quorate.kv.protocol import commands, intent_resolver, wire
+from quorate.kv.protocol.intent_resolver import Look, Pause, Settle, Submit, Work
+from quorate.kv.protocol.results import Locker, Result, unpack_result
+from quorate.kv.server.forward import Forwarder
+from quorate.kv.server.server import Front
+from quorate.kv.server.service import KvService
+from quorate.kv.store.intents import Intent
 
 WAIT_SECONDS = 2.0
 """For transactions that hold the keys of a write."""
@@ -39,7 +39,7 @@ class Settler:
                 result = locked(result.lockers)
             told(result)
 
-        work = resolving.carried_out(kind, body, service.replica.group, WAIT_SECONDS, first=first)
+        work = intent_resolver.carried_out(kind, body, service.replica.group, WAIT_SECONDS, first=first)
         self.run(work, ended, again=again)
 
     def settle(self, found: Sequence[tuple[KvService, Intent]], told: Told[bool]) -> None:
@@ -48,7 +48,7 @@ class Settler:
         def all_of_them() -> Work[bool]:
             finished = False
             for service, intent in found:
-                finished = (yield from resolving.settle(intent, service.replica.group, self.by)) or finished
+                finished = (yield from intent_resolver.settle(intent, service.replica.group, self.by)) or finished
             return finished
 
         self.run(all_of_them(), told)
@@ -64,7 +64,7 @@ class Settler:
             except RemoteProtocolError as error:
                 told(Refusal(500, str(error)))
                 return
-            if not isinstance(step, resolving.Clock):
+            if not isinstance(step, intent_resolver.Clock):
                 break
             answer = self._env.wall_ms() / 1000
 
@@ -78,7 +78,7 @@ class Settler:
         if isinstance(step, Look):
             self._look(step.key, done)
         elif isinstance(step, Settle):
-            self.run(resolving.settle(step.locker, step.group, self.by), done)
+            self.run(intent_resolver.settle(step.locker, step.group, self.by), done)
         elif isinstance(step, Submit) and step.own and again is not None:
             again(done)
         elif isinstance(step, Submit):

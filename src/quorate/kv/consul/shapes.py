@@ -8,9 +8,9 @@ from typing import Any
 from uuid import UUID
 
 from quorate.consul.answers import JSON, Refusal, headers
-from quorate.kv import commands
-from quorate.kv.items import StoredItem
-from quorate.kv.machine import CHOSEN_ELSEWHERE, Lease
+from quorate.kv.protocol import commands
+from quorate.kv.protocol.items import StoredItem
+from quorate.kv.store.state_machine import CHOSEN_ELSEWHERE, Lease
 from quorate.net.http.message import Response
 
 BEHAVIOURS = {"release": commands.RELEASE_LOCKS, "delete": commands.DELETE_LOCKED}

@@ -13,15 +13,15 @@ from quorate.consul.access import DENIED, Rights
 from quorate.consul.answers import Refusal, answer, later
 from quorate.consul.decoding import Fields, decode, of_kind
 from quorate.errors import RemoteProtocolError
-from quorate.kv import checks, commands
 from quorate.kv.client.records import prefix_end
-from quorate.kv.commands import Condition, Read, Write
 from quorate.kv.consul.backend import Backend
 from quorate.kv.consul.settings import ConsulSettings
 from quorate.kv.consul.shapes import ID_SIZE, NO_ID, PUT_OPTIONS, item_shape, lease_of, named, session_id
-from quorate.kv.items import StoredItem
-from quorate.kv.machine import Machine
-from quorate.kv.results import Conflicting, Result
+from quorate.kv.protocol import commands, validation
+from quorate.kv.protocol.commands import Condition, Read, Write
+from quorate.kv.protocol.items import StoredItem
+from quorate.kv.protocol.results import Conflicting, Result
+from quorate.kv.store.state_machine import Machine
 from quorate.net.http.message import Pending, Request, Response
 
 OPERATIONS_MAX = 128
@@ -82,7 +82,7 @@ class TxnFamily:
             return told_as([], None)
         body = commands.sequence_body([operation.body for operation in operations])
         try:
-            _, keys, ranges = checks.check(commands.pack_command(commands.SEQUENCE, body))
+            _, keys, ranges = validation.check(commands.pack_command(commands.SEQUENCE, body))
         except RemoteProtocolError as error:
             raise Refusal(400, str(error)) from None
         service = self._backend.front.shards.of_keys(keys, ranges)

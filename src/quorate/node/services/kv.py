@@ -22,7 +22,7 @@ _FILE = "node.toml"
 _PATH = "/quorate/v1/status"
 _LENGTH = Struct(">I")
 _STATUS = bytes((0, 0, 0, 5, 0, 0, 0, 1, 9))
-"""The request STATUS of the store's protocol (``kv.wire``), which loads too much for a command that has to be quick."""
+"""The request STATUS of the store's protocol (``kv.protocol.wire``), which loads too much for a command that has to be quick."""
 _HEAD = 9
 
 

@@ -6,10 +6,20 @@ write, or a lost one, cannot be explained.
 
 from typing import TYPE_CHECKING
 
-from quorate.kv import commands
-from quorate.kv.commands import ABSENT, DELETE, MODIFIED, PUT, VERSION, Condition, Write, commit_body, pack_command
-from quorate.kv.items import StoredItem
-from quorate.kv.results import unpack_result
+from quorate.kv.protocol import commands
+from quorate.kv.protocol.commands import (
+    ABSENT,
+    DELETE,
+    MODIFIED,
+    PUT,
+    VERSION,
+    Condition,
+    Write,
+    commit_body,
+    pack_command,
+)
+from quorate.kv.protocol.items import StoredItem
+from quorate.kv.protocol.results import unpack_result
 from quorate.simulation.paxos.judging import Seen
 from quorate.simulation.scheduler import Stream
 from quorate.verification.history import History, Operation

@@ -7,11 +7,11 @@ there, and no other client has the lock, nor for the lock's delay after that. A 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from quorate.kv import commands
-from quorate.kv.commands import ACQUIRE, PUT, Write, commit_body, pack_command
-from quorate.kv.machine import CHOSEN_ELSEWHERE
-from quorate.kv.results import unpack_result
-from quorate.kv.service import KvService
+from quorate.kv.protocol import commands
+from quorate.kv.protocol.commands import ACQUIRE, PUT, Write, commit_body, pack_command
+from quorate.kv.protocol.results import unpack_result
+from quorate.kv.server.service import KvService
+from quorate.kv.store.state_machine import CHOSEN_ELSEWHERE
 from quorate.simulation.scheduler import MILLISECOND, Stream
 
 if TYPE_CHECKING:

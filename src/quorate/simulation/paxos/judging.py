@@ -9,7 +9,7 @@ and made all the same where little is unknown, for it believes nothing of what t
 from collections.abc import Mapping
 from typing import Any
 
-from quorate.kv.commands import HEAD
+from quorate.kv.protocol.commands import HEAD
 from quorate.verification.history import Operation
 
 SEARCHED = 10

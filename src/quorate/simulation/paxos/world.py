@@ -19,7 +19,7 @@ from quorate.consensus.paxos.messages import Accepted, Adopt, Message, Promise, 
 from quorate.consensus.paxos.peer import Drained
 from quorate.consensus.paxos.snapshot_transfer import REQUEST
 from quorate.consensus.state_machine import LogReplica, Restorer
-from quorate.kv.service import KvService
+from quorate.kv.server.service import KvService
 from quorate.simulation import trace as kinds
 from quorate.simulation.cluster import Cluster
 from quorate.simulation.disk.device import VirtualDisk

@@ -5,14 +5,14 @@ not at all, and are sent again; a session names each command. What intents it me
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from quorate.kv import checks, commands, resolving
 from quorate.kv.client.errors import Conflict, DeadlineExceeded, Locked, OutcomeUnknown, Refused
 from quorate.kv.client.records import Committed, Held, Item, key_bytes, prefix_end
-from quorate.kv.commands import Condition, Write, commit_body
-from quorate.kv.items import StoredItem
-from quorate.kv.resolving import Look, Pause, Settle, Submit, Work
-from quorate.kv.results import Locker, Result, unpack_result
-from quorate.kv.service import KvService
+from quorate.kv.protocol import commands, intent_resolver, validation
+from quorate.kv.protocol.commands import Condition, Write, commit_body
+from quorate.kv.protocol.intent_resolver import Look, Pause, Settle, Submit, Work
+from quorate.kv.protocol.items import StoredItem
+from quorate.kv.protocol.results import Locker, Result, unpack_result
+from quorate.kv.server.service import KvService
 from quorate.simulation.scheduler import MILLISECOND, SECOND, Stream
 from quorate.simulation.transactions.shell import Waiting
 from quorate.transactions.flow import Done, Flow, call, now, sleep
@@ -102,7 +102,7 @@ class SimKv:
         of.under_way[seq] = None
         try:
             command = commands.pack_command(kind, body, of.session, seq, next(iter(of.under_way)))
-            checks.check(command)
+            validation.check(command)
             answer = yield from self._ask(what, group, _write(command), until, write=True)
         finally:
             of.under_way.pop(seq, None)
@@ -132,14 +132,14 @@ class SimKv:
             except Exception as raised:
                 error = raised
 
-    def _step(self, step: resolving.Step, until: float) -> Flow[object]:
+    def _step(self, step: intent_resolver.Step, until: float) -> Flow[object]:
         if isinstance(step, Look):
             return (yield from self._read(step.key, until))[0]
         if isinstance(step, Submit):
             group = step.group or self.group_of(step.key)
             return (yield from self._submit("resolve", step.kind, step.body, group, until))
         if isinstance(step, Settle):
-            work = resolving.settle(step.locker, step.group, self.by)
+            work = intent_resolver.settle(step.locker, step.group, self.by)
             return (yield from self._resolve(work, until, [step.locker]))
         if isinstance(step, Pause):
             yield from sleep(step.seconds * (0.5 + self._stream.between(0, 50) / 100))
@@ -151,7 +151,7 @@ class SimKv:
         if result.status == commands.LOCKED:
             self._world.probe("a writer meets an intent")
             left = until - (yield from now())
-            work = resolving.carried_out(kind, body, group, left, mine, result)
+            work = intent_resolver.carried_out(kind, body, group, left, mine, result)
             result = yield from self._resolve(work, until, result.lockers)
         if result.status == commands.LOCKED:
             self._world.probe("a writer waits in vain")
@@ -189,7 +189,7 @@ class SimKv:
         if not lockers:
             return False
         self._world.probe("a reader meets an intent")
-        left = yield from self._resolve(resolving.settle_all(lockers, group), until, lockers)
+        left = yield from self._resolve(intent_resolver.settle_all(lockers, group), until, lockers)
         if len(left) < len(lockers):
             self._world.probe("a reader finishes an intent")
         return len(left) < len(lockers)

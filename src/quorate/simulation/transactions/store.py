@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 from typing import Any
 
-from quorate.kv import commands
 from quorate.kv.client.errors import Conflict, DeadlineExceeded, Locked
 from quorate.kv.client.records import Item, key_bytes
-from quorate.kv.commands import Condition, Write
-from quorate.kv.items import StoredItem
-from quorate.kv.results import Conflicting, Locker
+from quorate.kv.protocol import commands
+from quorate.kv.protocol.commands import Condition, Write
+from quorate.kv.protocol.items import StoredItem
+from quorate.kv.protocol.results import Conflicting, Locker
 from quorate.simulation.scheduler import SECOND, Scheduler, Stream
 from quorate.simulation.transactions.shell import Waiting
 from quorate.transactions.flow import Done, Failed

@@ -1,4 +1,4 @@
-"""The decision log in our own store, replicated by Multi-Paxos: a key for each decision. How they lie there is told in ``kv.decisions``.
+"""The decision log in our own store, replicated by Multi-Paxos: a key for each decision. How they lie there is told in ``kv.protocol.decisions``.
 
 A decision is one commit under conditions: that there is no record, and that the horizon is the one that was compared with. What a transaction writes to the
 decision's shard itself may ride in the same commit: then its vote, its writes and the decision are one entry of one log.
@@ -10,12 +10,12 @@ from functools import partial
 from typing import Any
 
 from quorate.errors import RemoteProtocolError
-from quorate.kv import decisions
 from quorate.kv.client.aio import Client as AsyncClient
 from quorate.kv.client.errors import Conflict, Locked
 from quorate.kv.client.records import Item, delete, modified_at, put, version_is
 from quorate.kv.client.sync import Client
-from quorate.kv.commands import Condition, Write
+from quorate.kv.protocol import decisions
+from quorate.kv.protocol.commands import Condition, Write
 from quorate.transactions.errors import VotedNo
 from quorate.transactions.flow import Flow, call, now
 from quorate.transactions.gtid import Gtid, check_space

@@ -18,11 +18,11 @@ of no bytes is none; ``group`` 0 means: the one that has the key.
     11 OUTCOME     u32 group, id of an intent                               u8 what became of it, u64 revision
     12 DECISION    u8 op (WRITE, GET or LIST), its body                     as that op
     13 SETTLE      u32 group, id of an intent                               u8 1: it is finished now, as its transaction was decided; 0: nothing is decided
-    14 PROVE       HMAC of the challenge                                    nothing: the sender is a coordinator (``coordinators``)
+    14 PROVE       HMAC of the challenge                                    nothing: the sender is a coordinator (``coordinator_auth``)
 
 ``turn`` of a WRITE is the id of the TURN that it ends, or 0. A LIST and a WATCH are of one shard: that of the start, or of ``group``; a LIST goes on with its next key in the shard that has it.
 
-A GET and a LIST of the present tell of the intents that may be about to change what was asked for (``resolving``), a LIST of those in its whole
+A GET and a LIST of the present tell of the intents that may be about to change what was asked for (``intent_resolver``), a LIST of those in its whole
 range within the shard: ``u16 length, u16 length, u64 deadline, id, decision key`` each, of a LIST with a ``u32`` count before them.
 
 Keys that begin with ``quorate/txn/`` hold the decisions of transactions. Only a DECISION reads or changes them. Any other WRITE or GET of them is refused,
@@ -37,8 +37,8 @@ from struct import Struct
 from typing import Final
 
 from quorate.errors import RemoteProtocolError
-from quorate.kv.commands import COMMAND_MAX, KEY_MAX
-from quorate.kv.items import StoredItem, pack_item, unpack_item
+from quorate.kv.protocol.commands import COMMAND_MAX, KEY_MAX
+from quorate.kv.protocol.items import StoredItem, pack_item, unpack_item
 
 MAGIC: Final = b"QKV"
 VERSION: Final = 3

@@ -6,7 +6,7 @@ An intent is a commit whose conditions held when it was prepared. Until it is fi
 - Exclusive locks: nothing may depend on the keys that it writes, for they may change at any moment or not at all.
 
 A client that meets a lock learns the intent's id and where its transaction is decided, and can finish the intent itself
-(``resolving``). So no crashed process can block it. Locks are part of the replicated state. The method is two-phase
+(``kv.protocol.intent_resolver``). So no crashed process can block it. Locks are part of the replicated state. The method is two-phase
 locking with validation at the prepare (Bernstein, Hadzilacos and Goodman, "Concurrency Control and Recovery in Database
 Systems", 1987, chapters 4 and 7).
 
@@ -17,10 +17,10 @@ is refused (the fence).
 from bisect import bisect_left
 from collections.abc import Iterable
 
-from quorate.kv import commands
-from quorate.kv.commands import ABORTED, COMMITTED, RANGES, UNCHANGED, UNDECIDED, Parts
-from quorate.kv.mvcc import KeyIndex
-from quorate.kv.results import Locker
+from quorate.kv.protocol import commands
+from quorate.kv.protocol.commands import ABORTED, COMMITTED, RANGES, UNCHANGED, UNDECIDED, Parts
+from quorate.kv.protocol.results import Locker
+from quorate.kv.store.mvcc import KeyIndex
 
 INTENTS_MAX = 10_000
 INTENT_BYTES_MAX = 64 << 20

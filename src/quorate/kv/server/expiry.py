@@ -7,8 +7,8 @@ ends too early. Each change of leaders can delay an end by at most the full time
 from heapq import heapify, heappop, heappush
 from typing import Final
 
-from quorate.kv import commands
-from quorate.kv.machine import DELAY, LEASE, SESSION, Machine, Timed
+from quorate.kv.protocol import commands
+from quorate.kv.store.state_machine import DELAY, LEASE, SESSION, Machine, Timed
 
 _MS: Final = 1_000_000
 

@@ -1,7 +1,7 @@
 """The decisions of transactions as keys of the store.
 
 The decision log (``transactions.logs.kv``) writes them. Clients and members that meet an intent read them,
-and record that an overdue transaction is aborted (``resolving``).
+and record that an overdue transaction is aborted (``intent_resolver``).
 
     quorate/txn/<space>/d/<gtid>    the decision's record, JSON (docs/formats.md)
     quorate/txn/<space>/horizon     seconds since 1970: no transaction whose deadline is earlier gets a decision any more
@@ -16,10 +16,10 @@ could be written, and the horizon raised past it, between the two reads.
 import json
 
 from quorate.errors import RemoteProtocolError
-from quorate.kv import commands
-from quorate.kv.commands import Condition, Write
-from quorate.kv.items import StoredItem
-from quorate.kv.results import Locker
+from quorate.kv.protocol import commands
+from quorate.kv.protocol.commands import Condition, Write
+from quorate.kv.protocol.items import StoredItem
+from quorate.kv.protocol.results import Locker
 
 ROOT = commands.RESERVED.decode()
 RECORD_VERSION = 1

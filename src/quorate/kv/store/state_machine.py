@@ -2,15 +2,15 @@
 
 Equal commands in equal order make equal states, so this module knows no clock. ``apply`` takes a batch and returns a
 result for each command in it, as bytes. Changes that depend on time are commands too: the end of a lease or a session,
-and the end of the delay before a lost lock can be taken. The leader proposes them when its clock says so (``expiry``).
+and the end of the delay before a lost lock can be taken. The leader proposes them when its clock says so (``kv.server.expiry``).
 """
 
 from collections.abc import Callable, Iterable, Sequence
 from hashlib import blake2b
 from typing import Final
 
-from quorate.kv import commands, intents
-from quorate.kv.commands import (
+from quorate.kv.protocol import commands
+from quorate.kv.protocol.commands import (
     ABSENT,
     ABSENT_OR_MODIFIED,
     ACQUIRE,
@@ -53,10 +53,11 @@ from quorate.kv.commands import (
     Put,
     Write,
 )
-from quorate.kv.intents import NOTHING, Intent, Locks, Outcomes
-from quorate.kv.items import ITEM_SIZE, StoredItem
-from quorate.kv.mvcc import Store
-from quorate.kv.results import Conflicting, pack_conflicts, pack_done, pack_done_one, pack_error, pack_locked
+from quorate.kv.protocol.items import ITEM_SIZE, StoredItem
+from quorate.kv.protocol.results import Conflicting, pack_conflicts, pack_done, pack_done_one, pack_error, pack_locked
+from quorate.kv.store import intents
+from quorate.kv.store.intents import NOTHING, Intent, Locks, Outcomes
+from quorate.kv.store.mvcc import Store
 
 CHOSEN_ELSEWHERE: Final = 1 << 63
 """The store gives lease ids below this number. Ids from here on are random, and come with the request."""

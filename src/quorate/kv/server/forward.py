@@ -14,9 +14,9 @@ from quorate.common.callbacks import recursive
 from quorate.common.environment import MILLISECOND, Connection, Environment
 from quorate.consensus.paxos.handshake import Keys, no_key
 from quorate.consul.blocking import HOLD, PAUSE
-from quorate.kv import coordinators, wire
 from quorate.kv.config import split
-from quorate.kv.service import KvService
+from quorate.kv.protocol import coordinator_auth, wire
+from quorate.kv.server.service import KvService
 
 TIMEOUT = 10_000 * MILLISECOND
 _SWEEP = 250 * MILLISECOND
@@ -24,7 +24,7 @@ _SWEEP = 250 * MILLISECOND
 _CONNECT_MS = 2_000
 
 Told = Callable[[int, bytes], None]
-"""Called once with a status of ``wire`` and the answer's body. UNAVAILABLE: there is no leader, and nothing is done. UNKNOWN: it may be done or not."""
+"""Called once with a status of ``kv.protocol.wire`` and the answer's body. UNAVAILABLE: there is no leader, and nothing is done. UNKNOWN: it may be done or not."""
 
 
 class Forwarder:
@@ -37,7 +37,7 @@ class Forwarder:
         self._channels: dict[str, _Channel] = {}
 
     def submit(self, service: KvService, command: bytes, told: Told) -> None:
-        """``command`` has passed ``checks``."""
+        """``command`` has passed ``kv.protocol.validation``."""
 
         def once(answered: Told) -> None:
             if service.leading:
@@ -152,7 +152,7 @@ class _Channel:
         self._greeted = True
         challenge = bytes.fromhex(told.get("challenge", ""))
         if challenge:
-            connection.write(wire.request(0, wire.PROVE, coordinators.proof(self._keys()[0], challenge)))
+            connection.write(wire.request(0, wire.PROVE, coordinator_auth.proof(self._keys()[0], challenge)))
         unsent, self._unsent = self._unsent, []
         connection.write(b"".join(unsent))
 

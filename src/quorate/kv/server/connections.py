@@ -15,7 +15,7 @@ from typing import Final
 
 from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
 from quorate.errors import RemoteProtocolError
-from quorate.kv import wire
+from quorate.kv.protocol import wire
 from quorate.net.backlog import Backlog
 from quorate.net.time_slicing import Arrivals
 

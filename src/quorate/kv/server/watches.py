@@ -7,9 +7,9 @@ store. If changes that it lacks were compacted meanwhile, the client is told so 
 
 from collections.abc import Callable, Iterable, Sequence
 
-from quorate.kv.commands import RESERVED
-from quorate.kv.items import StoredItem
-from quorate.kv.mvcc import Store
+from quorate.kv.protocol.commands import RESERVED
+from quorate.kv.protocol.items import StoredItem
+from quorate.kv.store.mvcc import Store
 
 PROGRESS = 1000
 """A watch without changes is told of every so manieth revision, so that it can go on from there after a reconnect."""

@@ -5,8 +5,8 @@ from collections.abc import Sequence
 from itertools import pairwise
 
 from quorate.errors import RemoteProtocolError
-from quorate.kv import commands
-from quorate.kv.commands import (
+from quorate.kv.protocol import commands
+from quorate.kv.protocol.commands import (
     COMMIT,
     COUNTS,
     DELETE,

@@ -19,10 +19,10 @@ own way. A client asks a member to finish an intent (``Settle``), for only coord
 from collections.abc import Generator, Sequence
 from typing import TypeVar
 
-from quorate.kv import commands, decisions
-from quorate.kv.commands import CONFLICT, LOCKED
-from quorate.kv.items import StoredItem
-from quorate.kv.results import Locker, Result
+from quorate.kv.protocol import commands, decisions
+from quorate.kv.protocol.commands import CONFLICT, LOCKED
+from quorate.kv.protocol.items import StoredItem
+from quorate.kv.protocol.results import Locker, Result
 
 Value = TypeVar("Value")
 

@@ -9,7 +9,7 @@ from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Iterator
 
-from quorate.kv.items import StoredItem
+from quorate.kv.protocol.items import StoredItem
 
 _FEW = 64
 """So many new keys are put into their places one by one; more are sorted in."""

@@ -26,7 +26,7 @@ from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.consensus.paxos.snapshot_transfer import REQUEST
 from quorate.errors import LocalProtocolError, QuorateError, RemoteProtocolError, UsageError
 from quorate.kv.config import ADDRESSES
-from quorate.kv.service import KvService
+from quorate.kv.server.service import KvService
 from quorate.net.http import json_body
 from quorate.net.http.message import (
     Pending,

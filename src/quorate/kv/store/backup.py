@@ -2,9 +2,9 @@
 
 from typing import Final
 
-from quorate.kv import commands
-from quorate.kv.items import StoredItem
-from quorate.kv.machine import Machine
+from quorate.kv.protocol import commands
+from quorate.kv.protocol.items import StoredItem
+from quorate.kv.store.state_machine import Machine
 
 SKIPPED: Final = 1 << 40
 """More revisions, versions and leases than a cluster gives out between a backup and its end. JSON has 53 bits for them, so that a store can be restored 8000 times over."""

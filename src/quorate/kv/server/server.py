@@ -12,14 +12,14 @@ from quorate.common.address import is_loopback
 from quorate.common.environment import Environment
 from quorate.consensus.paxos.handshake import Keys, no_key
 from quorate.errors import RemoteProtocolError
-from quorate.kv import checks, commands, coordinators, items, results, wire
-from quorate.kv.checks import Range
-from quorate.kv.commands import COMMIT, LOCKED, PREPARE, SEQUENCE, Command
-from quorate.kv.connections import LARGE, UNDER_WAY_MAX, ClientConnection, Connections
-from quorate.kv.intents import Intent
-from quorate.kv.items import StoredItem
-from quorate.kv.service import KvService
-from quorate.kv.watches import Watch
+from quorate.kv.protocol import commands, coordinator_auth, items, results, validation, wire
+from quorate.kv.protocol.commands import COMMIT, LOCKED, PREPARE, SEQUENCE, Command
+from quorate.kv.protocol.items import StoredItem
+from quorate.kv.protocol.validation import Range
+from quorate.kv.server.connections import LARGE, UNDER_WAY_MAX, ClientConnection, Connections
+from quorate.kv.server.service import KvService
+from quorate.kv.server.watches import Watch
+from quorate.kv.store.intents import Intent
 from quorate.net.backlog import Backlog
 
 WATCHES_MAX = 10_000
@@ -210,8 +210,8 @@ class Requests(ClientConnection):
 
     def _write_checked(self, id_: int, group: int, turn: int, command: bytes, decides: bool) -> None:
         """A command of any kind."""
-        kind, keys, ranges = checks.check(command)
-        if not decides and (ranges or keys) and checks.concerns_decisions(command, kind, keys, ranges):
+        kind, keys, ranges = validation.check(command)
+        if not decides and (ranges or keys) and validation.concerns_decisions(command, kind, keys, ranges):
             self.answer(id_, wire.REFUSED, _DECISIONS)
             return
         if kind in commands.COORDINATORS and not self._decides:
@@ -392,7 +392,7 @@ class Requests(ClientConnection):
         ]
         told = {**self._front.describe(), "shards": shards}
         if not self._decides:
-            self._challenge = self._challenge or self._front.env.secret(coordinators.CHALLENGE_SIZE)
+            self._challenge = self._challenge or self._front.env.secret(coordinator_auth.CHALLENGE_SIZE)
             told["challenge"] = self._challenge.hex()
             if self._connection is not None and is_loopback(self._connection.peer[0]):
                 told["key"] = self._front.key_file
@@ -400,7 +400,7 @@ class Requests(ClientConnection):
 
     def _prove(self, id_: int, body: bytes) -> None:
         if not self._decides:
-            if not self._challenge or not coordinators.is_proof(body, self._front.keys(), self._challenge):
+            if not self._challenge or not coordinator_auth.is_proof(body, self._front.keys(), self._challenge):
                 self.answer(id_, wire.REFUSED, b"this is not the proof of a coordinator that has this cluster's key")
                 return
             self._decides = True
@@ -412,7 +412,7 @@ class Requests(ClientConnection):
         staleness, revision, limit, flags = wire.LIST_HEAD.unpack_from(body)
         start, end = wire.unpack_range(body, wire.LIST_HEAD.size)
         service = self._front.shards.of_key(start)
-        hidden = not decides and checks.overlaps_decisions(start, end)
+        hidden = not decides and validation.overlaps_decisions(start, end)
 
         def answer() -> None:
             if not revision or self._readable(id_, service, revision):
@@ -593,7 +593,7 @@ class Requests(ClientConnection):
     def _turn(self, id_: int, body: bytes) -> None:
         if len(body) < 4:
             _short(body)
-        keys = checks.check_keys(body[4:])
+        keys = validation.check_keys(body[4:])
         if not 1 <= len(keys) <= commands.PARTS_MAX:
             raise RemoteProtocolError(f"a turn for {len(keys)} keys, expected 1 to {commands.PARTS_MAX}")
         service = self._front.shards.of_keys(keys)

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Protocol
 
 from quorate.common import internal_errors
 from quorate.consensus.paxos.host import Host
-from quorate.kv.front import Front
-from quorate.kv.service import KvService
+from quorate.kv.server.server import Front
+from quorate.kv.server.service import KvService
 from quorate.net.http.message import Request, Response, method_not_allowed
 
 if TYPE_CHECKING:

@@ -10,9 +10,9 @@ import contextlib
 import logging
 from collections.abc import Callable
 
-from quorate.kv import commands, wire
 from quorate.kv.client.errors import KvError
 from quorate.kv.client.routing import Router
+from quorate.kv.protocol import commands, wire
 
 log = logging.getLogger(__name__)
 

@@ -14,13 +14,13 @@ from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.consensus.batching import Batching
 from quorate.consensus.state_machine import LogReplica
 from quorate.consensus.state_machine import Restorer as AnyRestorer
-from quorate.kv import checks, commands
-from quorate.kv.commands import Command
-from quorate.kv.expiry import Expiry
-from quorate.kv.machine import Machine
-from quorate.kv.snapshot import Restorer, snapshot
-from quorate.kv.turns import Turns
-from quorate.kv.watches import Watch, Watches
+from quorate.kv.protocol import commands, validation
+from quorate.kv.protocol.commands import Command
+from quorate.kv.server.expiry import Expiry
+from quorate.kv.server.fair_queue import Turns
+from quorate.kv.server.watches import Watch, Watches
+from quorate.kv.store.snapshot import Restorer, snapshot
+from quorate.kv.store.state_machine import Machine
 
 log = logging.getLogger(__name__)
 
@@ -230,7 +230,7 @@ class KvService:
     # ---- consensus.replicated.StateMachine
 
     def check(self, payload: bytes) -> None:
-        self._read.append((payload, checks.check_batch(payload)))
+        self._read.append((payload, validation.check_batch(payload)))
 
     def _commands_of(self, payload: bytes) -> list[Command]:
         while self._read:

@@ -8,12 +8,12 @@ answered.
 A COMMIT holds conditions and writes: if all conditions hold, all writes are done, else none. A SEQUENCE holds commits,
 each of which sees the writes of those before it: all of them are done, at one revision, or none.
 
-A PREPARE keeps a commit as an *intent* and locks its keys (``intents``). A FINISH with the same id carries the intent
+A PREPARE keeps a commit as an *intent* and locks its keys (``kv.store.intents``). A FINISH with the same id carries the intent
 out or drops it. A TIDY forgets the outcomes of transactions whose deadline is long past.
 
 Each kind of body has one function that packs it, ``…_body``, and one that reads it, ``…_of``. The second raises
-RemoteProtocolError or struct.error unless the body is exactly one of that kind. ``checks`` checks the limits, once,
-where a command comes in; ``machine`` carries the command out.
+RemoteProtocolError or struct.error unless the body is exactly one of that kind. ``validation`` checks the limits, once,
+where a command comes in; ``kv.store.state_machine`` carries the command out.
 """
 
 from collections.abc import Sequence

@@ -6,11 +6,11 @@ import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from quorate.kv import items, resolving, results, wire
 from quorate.kv.client.errors import DeadlineExceeded, Locked
-from quorate.kv.items import StoredItem
-from quorate.kv.resolving import Pause, Settle, Submit, Value, Work
-from quorate.kv.results import Locker, Result
+from quorate.kv.protocol import intent_resolver, items, results, wire
+from quorate.kv.protocol.intent_resolver import Pause, Settle, Submit, Value, Work
+from quorate.kv.protocol.items import StoredItem
+from quorate.kv.protocol.results import Locker, Result
 
 if TYPE_CHECKING:
     from quorate.kv.client.aio import Client
@@ -28,7 +28,7 @@ class Settler:
 
     async def settle(self, what: str, group: int, lockers: Sequence[Locker], deadline: float, seconds: float) -> bool:
         """Whether one of them was finished, so that what was read may not be what there is now."""
-        work = resolving.settle_all(lockers, group)
+        work = intent_resolver.settle_all(lockers, group)
         left = await self.run(what, work, lockers, deadline, seconds)
         return len(left) < len(lockers)
 
@@ -46,7 +46,7 @@ class Settler:
     ) -> Result:
         """LOCKED if the time was up before all that was in the way was finished."""
         left = max(deadline - asyncio.get_running_loop().time(), 0.0)
-        work = resolving.carried_out(kind, body, group, left - min(left / 4, _ANSWER_SECONDS), mine, first)
+        work = intent_resolver.carried_out(kind, body, group, left - min(left / 4, _ANSWER_SECONDS), mine, first)
         return await self.run(what, work, [] if first is None else first.lockers, deadline, seconds)
 
     async def run(

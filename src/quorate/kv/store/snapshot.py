@@ -17,10 +17,10 @@ from struct import Struct
 from struct import error as malformed
 
 from quorate.errors import CorruptionError, RemoteProtocolError
-from quorate.kv.commands import ABORTED, COMMITTED
-from quorate.kv.intents import Intent
-from quorate.kv.items import pack_item, unpack_item
-from quorate.kv.machine import Lease, Machine, Session
+from quorate.kv.protocol.commands import ABORTED, COMMITTED
+from quorate.kv.protocol.items import pack_item, unpack_item
+from quorate.kv.store.intents import Intent
+from quorate.kv.store.state_machine import Lease, Machine, Session
 
 PIECE_BYTES = 64 << 10
 _NUMBERS_END = (1 << 63) + (1 << 62)

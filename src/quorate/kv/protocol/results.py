@@ -5,8 +5,8 @@ from struct import Struct
 from typing import Final
 
 from quorate.errors import RemoteProtocolError
-from quorate.kv.commands import CONFLICT, INTENTS_TOLD_MAX, LOCKED, OK, U16, U32, U64
-from quorate.kv.items import StoredItem, pack_item, unpack_item
+from quorate.kv.protocol.commands import CONFLICT, INTENTS_TOLD_MAX, LOCKED, OK, U16, U32, U64
+from quorate.kv.protocol.items import StoredItem, pack_item, unpack_item
 
 _DONE: Final = Struct(">BQH")
 _ONE_DONE: Final = Struct(">BQHQH")

@@ -1,0 +1,1 @@
+"""The store's wire protocol, commands and results."""

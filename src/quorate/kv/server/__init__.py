@@ -1,0 +1,1 @@
+"""Client connections, request handling and background jobs of a member."""
