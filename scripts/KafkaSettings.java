@@ -1,5 +1,5 @@
 // Writes Kafka's settings as the tables of src/quorate/kafka/config, read out of Kafka itself. For a new version of Kafka, after scripts/kafka:
-//   for part in broker topic group; do java -cp '.deps/kafka/lib/*' scripts/KafkaSettings.java $part > src/quorate/kafka/config/${part}table.py; done
+//   for part in broker topic group; do java -cp '.deps/kafka/lib/*' scripts/KafkaSettings.java $part > src/quorate/kafka/config/${part}_table.py; done
 
 import java.util.List;
 import java.util.Map;

@@ -56,7 +56,7 @@ def usual_umask() -> Iterator[None]:
     os.umask(UMASK)
 
 
-GUARDED = ("quorate.kafka.broker.request", "quorate.sentinel.server.connection", "quorate.zookeeper.server.connection")
+GUARDED = ("quorate.kafka.network.request", "quorate.sentinel.server.connection", "quorate.zookeeper.server.connection")
 """Loggers of the code that turns an exception into an error response."""
 
 

@@ -7,26 +7,26 @@ from typing import Any, Final
 from tests.bugs import Bug, Catalogue, Patch
 
 from quorate.common.environment import MILLISECOND
-from quorate.kafka.broker import fetchers
-from quorate.kafka.broker.directories import Directories
-from quorate.kafka.broker.replica import PartitionReplica
-from quorate.kafka.controller import changes
-from quorate.kafka.controller.draft import Draft
+from quorate.kafka.controller import partition_change
+from quorate.kafka.controller.result_builder import Draft
+from quorate.kafka.coordinator.transaction.producer_ids import ProducerIds
 from quorate.kafka.log import partition
 from quorate.kafka.log.files import LogFiles
-from quorate.kafka.log.producers import ProducerStates
-from quorate.kafka.log.scanning import Scan
+from quorate.kafka.log.producer_state import ProducerStates
+from quorate.kafka.log.scanner import Scan
 from quorate.kafka.log.settings import FOREVER, LogSettings
 from quorate.kafka.log.volume import Step
+from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import Batch
+from quorate.kafka.replication import replica_fetcher
 from quorate.kafka.replication.contract import Alive, Diverging, HighWatermark
 from quorate.kafka.replication.leader import Leadership
+from quorate.kafka.replication.log_dirs import Directories
 from quorate.kafka.replication.partition import Partition
 from quorate.kafka.replication.progress import Progress
-from quorate.kafka.replication.recovery import Recovery
-from quorate.kafka.replication.state import PartitionState
-from quorate.kafka.transactions.producerids import ProducerIds
+from quorate.kafka.replication.replica import PartitionReplica
+from quorate.kafka.replication.unclean_recovery import Recovery
 from quorate.simulation.kafka.run import SIMULATION
 from quorate.simulation.scheduler import SECOND
 
@@ -149,7 +149,7 @@ BUGS: Final = Catalogue(
     _bug("read-ahead", "consumers get what is not committed", Patch(Partition, "high_watermark", property(_ahead)), faults=_LEADERS, options={**_SOON, "consumers": 2}),
     _bug("never-synced", "flush.messages is ignored", Patch(LogFiles, "configure", _never_synced), faults=("blackout", "power"), options=_SYNCED),
     _bug("unclean-elections", "any replica may lead", Patch(Draft, "unclean", _always), Patch(Recovery, "choose", _itself), faults=_LEADERS, options=_SOON),
-    _bug("reassigned-too-early", "a reassignment ends before the new replicas have the records", Patch(changes._Target, "complete_reassignment", _without_the_new), faults=("reassign", "crash"), options={**_SOON, "nodes": 4}),
+    _bug("reassigned-too-early", "a reassignment ends before the new replicas have the records", Patch(partition_change._Target, "complete_reassignment", _without_the_new), faults=("reassign", "crash"), options={**_SOON, "nodes": 4}),
     _bug("duplicates-pass", "a batch that is sent again is written again", Patch(ProducerStates, "check", _nothing), faults=_LEADERS, options=_SOON),
     _bug("old-batch-out-of-order", "a log that knows a producer's last batch only calls the ones before out of order", Patch(ProducerStates, "check", _only_what_is_known), issue="as Kafka 4.4", faults=_LEADERS, options=_SOON),
     _bug("disk-not-reported", "a broker does not report a replaced disk", Patch(Directories, "placed", _nothing), faults=("wipe",), options=_SOON),
@@ -158,7 +158,7 @@ BUGS: Final = Catalogue(
     _bug("followers-forget-producers", "only the leader knows the producers' last batches", Patch(ProducerStates, "add_batch", _nothing), faults=_LEADERS, options=_SOON),
     _bug("commits-alone", "an offset counts as committed when the coordinator has it", Patch(PartitionReplica, "append", _own_records_alone), faults=_LEADERS, options={**_SOON, "consumers": 2}),
     _bug("ids-twice", "two producers get one id", Patch(ProducerIds, "take", _the_same_ids), options=_SOON),
-    _bug("offsets-believed", "a follower believes any offset in its leader's answer", Patch(fetchers, "check_offset", _nothing), faults=("liar",), options=_LIED_TO),
+    _bug("offsets-believed", "a follower believes any offset in its leader's answer", Patch(replica_fetcher, "check_offset", _nothing), faults=("liar",), options=_LIED_TO),
     _bug("batches-anywhere", "a follower appends a batch at any offset", Patch(partition, "check_offset", _nothing), faults=("liar",), options=_LIED_TO),
 )  # fmt: skip
 

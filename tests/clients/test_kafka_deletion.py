@@ -14,7 +14,7 @@ from tests.support.kafka import CLUSTER_ID, OURS, Cluster, Node
 from tests.support.kafkawire import Fields, Wire
 from tests.support.processes import wait_until
 
-from quorate.kafka.log.names import METADATA_OFFSET
+from quorate.kafka.log.file_names import METADATA_OFFSET
 
 TIMEOUT = 60
 RECORDS = [b"%d" % number for number in range(20)]

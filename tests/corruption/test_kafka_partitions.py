@@ -20,7 +20,7 @@ from tests.support.kafkawire import Fields, Wire
 from tests.support.processes import TimedOut, free_ports, wait_until
 
 from quorate.kafka import protocol
-from quorate.kafka.log import names
+from quorate.kafka.log import file_names
 from quorate.kafka.protocol.batches import batches, check_crc, records
 
 TIMEOUT = 120
@@ -48,7 +48,7 @@ Damage = Callable[[Path, Path], None]
 Target = Callable[[Path], Path]
 
 
-def segment(number: int, suffix: str = names.LOG) -> Target:
+def segment(number: int, suffix: str = file_names.LOG) -> Target:
     return lambda folder: sorted(folder.glob("*.log"))[number].with_suffix(suffix)
 
 
@@ -122,9 +122,9 @@ FIELDS = {
 PLACES = {"closed segment": (1, 2), "active segment": (-1, 1), "last batch": (-1, -1)}
 """The number of the segment, and of the batch in it."""
 INDEXES = {
-    names.INDEX: ({"offset": (-5, 1), "position": (-1, 3), "position, high bit": (-3, 1)}, 8),
-    names.TIME_INDEX: ({"time": (-10, 0), "time of the first entry": (2, 0), "offset": (11, 2)}, 12),
-    names.ABORTED: ({"producer id": (9, 0), "first offset": (17, 1), "last offset": (25, 3)}, 34),
+    file_names.INDEX: ({"offset": (-5, 1), "position": (-1, 3), "position, high bit": (-3, 1)}, 8),
+    file_names.TIME_INDEX: ({"time": (-10, 0), "time of the first entry": (2, 0), "offset": (11, 2)}, 12),
+    file_names.ABORTED: ({"producer id": (9, 0), "first offset": (17, 1), "last offset": (25, 3)}, 34),
 }
 
 
@@ -150,17 +150,17 @@ def _cells() -> dict[str, tuple[Target, Damage]]:
         for what, damage in (("cut inside an entry", cut_last(3)), ("cut", cut_last(entry)), ("deleted", delete)):
             cells[f"{suffix}: {what}"] = segment(1, suffix), damage
     for file, target, offsets in (
-        (names.SNAPSHOT, lambda folder: max(folder.glob("*.snapshot")), (3, 20)),
-        (names.EPOCHS, named(names.EPOCHS), (4, -2)),
-        (names.METADATA, named(names.METADATA), (0, -5)),
-        (names.MANIFEST, named(names.MANIFEST), (0, 40)),
-        (names.WRITTEN_EPOCH, named(names.WRITTEN_EPOCH), (0, 3)),
+        (file_names.SNAPSHOT, lambda folder: max(folder.glob("*.snapshot")), (3, 20)),
+        (file_names.EPOCHS, named(file_names.EPOCHS), (4, -2)),
+        (file_names.METADATA, named(file_names.METADATA), (0, -5)),
+        (file_names.MANIFEST, named(file_names.MANIFEST), (0, 40)),
+        (file_names.WRITTEN_EPOCH, named(file_names.WRITTEN_EPOCH), (0, 3)),
     ):
         for offset in offsets:
             cells[f"{file}: byte {offset}"] = target, flip(offset)
         cells[f"{file}: cut"] = target, halve
         cells[f"{file}: deleted"] = target, delete
-    cells[f"{names.MANIFEST}: old copy"] = named(names.MANIFEST), swap
+    cells[f"{file_names.MANIFEST}: old copy"] = named(file_names.MANIFEST), swap
     cells["folder: deleted"] = named(""), delete
     cells["folder: old copy"] = named(""), swap
     return cells
@@ -168,13 +168,13 @@ def _cells() -> dict[str, tuple[Target, Damage]]:
 
 CELLS = _cells()
 CHECKPOINTS = (
-    names.HIGH_WATERMARKS,
-    names.RECOVERY_POINTS,
-    names.START_OFFSETS,
-    names.CLEANED_OFFSETS,
-    names.TOPIC_IDS,
+    file_names.HIGH_WATERMARKS,
+    file_names.RECOVERY_POINTS,
+    file_names.START_OFFSETS,
+    file_names.CLEANED_OFFSETS,
+    file_names.TOPIC_IDS,
 )
-LOST = ("folder: deleted", *(cell for cell in CELLS if cell.startswith(names.METADATA)))
+LOST = ("folder: deleted", *(cell for cell in CELLS if cell.startswith(file_names.METADATA)))
 """An only replica may stay without a leader after these."""
 SHORTENED = (*LOST, "folder: old copy")
 """An only replica does not know which offsets it has lost after these. It logs the loss, and has no gap to report."""
@@ -238,7 +238,7 @@ class Matrix:
             if number == LAGGING_FROM:
                 self.lagging.stop()
             self.write(producer, number)
-        checkpoint = self.data / names.HIGH_WATERMARKS
+        checkpoint = self.data / file_names.HIGH_WATERMARKS
         count = len(TOPICS) * len(CELLS)
         wait_until(
             lambda: checkpoint.read_text().count(f" {2 * ROUNDS}\n") >= count, TIMEOUT, "the checkpoint is saved"

@@ -11,8 +11,8 @@ from pathlib import Path
 
 from tests.measurement.recorder import toml_keys
 
-from quorate.kafka.config import definitions, security, serverfile
-from quorate.kafka.config.served import SERVED
+from quorate.kafka.config import definitions, parser, security
+from quorate.kafka.config.supported import SERVED
 from quorate.sentinel.config import directives, sentinel_directives
 from quorate.zookeeper.config import tls
 
@@ -32,7 +32,7 @@ def documented() -> dict[str, set[str]]:
             *security.SASL,
             "super.users",
             "allow.everyone.if.no.acl.found",
-            *serverfile._OWN,
+            *parser._OWN,
         },
         "topic": {name for name, each in definitions.topic().items() if SERVED.intersection(dict(each.synonyms))},
         "sentinel.conf": {

@@ -21,7 +21,7 @@ from tests.support.processes import free_ports, wait_until
 from tests.support.sockets import is_closed_by_peer, negotiated, tls_client
 from tests.support.stores import PASSWORD, Holder, encrypted_key, pkcs12_trust_store, replaced
 
-from quorate.kafka.controller.image import GROUP
+from quorate.kafka.metadata.image import GROUP
 from quorate.kafka.protocol import Api, ErrorCode, decode_response, encode_request
 from quorate.kafka.protocol.batches import Record, build
 

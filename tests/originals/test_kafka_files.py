@@ -17,7 +17,7 @@ from tests.support.kafka import APACHE, OURS, Cluster, java, why_no_apache
 from tests.support.logs import all_records, whole_batches
 
 from quorate.kafka.log import Identity, LogDirectory, LogSettings, PartitionLog, read_identity
-from quorate.kafka.log.identity import read_clean_shutdown
+from quorate.kafka.log.meta_properties import read_clean_shutdown
 from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment

@@ -23,7 +23,7 @@ from confluent_kafka.admin import (
 )
 from tests.support.kafka import APACHE, OURS, Cluster, Node, why_no_apache
 
-from quorate.kafka.log.names import MANIFEST
+from quorate.kafka.log.file_names import MANIFEST
 
 pytestmark = pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
 

@@ -21,7 +21,7 @@ from tests.unit.kafka.test_administration import set_elr
 from tests.unit.kafka.test_deletion_evidence import QUICK, alter, delete_topic, fail, isolate, log_of, state
 
 from quorate.common.disk import Truncate
-from quorate.kafka.controller.image import BROKER, TOPIC
+from quorate.kafka.metadata.image import BROKER, TOPIC
 from quorate.kafka.protocol import Api, Message
 from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, batches, build, records
 from quorate.simulation.scheduler import SECOND
@@ -326,8 +326,8 @@ class Walk:
 @pytest.fixture
 def walk(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> Callable[[int], None]:
     """Runs one seed. A move takes many steps, and a broker that was away gets a snapshot of the metadata."""
-    monkeypatch.setattr("quorate.kafka.broker.directories._PIECE", 100)
-    monkeypatch.setattr("quorate.kafka.controller.feed.KEPT_BYTES", 600)
+    monkeypatch.setattr("quorate.kafka.replication.log_dirs._PIECE", 100)
+    monkeypatch.setattr("quorate.kafka.controller.metadata_fetch.KEPT_BYTES", 600)
     caplog.set_level(logging.INFO, log.name)
 
     def run(seed: int) -> None:

@@ -36,7 +36,7 @@ def plant(command: str) -> None:
 
     vars(internal_errors)["GRACE"] //= 10
     if command == "kafka":
-        from quorate.kafka.broker.dispatch import Dispatcher
+        from quorate.kafka.network.dispatch import Dispatcher
 
         patch(Dispatcher, "run", lambda _, request: request.frame)
     elif command == "zookeeper":

@@ -7,10 +7,10 @@ from collections.abc import Callable, Sequence
 from itertools import combinations
 from random import Random
 
+from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
 from quorate.kafka.replication.contract import Action, Diverging, FetchPosition, ProposeIsr, ReplicationSettings
 from quorate.kafka.replication.partition import Partition
-from quorate.kafka.replication.state import PartitionState
 
 Record = tuple[int, int]
 """(leader epoch, value)."""

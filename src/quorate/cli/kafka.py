@@ -8,7 +8,7 @@ import sys
 
 from quorate.cli import logs
 from quorate.errors import UsageError
-from quorate.kafka.config import serverfile
+from quorate.kafka.config import parser as serverfile
 from quorate.runtime.disk.secret_files import serve_privately
 
 

@@ -3,23 +3,23 @@
 from collections.abc import Callable
 
 from quorate.common.environment import Environment
-from quorate.kafka.broker.creating import Creator
-from quorate.kafka.broker.replicas import Replicas
-from quorate.kafka.broker.request import Handler
+from quorate.kafka.apis.auto_topic_creation import Creator
 from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.controller.image import Delta, Image
-from quorate.kafka.controller.metadata import Metadata
-from quorate.kafka.coordination.admission import Admission
-from quorate.kafka.coordination.finding import Finder
-from quorate.kafka.coordination.peers import Peers
-from quorate.kafka.groups.coordinator import GroupCoordinator
-from quorate.kafka.groups.settings import GroupSettings
+from quorate.kafka.coordinator.find_coordinator import Finder
+from quorate.kafka.coordinator.group.coordinator import GroupCoordinator
+from quorate.kafka.coordinator.group.settings import GroupSettings
+from quorate.kafka.coordinator.peers import Peers
+from quorate.kafka.coordinator.transaction.coordinator import TransactionCoordinator
+from quorate.kafka.coordinator.transaction.markers import Markers
+from quorate.kafka.coordinator.transaction.producer_ids import ProducerIds
+from quorate.kafka.coordinator.transaction.settings import TransactionSettings
+from quorate.kafka.coordinator.transaction.write_txn_markers import Marking
+from quorate.kafka.coordinator.transaction_verification import Admission
+from quorate.kafka.metadata.image import Delta, Image
+from quorate.kafka.metadata.interfaces import Metadata
+from quorate.kafka.network.request import Handler
 from quorate.kafka.protocol import Api
-from quorate.kafka.transactions.coordinator import TransactionCoordinator
-from quorate.kafka.transactions.markers import Markers
-from quorate.kafka.transactions.marking import Marking
-from quorate.kafka.transactions.producerids import ProducerIds
-from quorate.kafka.transactions.settings import TransactionSettings
+from quorate.kafka.replication.replica_manager import Replicas
 
 
 class Coordinators:

@@ -10,36 +10,36 @@ from typing import TYPE_CHECKING
 
 from quorate.common.environment import MILLISECOND, Environment, Listener
 from quorate.errors import QuorateError, StorageError
-from quorate.kafka.admin.access import AccessApis
-from quorate.kafka.admin.altering import AlteringApis
-from quorate.kafka.admin.clients import ClientApis
-from quorate.kafka.admin.describing import DescribingApis
-from quorate.kafka.admin.storage import StorageApis
-from quorate.kafka.broker.connections import Connections
-from quorate.kafka.broker.creating import Creator
-from quorate.kafka.broker.dispatch import Dispatcher
-from quorate.kafka.broker.fetch import FetchApi
-from quorate.kafka.broker.fetchers import Fetchers
-from quorate.kafka.broker.forwarding import Forwarding
-from quorate.kafka.broker.metadata import MetadataApis
-from quorate.kafka.broker.offsets import OffsetApis
-from quorate.kafka.broker.produce import ProduceApi
-from quorate.kafka.broker.producers import ProducerApis
-from quorate.kafka.broker.quotas import Quotas
-from quorate.kafka.broker.replicas import Replicas
-from quorate.kafka.broker.sasl import Sasl
-from quorate.kafka.broker.settings import TopicConfigs
+from quorate.kafka.apis.admin.acls import AccessApis
+from quorate.kafka.apis.admin.alter_configs import AlteringApis
+from quorate.kafka.apis.admin.describe_configs import DescribingApis
+from quorate.kafka.apis.admin.log_dirs import StorageApis
+from quorate.kafka.apis.admin.quotas_and_credentials import ClientApis
+from quorate.kafka.apis.auto_topic_creation import Creator
+from quorate.kafka.apis.describe_producers import ProducerApis
+from quorate.kafka.apis.fetch import FetchApi
+from quorate.kafka.apis.forwarding import Forwarding
+from quorate.kafka.apis.list_offsets import OffsetApis
+from quorate.kafka.apis.metadata import MetadataApis
+from quorate.kafka.apis.produce import ProduceApi
+from quorate.kafka.config.topic_configs import TopicConfigs
 from quorate.kafka.controller.bootstrap import SUPPORTED
-from quorate.kafka.controller.draft import MIN_ISR
-from quorate.kafka.controller.image import BROKER, Endpoint
-from quorate.kafka.controller.lifecycle import Lifecycle, Registration
-from quorate.kafka.controller.member import ControllerMember
-from quorate.kafka.controller.observer import Observer
+from quorate.kafka.controller.result_builder import MIN_ISR
 from quorate.kafka.coordinators import Coordinators
-from quorate.kafka.folders import Disks, Folder, Folders
 from quorate.kafka.log import LogDirectory
 from quorate.kafka.log.schedule import schedule_of
-from quorate.kafka.worlds import Worlds
+from quorate.kafka.log_dir_checks import Disks, Folder, Folders
+from quorate.kafka.metadata.image import BROKER, Endpoint
+from quorate.kafka.network.connections import Connections
+from quorate.kafka.network.dispatch import Dispatcher
+from quorate.kafka.network.quotas import Quotas
+from quorate.kafka.network.sasl_server import Sasl
+from quorate.kafka.network.transports import Worlds
+from quorate.kafka.quorum.broker_lifecycle import Lifecycle, Registration
+from quorate.kafka.quorum.member import ControllerMember
+from quorate.kafka.quorum.observer import Observer
+from quorate.kafka.replication.replica_fetcher import Fetchers
+from quorate.kafka.replication.replica_manager import Replicas
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
@@ -189,8 +189,8 @@ class Broker:
         self.connections.principals = config.security.principals()
         if authorizing:
             # most nodes do without, and start sooner then
-            from quorate.kafka.access.authorizer import Authorizer
-            from quorate.kafka.access.rules import guard
+            from quorate.kafka.apis.authorization.rules import guard
+            from quorate.kafka.security.authorizer import Authorizer
 
             self.connections.authorizer = Authorizer(metadata.image, *config.security.access())
             metadata.listen(self.connections.authorizer)

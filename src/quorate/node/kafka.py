@@ -11,10 +11,10 @@ from functools import partial
 
 from quorate.common.environment import Listener
 from quorate.errors import UnavailableError, UsageError
-from quorate.kafka.access.tokens import KeySource
 from quorate.kafka.config.server import ServerConfig
+from quorate.kafka.network.transports import Worlds
 from quorate.kafka.node import KafkaNode
-from quorate.kafka.worlds import Worlds
+from quorate.kafka.security.oauthbearer import KeySource
 from quorate.node import exposure, kafkaoffers
 from quorate.node.exposure import OpenPort
 from quorate.runtime import loop

@@ -17,21 +17,21 @@ from quorate.consensus.paxos import offline
 from quorate.consensus.paxos.journal import GroupLog, Journal
 from quorate.errors import StorageError, UsageError
 from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.controller import legacy
-from quorate.kafka.controller.checkpoint import checkpoint, epoch_of, name_of
-from quorate.kafka.controller.image import Image
-from quorate.kafka.controller.member import FOLDER
-from quorate.kafka.controller.numbers import node_of, sid_of
-from quorate.kafka.controller.quorum import GROUP
+from quorate.kafka.controller.node_ids import node_of, sid_of
 from quorate.kafka.controller.service import replay_entry
-from quorate.kafka.controller.snapshot import Restorer
-from quorate.kafka.log.identity import PROPERTIES, Identity, pack_identity, read_identity
+from quorate.kafka.log.meta_properties import PROPERTIES, Identity, pack_identity, read_identity
+from quorate.kafka.metadata.checkpoint import checkpoint, epoch_of, name_of
+from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.snapshot import Restorer
+from quorate.kafka.quorum import kraft_import
+from quorate.kafka.quorum.member import FOLDER
+from quorate.kafka.quorum.voters import GROUP
 from quorate.node import kafkaoffers
 from quorate.node.kafka import lock
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import act_for_owner
 
-_OURS = FOLDER.removeprefix(f"{legacy.FOLDER}/")
+_OURS = FOLDER.removeprefix(f"{kraft_import.FOLDER}/")
 
 
 def export(config: ServerConfig) -> str:
@@ -44,7 +44,7 @@ def export(config: ServerConfig) -> str:
     act_for_owner(root)
     locks = [lock(folder) for folder in dict.fromkeys((*config.log_dirs, root))]
     loop = asyncio.new_event_loop()
-    ours, theirs, top = (FileDisk(f"{root}/{folder}", loop) for folder in (FOLDER, legacy.FOLDER, ""))
+    ours, theirs, top = (FileDisk(f"{root}/{folder}", loop) for folder in (FOLDER, kraft_import.FOLDER, ""))
     try:
         identity = next(filter(None, [read_identity(top), *_identities(config, loop)]), None)
         if identity is None:
@@ -73,7 +73,7 @@ def export(config: ServerConfig) -> str:
         loop.close()
         for descriptor in locks:
             os.close(descriptor)
-    return f"{root}/{legacy.FOLDER}/{name}"
+    return f"{root}/{kraft_import.FOLDER}/{name}"
 
 
 def _agree(

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from zlib import crc32
 
 from quorate.errors import UsageError
-from quorate.kafka.controller import member
+from quorate.kafka.quorum import member
 
 FOLDER = f"{member.FOLDER}/offers"
 """Within the folder of the metadata. A node that starts removes it, because the offers are outdated then."""

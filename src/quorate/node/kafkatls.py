@@ -6,7 +6,7 @@ from functools import partial
 from quorate.common.environment import Environment
 from quorate.errors import ConfigError
 from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.worlds import Worlds
+from quorate.kafka.network.transports import Worlds
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.tls.context import NONE, OPTIONAL, REQUIRED, Tls, accepting, connecting
 from quorate.runtime.tls.keystore import JKS, PEM, PKCS12, PROTOCOLS, StoreFile, Stores, restricted

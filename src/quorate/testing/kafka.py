@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from quorate.cli.supervised import ClusterError
 from quorate.common.environment import MILLISECOND
-from quorate.kafka.client.connection import ServerConnection
+from quorate.kafka.network.client_connection import ServerConnection
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.testing.members import Member, Service

@@ -8,7 +8,10 @@ from tests.unit.kafka.groups.test_consumer_group import beat
 from tests.unit.kafka.groups.test_coordinator import coordinator
 from tests.unit.kafka.test_transactions import Producer
 
-from quorate.kafka.access.acls import (
+from quorate.kafka.apis.authorization.rules import RULES
+from quorate.kafka.config.security import AUTHORIZER, Security
+from quorate.kafka.config.server import Listener, ServerConfig
+from quorate.kafka.metadata.acls import (
     ALL,
     ALLOW,
     CLUSTER,
@@ -24,13 +27,10 @@ from quorate.kafka.access.acls import (
     WRITE,
     Acl,
 )
-from quorate.kafka.access.authorizer import Authorizer
-from quorate.kafka.access.principals import Principals
-from quorate.kafka.access.rules import RULES
-from quorate.kafka.config.security import AUTHORIZER, Security
-from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.controller.image import Image
+from quorate.kafka.metadata.image import Image
 from quorate.kafka.protocol import Api, ErrorCode, Message
+from quorate.kafka.security.authorizer import Authorizer
+from quorate.kafka.security.principals import Principals
 
 SECURED = 9095
 ALICE = "User:alice"
@@ -225,7 +225,7 @@ def test_controllers_speak_only_with_who_may_act_for_the_cluster() -> None:
     ],
 )
 def test_names_from_certificates(rules: str, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.kafka.access.principals.subject", bytes.decode)
+    monkeypatch.setattr("quorate.kafka.security.principals.subject", bytes.decode)
     assert Principals(rules).of(b"CN=Duke,OU=Java,O=Oracle") == name
 
 

@@ -19,13 +19,13 @@ from tests.unit.kafka.test_deletion_evidence import (
 )
 from tests.unit.kafka.test_transactions import Producer
 
-from quorate.kafka.broker.directories import Move
-from quorate.kafka.controller import feed
-from quorate.kafka.controller.draft import ELR_FEATURE, MIN_ISR
-from quorate.kafka.controller.image import BROKER, TOPIC
-from quorate.kafka.controller.settings import SAFE_DOWNGRADE, UPGRADE
+from quorate.kafka.controller import metadata_fetch
+from quorate.kafka.controller.configs import SAFE_DOWNGRADE, UPGRADE
+from quorate.kafka.controller.result_builder import ELR_FEATURE, MIN_ISR
+from quorate.kafka.metadata.image import BROKER, TOPIC
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, build
+from quorate.kafka.replication.log_dirs import Move
 
 
 def move(nodes: Nodes, node: int, name: str, path: str, expected: ErrorCode = ErrorCode.NONE) -> None:
@@ -102,7 +102,7 @@ def test_a_leader_applies_min_isr_together_with_the_isr() -> None:
 
 def test_a_leader_does_not_shrink_the_isr_before_it_knows_a_higher_min_isr(monkeypatch: pytest.MonkeyPatch) -> None:
     """The response to AlterPartition overtakes the metadata, which comes in many parts."""
-    monkeypatch.setattr(feed, "PART_BYTES", 1)
+    monkeypatch.setattr(metadata_fetch, "PART_BYTES", 1)
     nodes = cluster(1, brokers=2, replica_lag_time_max_ms=1000)
     topic(nodes, [2, 3])
     nodes.network.block(nodes.machines[1], nodes.machines[2])

@@ -10,10 +10,10 @@ from tests.unit.kafka.controller.metadata import Metadata
 from tests.unit.kafka.groups.test_coordinator import coordinator
 from tests.unit.kafka.test_fetch import of_session, one_node, wanted
 
-from quorate.kafka.broker import sessions
-from quorate.kafka.broker.deadlines import Deadlines
-from quorate.kafka.broker.request import Request
+from quorate.kafka.apis import fetch_session
 from quorate.kafka.controller import topics
+from quorate.kafka.network.purgatory import Deadlines
+from quorate.kafka.network.request import Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message, batches
 from quorate.kafka.protocol.batches import Record, build, read_batch, records
 from quorate.kafka.protocol.compression import GZIP
@@ -98,7 +98,7 @@ def test_a_connection_keeps_few_fetch_sessions(replica: int) -> None:
 
 
 def test_a_fetch_session_cannot_grow_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sessions, "PARTITIONS_MAX", 2)
+    monkeypatch.setattr(fetch_session, "PARTITIONS_MAX", 2)
     _, client = one_node("t")
     session = of_session(client, 0, 0, wanted("t", 0))["session_id"]
     codes = [of_session(client, session, epoch, wanted("t", 0, epoch))["error_code"] for epoch in (1, 2)]
@@ -167,7 +167,7 @@ def test_a_repeated_partition_has_one_answer(api: Api, version: int) -> None:
 
 
 def test_a_long_produce_lets_other_work_in_and_keeps_its_order(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.kafka.broker.produce.SLICE", 0)
+    monkeypatch.setattr("quorate.kafka.apis.produce.SLICE", 0)
     nodes, client = one_node(*"tuv")
     broker = nodes.nodes[1].broker
     assert broker is not None

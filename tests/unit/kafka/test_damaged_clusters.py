@@ -6,13 +6,13 @@ from tests.unit.kafka.asking import fetch, produce, values
 from tests.unit.kafka.test_deletion_evidence import cluster, folders, log_of, restart, state, topic
 
 from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.log import names
+from quorate.kafka.log import file_names
 from quorate.kafka.protocol import Api
 from quorate.kafka.protocol.batches import Record, build
 
 
 def segment(base: int) -> str:
-    return names.path_of("t-0", base, names.LOG)
+    return file_names.path_of("t-0", base, file_names.LOG)
 
 
 def write(nodes: Nodes, *texts: str) -> None:
@@ -45,7 +45,7 @@ def test_a_follower_that_diverges_again_and_again_backs_off(caplog: pytest.LogCa
     nodes = cluster(1, brokers=1)
     topic(nodes, [2])
     nodes.stop(2)
-    nodes.files(2).remove(f"t-0/{names.MANIFEST}")
+    nodes.files(2).remove(f"t-0/{file_names.MANIFEST}")
     restart(nodes, 2)
     nodes.files(2).file(segment(1)).data[15] ^= 1
     reassign(nodes, 2, 1)

@@ -9,14 +9,15 @@ from tests.unit.kafka.asking import batch, create, fetch, leader_of, produce, va
 
 from quorate.common.disk import Write
 from quorate.errors import UsageError
-from quorate.kafka.controller import feed, member
-from quorate.kafka.controller.image import BROKER, TOPIC
+from quorate.kafka.controller import metadata_fetch
 from quorate.kafka.log import PartitionLog
-from quorate.kafka.log.loading import pack_topic_id
-from quorate.kafka.log.names import METADATA_OFFSET
+from quorate.kafka.log.file_names import METADATA_OFFSET
+from quorate.kafka.log.loader import pack_topic_id
+from quorate.kafka.metadata.image import BROKER, TOPIC
+from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.protocol import Api, ErrorCode
 from quorate.kafka.protocol.batches import Record, build
-from quorate.kafka.replication.state import PartitionState
+from quorate.kafka.quorum import member
 
 METADATA = f"data/{member.FOLDER}"
 QUICK: dict[str, Any] = {
@@ -360,7 +361,7 @@ def test_the_log_of_an_earlier_topic_of_the_same_name_is_not_lost(
     folder: str, replicas: list[int], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Broker 2 gets the metadata as a snapshot, so it does not see the deletion."""
-    monkeypatch.setattr(feed, "KEPT_BYTES", 0)
+    monkeypatch.setattr(metadata_fetch, "KEPT_BYTES", 0)
     nodes = cluster(1, brokers=1, replica_high_watermark_checkpoint_interval_ms=500)
     topic(nodes, replicas)
     isolate(nodes, 2)

@@ -7,9 +7,9 @@ from tests.support.clock import Clock
 from tests.unit.kafka.clients import Client, frame
 
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.broker.connections import Connections
-from quorate.kafka.broker.dispatch import Dispatcher
-from quorate.kafka.controller.image import Image
+from quorate.kafka.metadata.image import Image
+from quorate.kafka.network.connections import Connections
+from quorate.kafka.network.dispatch import Dispatcher
 from quorate.kafka.protocol import Api, ErrorCode, Message, decode_response, encode_request
 
 SETTINGS = {

@@ -9,7 +9,7 @@ from tests.unit.kafka.asking import batch, begin_produce, fetch, produce, values
 from tests.unit.kafka.test_fetch import one_node, wanted
 
 from quorate.common import internal_errors
-from quorate.kafka.broker.request import Request
+from quorate.kafka.network.request import Request
 from quorate.kafka.protocol import Api, Message
 from quorate.kafka.protocol.messages import schemas_of
 from quorate.kafka.protocol.schema import Field
@@ -56,7 +56,7 @@ def test_every_api_and_version() -> None:
 
 def test_a_response_without_a_place_for_an_error_ends_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes, client = one_node()
-    monkeypatch.setattr("quorate.kafka.broker.dispatch.decode_request", bug)
+    monkeypatch.setattr("quorate.kafka.network.dispatch.decode_request", bug)
     response = client.begin(Api.METADATA, 9, topics=None)
     nodes.until(lambda: bool(client.closed_because))
     assert response() is None
@@ -64,20 +64,20 @@ def test_a_response_without_a_place_for_an_error_ends_the_connection(monkeypatch
 
 def test_produce_without_acknowledgements_loses_its_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes, client = one_node("t")
-    monkeypatch.setattr("quorate.kafka.broker.produce.ClientBatch", bug)
+    monkeypatch.setattr("quorate.kafka.apis.produce.ClientBatch", bug)
     begin_produce(client, "t", batch("a"), acks=0)
     nodes.until(lambda: bool(client.closed_because))
 
 
 def test_a_produce_that_fails_after_its_write(monkeypatch: pytest.MonkeyPatch) -> None:
     _, client = one_node("t")
-    monkeypatch.setattr("quorate.kafka.broker.produce.write_produced", bug)
+    monkeypatch.setattr("quorate.kafka.apis.produce.write_produced", bug)
     assert produce(client, "t", batch("a"), partition=0)["error_code"] == -1
 
 
 def test_a_produce_that_fails_in_a_later_slice(monkeypatch: pytest.MonkeyPatch) -> None:
     _, client = one_node("t")
-    monkeypatch.setattr("quorate.kafka.broker.produce.SLICE", 0)
+    monkeypatch.setattr("quorate.kafka.apis.produce.SLICE", 0)
     monkeypatch.setattr(Request, "may", lambda _, __, ___, name: name == "t" or bug())
     rows = [{"name": name, "partition_data": [{"index": 3, "records": batch("a")}]} for name in "tu"]
     responses = client.ask(Api.PRODUCE, 9, acks=1, topic_data=rows)["responses"]
@@ -93,7 +93,7 @@ def test_a_fetch_that_fails_after_waiting(woken: bool, monkeypatch: pytest.Monke
     response = client.begin(Api.FETCH, 12, max_wait_ms=1000, min_bytes=1, topics=[wanted("t", 0)])
     nodes.go(0.1)
     with monkeypatch.context() as patch:
-        patch.setattr("quorate.kafka.broker.fetch.write_fetched", bug)
+        patch.setattr("quorate.kafka.apis.fetch.write_fetched", bug)
         if woken:
             produce(Client(nodes, 1), "t", batch("a"))
         nodes.until(lambda: response() is not None)

@@ -7,9 +7,9 @@ import pytest
 from tests.support.kafkanodes import Client, Nodes
 from tests.unit.kafka.asking import batch, create, leader_of, produce
 
-from quorate.kafka.broker import fetchers
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
 from quorate.kafka.protocol.fetch import write_fetch
+from quorate.kafka.replication import replica_fetcher
 from quorate.simulation.scheduler import MILLISECOND
 
 
@@ -61,8 +61,8 @@ def test_a_follower_asks_for_nothing_while_all_its_partitions_rest() -> None:
     nodes, _ = three_nodes()
     client = Client(nodes, leader_of(nodes, "first"))
     with (
-        patch.object(fetchers, "_check", side_effect=KafkaError(ErrorCode.CORRUPT_MESSAGE)),
-        patch.object(fetchers, "write_fetch", wraps=write_fetch) as sent,
+        patch.object(replica_fetcher, "_check", side_effect=KafkaError(ErrorCode.CORRUPT_MESSAGE)),
+        patch.object(replica_fetcher, "write_fetch", wraps=write_fetch) as sent,
     ):
         produce(client, "first", batch("x"), acks=1)
         nodes.go(1)
@@ -74,15 +74,15 @@ def test_a_follower_asks_for_nothing_while_all_its_partitions_rest() -> None:
 def test_records_for_an_offset_that_the_follower_has_left_are_ignored(caplog: pytest.LogCaptureFixture) -> None:
     """Two fetches are in flight and get the same records. The follower sends a third before the second response."""
     nodes, client = three_nodes()
-    answered, last = fetchers.Fetcher._answered, dict[fetchers.Fetcher, int]()
+    answered, last = replica_fetcher.Fetcher._answered, dict[replica_fetcher.Fetcher, int]()
 
-    def slowly(fetcher: fetchers.Fetcher, *arguments: Any) -> None:
+    def slowly(fetcher: replica_fetcher.Fetcher, *arguments: Any) -> None:
         env = fetcher._hub.env
         last[fetcher] = max(last.get(fetcher, 0), env.now()) + 5 * MILLISECOND
         env.call_at(last[fetcher], lambda: answered(fetcher, *arguments))
 
     leader = Client(nodes, leader_of(nodes, "first"))
-    with patch.object(fetchers.Fetcher, "_answered", slowly):
+    with patch.object(replica_fetcher.Fetcher, "_answered", slowly):
         for number in range(10):
             # a new partition makes the follower send a second fetch
             wanted = {"name": f"new-{number}", "num_partitions": 3, "replication_factor": 3}

@@ -8,11 +8,11 @@ from tests.unit.kafka.asking import batch, begin_produce, create, produce, produ
 from tests.unit.kafka.test_transaction_rules import PLACES, code, state
 from tests.unit.kafka.test_transactions import Producer, read, serve
 
-from quorate.kafka.coordination.admission import Admission
+from quorate.kafka.coordinator.transaction import transitions
+from quorate.kafka.coordinator.transaction.metadata import COMPLETE_ABORT, EPOCH_MAX
+from quorate.kafka.coordinator.transaction_verification import Admission
 from quorate.kafka.protocol import Api, ErrorCode
 from quorate.kafka.protocol.batches import TRANSACTIONAL
-from quorate.kafka.transactions import rules
-from quorate.kafka.transactions.states import COMPLETE_ABORT, EPOCH_MAX
 
 
 def begun(renews: bool = False) -> tuple[Producer, Client]:
@@ -98,5 +98,5 @@ def test_a_plain_batch_is_refused_within_a_transaction() -> None:
 
 def test_the_last_epoch_is_for_fencing_only() -> None:
     fenced = state(COMPLETE_ABORT, EPOCH_MAX)
-    assert code(rules.add_partitions, fenced, 1, 7, EPOCH_MAX, PLACES, 0) == ErrorCode.PRODUCER_FENCED
-    assert code(rules.end, fenced, 1, 7, EPOCH_MAX, False, 2) == ErrorCode.PRODUCER_FENCED
+    assert code(transitions.add_partitions, fenced, 1, 7, EPOCH_MAX, PLACES, 0) == ErrorCode.PRODUCER_FENCED
+    assert code(transitions.end, fenced, 1, 7, EPOCH_MAX, False, 2) == ErrorCode.PRODUCER_FENCED

@@ -6,7 +6,7 @@ from tests.support.logs import START_MS, LogBench
 from tests.unit.kafka.test_log_compaction import compacted, write
 
 from quorate.kafka.log import Slice
-from quorate.kafka.log.committed import read_committed
+from quorate.kafka.log.read_committed import read_committed
 from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
 
 

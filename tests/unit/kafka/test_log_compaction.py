@@ -9,8 +9,8 @@ from tests.support.logs import START_MS, LogBench, all_records, whole_batches
 
 from quorate.common.disk import Truncate
 from quorate.errors import StorageError
-from quorate.kafka.log.cleaner import clean_dirtiest
-from quorate.kafka.log.committed import read_committed
+from quorate.kafka.log.cleaner.cleaner import clean_dirtiest
+from quorate.kafka.log.read_committed import read_committed
 from quorate.kafka.log.schedule import Schedule
 from quorate.kafka.log.volume import Steps
 from quorate.kafka.protocol.batches import CONTROL, DELETE_HORIZON, TRANSACTIONAL, Record, batches, build, records
@@ -371,7 +371,7 @@ def test_a_log_that_cannot_be_compacted_does_not_hold_up_the_others(monkeypatch:
             log.append_as_leader(build([Record(b"a", b"x" * 20, START_MS)], attributes=CODECS[codec]), 0, START_MS)
         bench.settle(5)
         log.high_watermark = log.written_offset
-    monkeypatch.setattr("quorate.kafka.log.sieve.MOST_OPENED", 10)
+    monkeypatch.setattr("quorate.kafka.log.cleaner.filter.MOST_OPENED", 10)
     assert [compacted(bench) for _ in range(2)] == [False, True]
     assert bench.log("u").cleaned_offset == 2
 

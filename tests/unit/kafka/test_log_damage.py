@@ -9,10 +9,10 @@ import pytest
 from tests.support.logs import START_MS, LogBench, all_records, batch, whole_batches
 
 from quorate.common.disk import Rename, Truncate, Write
-from quorate.kafka.log import PartitionLog, names
+from quorate.kafka.log import PartitionLog, file_names
 from quorate.kafka.log.damage import DamageError
+from quorate.kafka.log.integrity.salvage import salvage
 from quorate.kafka.log.retention import delete_old_segments
-from quorate.kafka.log.salvage import salvage
 from quorate.kafka.log.volume import Steps
 from quorate.kafka.protocol.batches import CONTROL, HEADER_SIZE, TRANSACTIONAL, Record, batches, build, place
 
@@ -89,13 +89,13 @@ def test_a_flipped_bit_costs_one_batch(end: str, segment: int, number: int) -> N
         assert bench.log().repair_offset == bench.log().segments[segment].base
 
 
-@pytest.mark.parametrize("suffix", [names.INDEX, names.TIME_INDEX])
+@pytest.mark.parametrize("suffix", [file_names.INDEX, file_names.TIME_INDEX])
 @pytest.mark.parametrize("segment", [1, 3])
 def test_a_flipped_bit_in_an_index_costs_nothing(suffix: str, segment: int) -> None:
     for byte in range(16):
         bench = filled()
         log = bench.log()
-        path = names.path_of(log.folder, log.segments[segment].base, suffix)
+        path = file_names.path_of(log.folder, log.segments[segment].base, suffix)
         bench.stop()
         content(bench, path)[-1 - byte] ^= 1 << byte % 8
         bench.start()
@@ -108,7 +108,7 @@ def test_a_flipped_bit_in_an_index_costs_nothing(suffix: str, segment: int) -> N
 
 def test_a_wrong_index_is_rebuilt(caplog: pytest.LogCaptureFixture) -> None:
     bench = filled()
-    path = names.path_of("t-0", 0, names.INDEX)
+    path = file_names.path_of("t-0", 0, file_names.INDEX)
     healthy = bytes(content(bench, path))
     content(bench, path)[7] ^= 4
     assert readable(bench) == [*range(2 * BATCHES)]
@@ -124,7 +124,7 @@ def test_a_missing_segment_is_an_error_and_not_a_gap(end: str, segment: int) -> 
     gone = bench.log().segments[segment]
     END[end](bench)
     for name in bench.files.list("t-0"):
-        if names.base_of(name) == gone.base:
+        if file_names.base_of(name) == gone.base:
             bench.files.remove(f"t-0/{name}")
     for _ in range(2):
         bench.start()
@@ -155,7 +155,7 @@ def test_a_lost_end_is_remembered_and_its_offsets_are_not_used_again() -> None:
 def test_a_raised_start_offset_in_the_checkpoint_deletes_nothing() -> None:
     bench = filled()
     bench.stop()
-    content(bench, names.START_OFFSETS)[-2] ^= 8
+    content(bench, file_names.START_OFFSETS)[-2] ^= 8
     bench.start()
     assert bench.log().start_offset == 0
 
@@ -226,11 +226,11 @@ def test_the_cleaner_leaves_a_damaged_log_alone() -> None:
     bench.settle(60_000)
     assert bench.log().damaged
     assert len(readable(bench)) == 2 * BATCHES - 2
-    assert not [name for name in bench.files.list("t-0") if name.endswith(names.CLEANED)]
+    assert not [name for name in bench.files.list("t-0") if name.endswith(file_names.CLEANED)]
 
 
 def test_a_pass_of_the_cleaner_continues_inside_a_segment(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.kafka.log.cleaner._MOST_KEYS", 4)
+    monkeypatch.setattr("quorate.kafka.log.cleaner.cleaner._MOST_KEYS", 4)
     bench = filled(cleanup_policy="compact", min_cleanable_dirty_ratio=0.01)
     bench.settle(30_000)
     assert bench.log().cleaned_offset == bench.log().segment.base
@@ -340,10 +340,10 @@ def test_recovery_does_not_reopen_a_transaction_whose_marker_was_compacted(lost:
         bench.settle(31_000)
     bench.stop()
     if lost == "index":
-        bench.files.remove(names.path_of("t-0", spanned.base, names.INDEX))
+        bench.files.remove(file_names.path_of("t-0", spanned.base, file_names.INDEX))
     else:
         for offset in [offset for offset in log.snapshots if offset > spanned.base]:
-            bench.files.remove(names.path_of("t-0", offset, names.SNAPSHOT))
+            bench.files.remove(file_names.path_of("t-0", offset, file_names.SNAPSHOT))
     bench.start()
     assert bench.log().last_stable_offset == log.end_offset
 
@@ -448,7 +448,7 @@ def test_a_last_batch_with_a_lowered_epoch_is_damage() -> None:
 def test_a_flipped_bit_in_the_evidence_condemns_no_batch() -> None:
     bench = filled()
     bench.crash()
-    content(bench, f"t-0/{names.WRITTEN_EPOCH}")[3] ^= 4
+    content(bench, f"t-0/{file_names.WRITTEN_EPOCH}")[3] ^= 4
     bench.start()
     bench.log().check_epochs(9, replicated=True)
     assert not bench.log().damaged
@@ -527,7 +527,7 @@ def test_rebuilt_indexes_of_a_compacted_log_raise_no_alarm() -> None:
     log.high_watermark = log.end_offset
     bench.settle(40_000)
     bench.stop()
-    bench.files.remove(names.path_of("u-0", 0, names.INDEX))
+    bench.files.remove(file_names.path_of("u-0", 0, file_names.INDEX))
     bench.start()
     bench.log("u").check_epochs(9, replicated=True)
     assert not bench.log("u").damaged
@@ -583,7 +583,9 @@ def test_files_that_await_deletion_do_not_excuse_a_missing_first_segment(policy:
     if policy == "delete":
         log.delete_before(log.segments[1].base)
     bench.settle(30_000)
-    assert [name for name in bench.files.list("t-0") if names.base_of(name) == 0 and name.endswith(names.DELETED)]
+    assert [
+        name for name in bench.files.list("t-0") if file_names.base_of(name) == 0 and name.endswith(file_names.DELETED)
+    ]
     bench.stop() if policy == "compact" else bench.crash()
     bench.files.remove(log.segments[0].path)
     bench.start()
@@ -616,7 +618,7 @@ def test_a_segment_that_a_rewritten_manifest_lists_is_missed(end: str, segment: 
     bench = filled()
     lost = bench.log().segments[segment]
     bench.stop()
-    bench.files.remove(f"t-0/{names.MANIFEST}")
+    bench.files.remove(f"t-0/{file_names.MANIFEST}")
     bench.start()
     END[end](bench)
     bench.files.remove(lost.path)
@@ -633,7 +635,7 @@ def test_a_segment_that_is_shortened_after_a_takeover_is_damaged(end: str) -> No
     bench = filled()
     short = bench.log().segments[1]
     bench.stop()
-    bench.files.remove(f"t-0/{names.MANIFEST}")
+    bench.files.remove(f"t-0/{file_names.MANIFEST}")
     bench.start()
     END[end](bench)
     position, first = [*batches(bytes(content(bench, short.path)))][2]
@@ -730,7 +732,7 @@ def test_a_segment_whose_name_has_a_lower_offset_leaves_no_silent_gap() -> None:
     log = bench.log()
     segment = log.segments[2]
     bench.stop()
-    bench.files.carry_out(Rename(segment.path, names.path_of(log.folder, segment.base - 2, names.LOG)))
+    bench.files.carry_out(Rename(segment.path, file_names.path_of(log.folder, segment.base - 2, file_names.LOG)))
     bench.start()
     assert set(range(2 * BATCHES)) - set(readable(bench)) == {segment.base - 2, segment.base - 1}
     assert bench.log().damaged

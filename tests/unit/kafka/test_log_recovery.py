@@ -6,7 +6,7 @@ from tests.support.logs import LogBench, VirtualTime, batch
 from quorate.common.disk import Remove
 from quorate.errors import StorageError
 from quorate.kafka.log import Identity, LogDirectory, LogSettings
-from quorate.kafka.log.names import CLEAN_SHUTDOWN
+from quorate.kafka.log.file_names import CLEAN_SHUTDOWN
 from quorate.kafka.protocol.batches import place
 
 

@@ -5,8 +5,8 @@ from collections.abc import Callable, Iterator
 from tests.support.kafkanodes import Client, Nodes
 from tests.unit.kafka.asking import batch, create, leader_of, produce
 
-from quorate.kafka.broker.counters import TrafficByTopic
 from quorate.kafka.metrics.endpoint import Endpoint
+from quorate.kafka.network.counters import TrafficByTopic
 from quorate.kafka.protocol import Api
 from quorate.net.http.message import Pending, Request, Response
 from quorate.runtime.process.usage import ProcessUsage

@@ -4,8 +4,8 @@ import pytest
 from tests.support.kafkanodes import Client, Nodes
 from tests.unit.kafka.asking import batch, create, fetch, leader_of, produce, values
 
-from quorate.kafka.broker.replicas import Replicas
 from quorate.kafka.protocol import Api, ErrorCode
+from quorate.kafka.replication.replica_manager import Replicas
 
 
 def test_one_node_takes_records_and_gives_them_back() -> None:

@@ -10,15 +10,15 @@ from tests.unit.kafka.test_fetch import one_node
 from tests.unit.kafka.test_quotas import limit
 
 from quorate.consensus.paxos.snapshots import PIECE_MAX
-from quorate.kafka.controller import brokers, reassignment, settings, users
-from quorate.kafka.controller.image import BROKER, TOPIC
-from quorate.kafka.controller.member import ControllerMember
-from quorate.kafka.controller.snapshot import restore, snapshot
+from quorate.kafka.controller import brokers, configs, quotas_and_credentials, reassignment
+from quorate.kafka.metadata.image import BROKER, TOPIC
+from quorate.kafka.metadata.snapshot import restore, snapshot
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.batches import CONTROL
+from quorate.kafka.quorum.member import ControllerMember
 
 
-def change(type_: int, resource: str, name: str, value: str, operation: int = settings.SET) -> Message:
+def change(type_: int, resource: str, name: str, value: str, operation: int = configs.SET) -> Message:
     row = {"name": name, "config_operation": operation, "value": value}
     return {"resources": [{"resource_type": type_, "resource_name": resource, "configs": [row]}]}
 
@@ -65,8 +65,8 @@ def test_a_list_cannot_grow_beyond_a_string() -> None:
     cluster.create("t")
     for broker, expected in ((1, 0), (2, ErrorCode.INVALID_CONFIG)):
         value = f"{'0' * 20_000}:{broker}"
-        asked = change(TOPIC, "t", "leader.replication.throttled.replicas", value, settings.APPEND)
-        assert cluster.do(settings.alter_incrementally, asked)["responses"][0]["error_code"] == expected
+        asked = change(TOPIC, "t", "leader.replication.throttled.replicas", value, configs.APPEND)
+        assert cluster.do(configs.alter_incrementally, asked)["responses"][0]["error_code"] == expected
 
 
 def test_a_snapshot_with_large_records_can_be_read() -> None:
@@ -99,7 +99,7 @@ def test_a_byte_rate_is_a_whole_number(value: float) -> None:
         "entity": [{"entity_type": "user", "entity_name": None}],
         "ops": [{"key": "producer_byte_rate", "value": value, "remove": False}],
     }
-    (answer,) = Metadata().do(users.alter_quotas, {"entries": [entry]})["entries"]
+    (answer,) = Metadata().do(quotas_and_credentials.alter_quotas, {"entries": [entry]})["entries"]
     assert answer["error_code"] == ErrorCode.INVALID_REQUEST
 
 

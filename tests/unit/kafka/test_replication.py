@@ -3,6 +3,7 @@
 import pytest
 from tests.support.replicas import Log
 
+from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
 from quorate.kafka.replication.contract import (
     Action,
@@ -14,7 +15,6 @@ from quorate.kafka.replication.contract import (
     ReplicationSettings,
 )
 from quorate.kafka.replication.partition import Partition
-from quorate.kafka.replication.state import PartitionState
 
 LAG = 100
 

@@ -11,10 +11,10 @@ from jwt.algorithms import ECAlgorithm, RSAAlgorithm
 from tests.support.kafkanodes import CONTROLLER_PORT, PORT, Client, Nodes
 
 from quorate.errors import ConfigError
-from quorate.kafka.access.tokens import Expected, Signed, TokenError, Unsecured
 from quorate.kafka.config.security import Security
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.protocol import Api, ErrorCode, Message
+from quorate.kafka.security.oauthbearer import Expected, Signed, TokenError, Unsecured
 from quorate.node.kafka import open_ports
 
 NOW = 1_800_000_000

@@ -4,9 +4,8 @@ from typing import Any
 
 import pytest
 
-from quorate.kafka.protocol import ErrorCode, KafkaError
-from quorate.kafka.transactions import rules
-from quorate.kafka.transactions.states import (
+from quorate.kafka.coordinator.transaction import transitions
+from quorate.kafka.coordinator.transaction.metadata import (
     COMPLETE_ABORT,
     COMPLETE_COMMIT,
     EMPTY,
@@ -18,6 +17,7 @@ from quorate.kafka.transactions.states import (
     transaction_key,
     unpack_state,
 )
+from quorate.kafka.protocol import ErrorCode, KafkaError
 
 PLACES = frozenset({("t", 0), ("t", 2), ("u", 1)})
 
@@ -41,41 +41,41 @@ def test_a_state_is_read_as_it_was_stored() -> None:
 
 
 def test_each_producer_has_its_own_epoch() -> None:
-    first = rules.initialize(State(7, -1, 1000), 1, 1000, -1, -1, -1)
+    first = transitions.initialize(State(7, -1, 1000), 1, 1000, -1, -1, -1)
     assert (first.producer_id, first.epoch) == (7, 0)
-    second = rules.initialize(first, 1, 1000, -1, -1, -1)
+    second = transitions.initialize(first, 1, 1000, -1, -1, -1)
     assert second.epoch == 1
-    assert code(rules.initialize, second, 1, 1000, 7, 0, -1) == ErrorCode.PRODUCER_FENCED
-    again = rules.initialize(second, 1, 1000, 7, 1, -1)
+    assert code(transitions.initialize, second, 1, 1000, 7, 0, -1) == ErrorCode.PRODUCER_FENCED
+    again = transitions.initialize(second, 1, 1000, 7, 1, -1)
     assert again.epoch == 2
-    assert rules.initialize(again, 1, 1000, 7, 1, -1).epoch == 2, "the answer was lost"
-    assert code(rules.initialize, again, 1, 1000, 8, 1, -1) == ErrorCode.PRODUCER_FENCED
+    assert transitions.initialize(again, 1, 1000, 7, 1, -1).epoch == 2, "the answer was lost"
+    assert code(transitions.initialize, again, 1, 1000, 8, 1, -1) == ErrorCode.PRODUCER_FENCED
 
 
 def test_when_epochs_are_used_up_the_producer_gets_another_id() -> None:
     last = state(epoch=EPOCH_MAX - 1)
-    fresh = rules.initialize(last, 1, 1000, -1, -1, 99)
+    fresh = transitions.initialize(last, 1, 1000, -1, -1, 99)
     assert (fresh.producer_id, fresh.epoch) == (99, 0)
-    ended = rules.end(state(ONGOING, EPOCH_MAX - 1, version=2), 1, 7, EPOCH_MAX - 1, True, 2, 99)
+    ended = transitions.end(state(ONGOING, EPOCH_MAX - 1, version=2), 1, 7, EPOCH_MAX - 1, True, 2, 99)
     assert ended is not None
     assert (ended.producer_id, ended.epoch) == (7, EPOCH_MAX), "the marker fences all that the old id has sent"
-    done = rules.complete(ended, 2)
+    done = transitions.complete(ended, 2)
     assert (done.producer_id, done.epoch, done.status) == (99, 0, COMPLETE_COMMIT)
-    assert rules.end(done, 3, 7, EPOCH_MAX - 1, True, 2, -1) is None, "the answer was lost"
+    assert transitions.end(done, 3, 7, EPOCH_MAX - 1, True, 2, -1) is None, "the answer was lost"
 
 
 def test_partitions_join_an_ongoing_transaction() -> None:
-    begun = rules.add_partitions(state(), 30, 7, 3, PLACES, 0)
+    begun = transitions.add_partitions(state(), 30, 7, 3, PLACES, 0)
     assert begun is not None
     assert (begun.status, begun.started, begun.partitions) == (ONGOING, 30, PLACES)
-    assert rules.add_partitions(begun, 40, 7, 3, PLACES, 0) is None
-    more = rules.add_partitions(begun, 40, 7, 3, frozenset({("v", 0)}), 0)
+    assert transitions.add_partitions(begun, 40, 7, 3, PLACES, 0) is None
+    more = transitions.add_partitions(begun, 40, 7, 3, frozenset({("v", 0)}), 0)
     assert more is not None
     assert (more.started, len(more.partitions)) == (30, 4)
-    assert code(rules.add_partitions, begun, 40, 8, 3, PLACES, 0) == ErrorCode.INVALID_PRODUCER_ID_MAPPING
-    assert code(rules.add_partitions, begun, 40, 7, 2, PLACES, 0) == ErrorCode.PRODUCER_FENCED
+    assert code(transitions.add_partitions, begun, 40, 8, 3, PLACES, 0) == ErrorCode.INVALID_PRODUCER_ID_MAPPING
+    assert code(transitions.add_partitions, begun, 40, 7, 2, PLACES, 0) == ErrorCode.PRODUCER_FENCED
     ending = state(PREPARE_COMMIT)
-    assert code(rules.add_partitions, ending, 40, 7, 3, PLACES, 0) == ErrorCode.CONCURRENT_TRANSACTIONS
+    assert code(transitions.add_partitions, ending, 40, 7, 3, PLACES, 0) == ErrorCode.CONCURRENT_TRANSACTIONS
 
 
 @pytest.mark.parametrize(
@@ -109,9 +109,9 @@ def test_ends(version: int, status: int, epoch: int, commit: bool, expected: int
     """``epoch``: the producer's; the coordinator's is 3. None: it has happened already."""
     now = state(status, version=version)
     if isinstance(expected, ErrorCode):
-        assert code(rules.end, now, 50, 7, epoch, commit, version) == expected
+        assert code(transitions.end, now, 50, 7, epoch, commit, version) == expected
         return
-    ended = rules.end(now, 50, 7, epoch, commit, version)
+    ended = transitions.end(now, 50, 7, epoch, commit, version)
     if expected is None:
         assert ended is None
     else:
@@ -121,9 +121,9 @@ def test_ends(version: int, status: int, epoch: int, commit: bool, expected: int
 
 def test_a_producer_goes_on_after_its_transaction_was_aborted_for_it() -> None:
     """Seen at Kafka 4.4: the same epoch as after the abort. Only with transaction.version 2."""
-    aborted = rules.complete(rules.fence(state(ONGOING, version=2), 50), 60)
+    aborted = transitions.complete(transitions.fence(state(ONGOING, version=2), 50), 60)
     assert (aborted.status, aborted.epoch) == (COMPLETE_ABORT, 4)
-    assert rules.initialize(aborted, 70, 1000, 7, 3, -1).epoch == 4
-    assert rules.initialize(aborted, 70, 1000, -1, -1, -1).epoch == 5
-    old = rules.complete(rules.fence(state(ONGOING), 50), 60)
-    assert code(rules.initialize, old, 70, 1000, 7, 3, -1) == ErrorCode.PRODUCER_FENCED
+    assert transitions.initialize(aborted, 70, 1000, 7, 3, -1).epoch == 4
+    assert transitions.initialize(aborted, 70, 1000, -1, -1, -1).epoch == 5
+    old = transitions.complete(transitions.fence(state(ONGOING), 50), 60)
+    assert code(transitions.initialize, old, 70, 1000, 7, 3, -1) == ErrorCode.PRODUCER_FENCED

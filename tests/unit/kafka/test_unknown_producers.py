@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.kafka.log.producers import EXPIRATION_MS, KEPT, ProducerStates, unpack_producers
+from quorate.kafka.log.producer_state import EXPIRATION_MS, KEPT, ProducerStates, unpack_producers
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
 
 

@@ -108,8 +108,8 @@ def test_a_step_reads_a_bounded_number_of_items(headers: bool) -> None:
 
 def test_large_batches_take_turns_and_keep_their_order(monkeypatch: pytest.MonkeyPatch) -> None:
     """One client leaves in the midst of its validation; another one is served before the large batches."""
-    monkeypatch.setattr("quorate.kafka.broker.produce.SLICE", 0)
-    monkeypatch.setattr("quorate.kafka.broker.produce.HELD_MAX", 100)
+    monkeypatch.setattr("quorate.kafka.apis.produce.SLICE", 0)
+    monkeypatch.setattr("quorate.kafka.apis.produce.HELD_MAX", 100)
     monkeypatch.setattr("quorate.net.time_slicing._SLICE", 1)
     nodes, client = one_node("t")
     unfinished: set[ClientBatch] = set()

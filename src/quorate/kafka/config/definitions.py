@@ -1,6 +1,6 @@
 """Every setting of brokers and topics that Kafka 4.4 knows: its type, its default, what it may be, and how a topic's follows from a broker's.
 
-The settings are in the tables of ``brokertable`` and ``topictable``. Errors have the texts of Kafka's ConfigDef.
+The settings are in the tables of ``broker_table`` and ``topic_table``. Errors have the texts of Kafka's ConfigDef.
 """
 
 import math
@@ -184,14 +184,14 @@ class Table(Mapping[str, Definition]):
 @cache
 def broker() -> Mapping[str, Definition]:
     """The settings of ``server.properties``, by name."""
-    from quorate.kafka.config.brokertable import TABLE
+    from quorate.kafka.config.broker_table import TABLE
 
     return Table(TABLE)
 
 
 @cache
 def topic() -> Mapping[str, Definition]:
-    from quorate.kafka.config.topictable import TABLE
+    from quorate.kafka.config.topic_table import TABLE
 
     return Table(TABLE)
 

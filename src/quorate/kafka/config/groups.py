@@ -26,7 +26,7 @@ _MATCHED: Final = (
 
 @cache
 def group() -> Mapping[str, Definition]:
-    from quorate.kafka.config.grouptable import TABLE
+    from quorate.kafka.config.group_table import TABLE
 
     return Table(TABLE)
 

@@ -5,9 +5,9 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 from quorate.errors import ConfigError, UsageError
-from quorate.kafka.access.principals import Principals
-from quorate.kafka.access.tokens import Expected, KeySource, Signed, Tokens, Unsecured
-from quorate.kafka.client.login import HASHES, Login
+from quorate.kafka.network.sasl_client import HASHES, Login
+from quorate.kafka.security.oauthbearer import Expected, KeySource, Signed, Tokens, Unsecured
+from quorate.kafka.security.principals import Principals
 
 PREFIXES = ("ssl.", "sasl.", "listener.name.", "super.users", "allow.everyone.if.no.acl.found")
 AUTHORIZER = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"

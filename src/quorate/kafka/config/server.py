@@ -1,12 +1,12 @@
-"""A node's configuration, as ``serverfile`` reads it from ``server.properties``."""
+"""A node's configuration, as ``parser`` reads it from ``server.properties``."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 from quorate.errors import ConfigError
-from quorate.kafka.client.login import Login
 from quorate.kafka.config import definitions
 from quorate.kafka.config.security import Security
+from quorate.kafka.network.sasl_client import Login
 
 PLAINTEXT = "PLAINTEXT"
 

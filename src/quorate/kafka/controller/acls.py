@@ -1,6 +1,7 @@
 """CreateAcls and DeleteAcls: what is stored of access control."""
 
-from quorate.kafka.access.acls import (
+from quorate.kafka.controller.result_builder import Draft, result
+from quorate.kafka.metadata.acls import (
     ALLOW,
     ANY,
     CLUSTER,
@@ -15,7 +16,6 @@ from quorate.kafka.access.acls import (
     finds,
     row_of,
 )
-from quorate.kafka.controller.draft import Draft, result
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 

@@ -3,8 +3,8 @@
 A *feature* is something that all nodes must be able to do before one may; its finalized level is in the metadata. The names and levels are Kafka's.
 """
 
-from quorate.kafka.controller.draft import ELR_FEATURE, MIN_ISR, Draft
-from quorate.kafka.controller.image import BROKER
+from quorate.kafka.controller.result_builder import ELR_FEATURE, MIN_ISR, Draft
+from quorate.kafka.metadata.image import BROKER
 
 METADATA_VERSION = "metadata.version"
 SUPPORTED = {METADATA_VERSION: (7, 33), ELR_FEATURE: (0, 1), "group.version": (0, 1), "transaction.version": (0, 2)}

@@ -3,11 +3,11 @@
 A fenced broker leads nothing and is in no ISR. Each of these functions adds the records to a :class:`Draft`; those that answer a request return the answer.
 """
 
-from quorate.kafka.controller.draft import Draft
-from quorate.kafka.controller.image import BrokerInfo, Topic
-from quorate.kafka.controller.replay import PROTOCOLS
+from quorate.kafka.controller.result_builder import Draft
+from quorate.kafka.metadata.image import BrokerInfo, Topic
+from quorate.kafka.metadata.partition_state import LOST, MIGRATING, UNASSIGNED
+from quorate.kafka.metadata.replay import PROTOCOLS
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
-from quorate.kafka.replication.state import LOST, MIGRATING, UNASSIGNED
 
 FENCE, UNFENCE = 1, -1
 SHUTTING_DOWN = 1

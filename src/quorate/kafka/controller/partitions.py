@@ -1,10 +1,10 @@
 """Who is in sync, and who leads: AlterPartition, ElectLeaders, and the periodic return of preferred leaders."""
 
-from quorate.kafka.controller.changes import Election
-from quorate.kafka.controller.draft import Draft, result
-from quorate.kafka.controller.image import Topic
+from quorate.kafka.controller.partition_change import Election
+from quorate.kafka.controller.result_builder import Draft, result
+from quorate.kafka.metadata.image import Topic
+from quorate.kafka.metadata.partition_state import DAMAGED, PartitionState
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
-from quorate.kafka.replication.state import DAMAGED, PartitionState
 
 ANY_EPOCH = -1
 PREFERRED, UNCLEAN = 0, 1

@@ -7,7 +7,7 @@ further with every partition. A fenced broker gets replicas, after those of its 
 from collections.abc import Iterable
 from random import Random
 
-from quorate.kafka.controller.image import BrokerInfo
+from quorate.kafka.metadata.image import BrokerInfo
 from quorate.kafka.protocol import ErrorCode, KafkaError
 
 

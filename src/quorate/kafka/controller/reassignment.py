@@ -1,15 +1,15 @@
 """Moving partitions to other brokers: AlterPartitionReassignments, ListPartitionReassignments.
 
-The new replicas are added first, and fetch everything. When all of them are in sync, the old ones go (``changes``).
+The new replicas are added first, and fetch everything. When all of them are in sync, the old ones go (``partition_change``).
 """
 
 from typing import Any
 
-from quorate.kafka.controller.draft import Draft, duplicates, result
-from quorate.kafka.controller.image import Topic
+from quorate.kafka.controller.result_builder import Draft, duplicates, result
 from quorate.kafka.controller.topics import check_assignment
+from quorate.kafka.metadata.image import Topic
+from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
-from quorate.kafka.replication.state import PartitionState
 
 
 def alter(draft: Draft, request: Message) -> Message:

@@ -16,16 +16,16 @@ from quorate.consensus.state_machine import Restorer as AnyRestorer
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.kafka.controller import brokers, partitions
 from quorate.kafka.controller.bootstrap import first_records
-from quorate.kafka.controller.draft import Draft
-from quorate.kafka.controller.feed import Feed
-from quorate.kafka.controller.image import Delta, Image, MetadataListener
-from quorate.kafka.controller.machine import carry_out
-from quorate.kafka.controller.metadata import Answered
-from quorate.kafka.controller.numbers import node_of
-from quorate.kafka.controller.records import pack_entry, unpack_entry
-from quorate.kafka.controller.replay import Record, replay
-from quorate.kafka.controller.sessions import NEVER, Sessions
-from quorate.kafka.controller.snapshot import Restorer, restore, snapshot
+from quorate.kafka.controller.broker_heartbeats import NEVER, Sessions
+from quorate.kafka.controller.dispatch import carry_out
+from quorate.kafka.controller.metadata_fetch import Feed
+from quorate.kafka.controller.node_ids import node_of
+from quorate.kafka.controller.result_builder import Draft
+from quorate.kafka.metadata.image import Delta, Image, MetadataListener
+from quorate.kafka.metadata.interfaces import Answered
+from quorate.kafka.metadata.records import pack_entry, unpack_entry
+from quorate.kafka.metadata.replay import Record, replay
+from quorate.kafka.metadata.snapshot import Restorer, restore, snapshot
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 log = logging.getLogger(__name__)

@@ -3,13 +3,13 @@
 import re
 from collections.abc import Collection, Iterable, Sequence
 
-from quorate.kafka.controller.draft import Draft, duplicates, result
-from quorate.kafka.controller.image import TOPIC, Topic
+from quorate.kafka.controller.configs import creation_settings, effective_settings
 from quorate.kafka.controller.placement import Placer
-from quorate.kafka.controller.replay import partition_record
-from quorate.kafka.controller.settings import creation_settings, effective_settings
+from quorate.kafka.controller.result_builder import Draft, duplicates, result
+from quorate.kafka.metadata.image import TOPIC, Topic
+from quorate.kafka.metadata.partition_state import PartitionState
+from quorate.kafka.metadata.replay import partition_record
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
-from quorate.kafka.replication.state import PartitionState
 
 NO_ID = bytes(16)
 METADATA_TOPIC = "__cluster_metadata"

@@ -8,7 +8,7 @@ from typing import Any
 
 from quorate.common.disk import Operation, Remove, Rename, Sync, Write
 from quorate.errors import StorageError
-from quorate.kafka.log.names import TEMPORARY
+from quorate.kafka.log.file_names import TEMPORARY
 from quorate.kafka.log.volume import Steps, Volume
 
 

@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from quorate.kafka.log.epochs import LeaderEpochs
+from quorate.kafka.log.leader_epoch_cache import LeaderEpochs
 from quorate.kafka.log.segment import Segment
 from quorate.kafka.protocol import ErrorCode, KafkaError
 

@@ -8,18 +8,8 @@ from quorate.common.disk import LogDisk, Operation, Remove, Rename, Sync
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.errors import StorageError
 from quorate.kafka.log.checkpoints import SmallFile, first, pack_offsets, replace, unpack_offsets
-from quorate.kafka.log.cleaner import clean_dirtiest
-from quorate.kafka.log.cutting import discard_later
-from quorate.kafka.log.epochs import LeaderEpochs
-from quorate.kafka.log.identity import (
-    PROPERTIES,
-    Identity,
-    pack_clean_shutdown,
-    pack_identity,
-    read_clean_shutdown,
-)
-from quorate.kafka.log.loading import Known, load, pack_topic_id
-from quorate.kafka.log.names import (
+from quorate.kafka.log.cleaner.cleaner import clean_dirtiest
+from quorate.kafka.log.file_names import (
     CLEAN_SHUTDOWN,
     CLEANED_OFFSETS,
     DELETE,
@@ -35,14 +25,24 @@ from quorate.kafka.log.names import (
     parse_folder,
     retired_folder,
 )
+from quorate.kafka.log.integrity.salvage import salvage
+from quorate.kafka.log.integrity.scrubber import Scrubber
+from quorate.kafka.log.leader_epoch_cache import LeaderEpochs
+from quorate.kafka.log.loader import Known, load, pack_topic_id
+from quorate.kafka.log.meta_properties import (
+    PROPERTIES,
+    Identity,
+    pack_clean_shutdown,
+    pack_identity,
+    read_clean_shutdown,
+)
 from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.producers import ProducerStates
+from quorate.kafka.log.producer_state import ProducerStates
 from quorate.kafka.log.retention import delete_old_segments
-from quorate.kafka.log.salvage import salvage
 from quorate.kafka.log.schedule import DEFAULT_SCHEDULE, Schedule
-from quorate.kafka.log.scrubber import Scrubber
 from quorate.kafka.log.segment import Segment
 from quorate.kafka.log.settings import FOREVER, LogSettings
+from quorate.kafka.log.truncation import discard_later
 from quorate.kafka.log.volume import Run, Step, Steps, Volume
 
 log = getLogger(__name__)

@@ -16,10 +16,19 @@ from quorate.common.disk import Allocate, MakeFolder, Operation, Piece, Remove, 
 from quorate.errors import StorageError
 from quorate.kafka.log.checkpoints import SmallFile, first, pack_epochs, replace
 from quorate.kafka.log.damage import Damage, SetAside
-from quorate.kafka.log.epochs import LeaderEpochs
+from quorate.kafka.log.file_names import (
+    ABORTED,
+    EPOCHS,
+    MANIFEST,
+    METADATA,
+    SEGMENT_FILES,
+    SNAPSHOT,
+    WRITTEN_EPOCH,
+    path_of,
+)
+from quorate.kafka.log.leader_epoch_cache import LeaderEpochs
 from quorate.kafka.log.manifest import Manifest, pack_evidence, pack_manifest, summarize
-from quorate.kafka.log.names import ABORTED, EPOCHS, MANIFEST, METADATA, SEGMENT_FILES, SNAPSHOT, WRITTEN_EPOCH, path_of
-from quorate.kafka.log.producers import ProducerStates
+from quorate.kafka.log.producer_state import ProducerStates
 from quorate.kafka.log.segment import FULL, INDEX_ENTRY, MOST_OFFSETS, UNKNOWN, UNSAVED, Segment
 from quorate.kafka.log.settings import FOREVER, LogSettings
 from quorate.kafka.log.volume import Result, Run, Step, Steps, Volume

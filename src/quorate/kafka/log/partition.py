@@ -9,18 +9,18 @@ from logging import getLogger
 from typing import Final
 
 from quorate.errors import StorageError
-from quorate.kafka.log import cutting
-from quorate.kafka.log.aborted import pack_aborted
+from quorate.kafka.log import truncation
 from quorate.kafka.log.damage import Damage
-from quorate.kafka.log.epochs import LeaderEpochs
+from quorate.kafka.log.file_names import folder_of
 from quorate.kafka.log.files import LogFiles
-from quorate.kafka.log.names import folder_of
-from quorate.kafka.log.producers import ProducerStates, read_marker
-from quorate.kafka.log.reading import NOTHING, Slice, find, missing
-from quorate.kafka.log.scanning import read_set_aside
-from quorate.kafka.log.searching import TimeOffset, first_since, highest, search
+from quorate.kafka.log.leader_epoch_cache import LeaderEpochs
+from quorate.kafka.log.producer_state import ProducerStates, read_marker
+from quorate.kafka.log.reader import NOTHING, Slice, find, missing
+from quorate.kafka.log.scanner import read_set_aside
 from quorate.kafka.log.segment import MOST_OFFSETS, RECENT, Segment
 from quorate.kafka.log.settings import LogSettings
+from quorate.kafka.log.timestamp_search import TimeOffset, first_since, highest, search
+from quorate.kafka.log.transaction_index import pack_aborted
 from quorate.kafka.log.validation import ClientBatch
 from quorate.kafka.log.volume import Steps, Volume
 from quorate.kafka.protocol import ErrorCode, KafkaError
@@ -34,7 +34,7 @@ from quorate.kafka.protocol.batches import (
     place,
     read_batch,
 )
-from quorate.kafka.protocol.claims import check_offset
+from quorate.kafka.protocol.bounds import check_offset
 from quorate.kafka.protocol.varints import Data
 
 logger = getLogger(__name__)
@@ -210,7 +210,7 @@ class PartitionLog(LogFiles):
         if found[0][1].base_offset < self.end_offset:
             # DeleteRecords has put the leader's start in the middle of a batch, and our log, which is empty, begins there
             start = self.start_offset
-            cutting.truncate_fully(self, found[0][1].base_offset)
+            truncation.truncate_fully(self, found[0][1].base_offset)
             self.raise_start(start)
         self._store(data, found)
 
@@ -329,13 +329,13 @@ class PartitionLog(LogFiles):
         elif offset < self.segments[0].base:
             self.truncate_fully(offset)
         else:
-            cutting.truncate(self, offset)
+            truncation.truncate(self, offset)
 
     def repair(self) -> None:
         """Truncate a damaged log to ``repair_offset`` or before, and set the rest aside. Otherwise as ``truncate``."""
         if self.volume.error is not None:
             raise self.volume.failure()
-        cutting.repair(self)
+        truncation.repair(self)
 
     def check_epochs(self, current: int, *, replicated: bool) -> None:
         """After a start: report batches whose leader epoch is above the ``current`` one, or not the one written.
@@ -389,7 +389,7 @@ class PartitionLog(LogFiles):
             epoch = each.epochs.epoch_of(last)
             if last < self.start_offset or (last < self.end_offset and self.epochs.epoch_of(last) == epoch):
                 logger.info("%s is repaired; %d files that were set aside are deleted", self.folder, len(paths))
-                self.run(cutting.discard_later(self.volume, paths, self.settings.file_delete_delay_ms))
+                self.run(truncation.discard_later(self.volume, paths, self.settings.file_delete_delay_ms))
             else:
                 logger.warning(
                     "%s is repaired; %s may have records that the leader lacks", self.folder, ", ".join(paths)
@@ -416,7 +416,7 @@ class PartitionLog(LogFiles):
         """Remove everything; the log goes on at ``start``. Raises KafkaError."""
         if self.volume.error is not None:
             raise self.volume.failure()
-        cutting.truncate_fully(self, start)
+        truncation.truncate_fully(self, start)
 
     def delete_before(self, offset: int) -> None:
         """DeleteRecords, or a follower that learns its leader's start: nothing before ``offset`` is served any more. An offset before the present start changes nothing.

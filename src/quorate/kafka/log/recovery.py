@@ -10,13 +10,13 @@ from logging import getLogger
 from typing import Any, Final
 
 from quorate.common.disk import Operation, Remove, Rename, Truncate, Write
-from quorate.kafka.log.aborted import pack_aborted
 from quorate.kafka.log.damage import Damage, DamageError
-from quorate.kafka.log.epochs import LeaderEpochs
-from quorate.kafka.log.names import ABORTED, INDEX, SNAPSHOT, TIME_INDEX, damaged_path, path_of
-from quorate.kafka.log.producers import ProducerStates
-from quorate.kafka.log.scanning import CHUNK, Scan, index_batch, read_snapshot, restore_producers
+from quorate.kafka.log.file_names import ABORTED, INDEX, SNAPSHOT, TIME_INDEX, damaged_path, path_of
+from quorate.kafka.log.leader_epoch_cache import LeaderEpochs
+from quorate.kafka.log.producer_state import ProducerStates
+from quorate.kafka.log.scanner import CHUNK, Scan, index_batch, read_snapshot, restore_producers
 from quorate.kafka.log.segment import Segment
+from quorate.kafka.log.transaction_index import pack_aborted
 from quorate.kafka.log.volume import Step, Steps, Volume
 from quorate.kafka.protocol.batches import HEADER_SIZE, LENGTH_END, PLACE, Batch
 

@@ -3,10 +3,10 @@
 from collections.abc import Callable
 from logging import getLogger
 
-from quorate.kafka.log.cutting import remove
-from quorate.kafka.log.names import DELETED
+from quorate.kafka.log.file_names import DELETED
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.segment import Segment
+from quorate.kafka.log.truncation import remove
 
 log = getLogger(__name__)
 

@@ -16,8 +16,8 @@ from struct import Struct
 from typing import Final
 
 from quorate.common.disk import Allocate, Operation, Write
-from quorate.kafka.log.aborted import ENTRY_SIZE as ABORTED_ENTRY_SIZE
-from quorate.kafka.log.names import ABORTED, INDEX, LOG, TIME_INDEX, path_of
+from quorate.kafka.log.file_names import ABORTED, INDEX, LOG, TIME_INDEX, path_of
+from quorate.kafka.log.transaction_index import ENTRY_SIZE as ABORTED_ENTRY_SIZE
 from quorate.kafka.protocol.checksum import crc32c
 
 RECENT: Final = 512

@@ -5,14 +5,14 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.kafka.broker.counters import FETCH_CONSUMER, FETCH_FOLLOWER, RequestTimes, Traffic
-from quorate.kafka.groups.generations import COMPLETING, DEAD, EMPTY, PREPARING, STABLE
+from quorate.kafka.coordinator.group.generations import COMPLETING, DEAD, EMPTY, PREPARING, STABLE
 from quorate.kafka.metrics.family import Family, Number, counter, gauge, labels
+from quorate.kafka.network.counters import FETCH_CONSUMER, FETCH_FOLLOWER, RequestTimes, Traffic
 from quorate.kafka.protocol import Api
 
 if TYPE_CHECKING:
-    from quorate.kafka.broker.connections import Connections
     from quorate.kafka.log import PartitionLog
+    from quorate.kafka.network.connections import Connections
     from quorate.kafka.node import Broker
     from quorate.kafka.replication import Partition
 

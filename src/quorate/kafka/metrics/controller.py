@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from quorate.kafka.controller.image import Delta, Image
-from quorate.kafka.controller.member import ControllerMember
+from quorate.kafka.metadata.image import Delta, Image
 from quorate.kafka.metrics.family import Family, counter, gauge, labels
+from quorate.kafka.quorum.member import ControllerMember
 
 if TYPE_CHECKING:
     from quorate.kafka.node import KafkaNode

@@ -8,6 +8,7 @@ the in-sync replicas are fewer than ``min.insync.replicas`` (KIP-966): then thos
 Nothing is carried from one leader epoch to the next, even if the leader stays: another may have led in between, and its followers may have cut their logs.
 """
 
+from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
 from quorate.kafka.replication.contract import (
     Alive,
@@ -19,7 +20,6 @@ from quorate.kafka.replication.contract import (
     ReplicationSettings,
 )
 from quorate.kafka.replication.progress import NEVER, Progress
-from quorate.kafka.replication.state import PartitionState
 
 REJECTED = frozenset((ErrorCode.OPERATION_NOT_ATTEMPTED, ErrorCode.INELIGIBLE_REPLICA))
 """The proposal was not carried out, and never will be."""

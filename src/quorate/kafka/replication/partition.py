@@ -14,6 +14,7 @@ How the broker composes it with the log:
    and it truncates when the leader has answered. If no other replica may lead, it stays, and serves what it has.
 """
 
+from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
 from quorate.kafka.replication.contract import (
     Action,
@@ -29,8 +30,7 @@ from quorate.kafka.replication.contract import (
     ReplicationSettings,
 )
 from quorate.kafka.replication.leader import Leadership, parted
-from quorate.kafka.replication.recovery import Recovery
-from quorate.kafka.replication.state import PartitionState
+from quorate.kafka.replication.unclean_recovery import Recovery
 
 
 class Partition:

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from quorate.kafka.client.connection import ServerConnection, Told
+from quorate.kafka.network.client_connection import ServerConnection, Told
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.simulation.machine import SimulatedEnvironment
 from quorate.simulation.scheduler import MILLISECOND, Stream

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from quorate.kafka.log.names import LOG, METADATA, parse_folder
+from quorate.kafka.log.file_names import LOG, METADATA, parse_folder
 from quorate.simulation import nemesis
 from quorate.simulation.kafka.client import Admin
 from quorate.simulation.kafka.world import STOPPED, NodeLife, World

@@ -15,12 +15,12 @@ from functools import partial
 from typing import Any, Final
 
 from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.controller import legacy
-from quorate.kafka.controller.image import Image
-from quorate.kafka.controller.member import FOLDER
-from quorate.kafka.coordination.finding import partition_of
-from quorate.kafka.groups.coordinator import OFFSETS_TOPIC
+from quorate.kafka.coordinator.find_coordinator import partition_of
+from quorate.kafka.coordinator.group.coordinator import OFFSETS_TOPIC
+from quorate.kafka.metadata.image import Image
 from quorate.kafka.node import KafkaNode
+from quorate.kafka.quorum import kraft_import
+from quorate.kafka.quorum.member import FOLDER
 from quorate.simulation import trace as kinds
 from quorate.simulation.cluster import Cluster
 from quorate.simulation.disk.device import VirtualDisk
@@ -48,7 +48,7 @@ class Disks(Volumes):
     """A volume for each folder that a node asks for. Nobody ever writes to Apache Kafka's metadata."""
 
     def __init__(self, world: "World", sid: int, machine: Machine) -> None:
-        folders = (LOGS, METADATA, f"{METADATA}/{FOLDER}", f"{METADATA}/{legacy.FOLDER}")
+        folders = (LOGS, METADATA, f"{METADATA}/{FOLDER}", f"{METADATA}/{kraft_import.FOLDER}")
         files = {folder: VirtualFiles(Stream(world.seed, f"{folder} {sid}"), folder) for folder in folders}
         self._of = {
             name: [

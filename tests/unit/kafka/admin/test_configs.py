@@ -8,14 +8,14 @@ import pytest
 from tests.support.clock import Clock
 from tests.unit.kafka.clients import Client
 
-from quorate.kafka.admin.altering import AlteringApis
-from quorate.kafka.admin.describing import DescribingApis
-from quorate.kafka.broker.connections import Connections
-from quorate.kafka.broker.dispatch import Dispatcher
+from quorate.kafka.apis.admin.alter_configs import AlteringApis
+from quorate.kafka.apis.admin.describe_configs import DescribingApis
 from quorate.kafka.config import groups
 from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.controller.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, BrokerInfo, Image, Topic
-from quorate.kafka.controller.metadata import Answered
+from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, BrokerInfo, Image, Topic
+from quorate.kafka.metadata.interfaces import Answered
+from quorate.kafka.network.connections import Connections
+from quorate.kafka.network.dispatch import Dispatcher
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message, decode_response, encode_request
 
 SET, DELETE, APPEND = 0, 1, 2
@@ -231,7 +231,7 @@ def test_one_resource_that_is_refused_does_not_stop_the_others() -> None:
 
 @pytest.fixture
 def logger() -> Iterator[logging.Logger]:
-    found = logging.getLogger("quorate.kafka.admin.test")
+    found = logging.getLogger("quorate.kafka.apis.admin.test")
     yield found
     found.setLevel(logging.NOTSET)
 

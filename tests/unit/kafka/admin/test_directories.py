@@ -7,8 +7,8 @@ import pytest
 from tests.support.kafkanodes import Client, Nodes
 from tests.unit.kafka.asking import batch, create, fetch, produce, values
 
-from quorate.kafka.broker import directories
 from quorate.kafka.protocol import Api, ErrorCode, Message
+from quorate.kafka.replication import log_dirs
 
 DIRECTORIES = ("one", "two")
 
@@ -80,7 +80,7 @@ def numbered(number: int) -> bytes:
 
 def test_a_replica_moves_while_it_is_written_to(monkeypatch: pytest.MonkeyPatch) -> None:
     """As when a leader changes, a client that is told to look again may have been heard."""
-    monkeypatch.setattr(directories, "_PIECE", 1)
+    monkeypatch.setattr(log_dirs, "_PIECE", 1)
     nodes, client = ready(synced=True)
     acknowledged: dict[int, str] = {}
     tried = 0
@@ -118,7 +118,7 @@ def test_a_replica_moves_while_it_is_written_to(monkeypatch: pytest.MonkeyPatch)
 
 @pytest.mark.parametrize("seed", range(20))
 def test_a_crash_while_a_replica_moves_loses_nothing(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(directories, "_PIECE", 1)
+    monkeypatch.setattr(log_dirs, "_PIECE", 1)
     nodes, client = ready(seed, synced=True)
     for number in range(30):
         assert produce(client, "t", numbered(number))["base_offset"] == number
@@ -199,16 +199,16 @@ def test_a_move_ends_although_producers_never_pause(monkeypatch: pytest.MonkeyPa
     """During each read of the copy, the log grows."""
     nodes, client = ready()
     assert produce(client, "t", batch("0000"))["error_code"] == 0
-    found, written = directories.Move._found, ["0000"]
+    found, written = log_dirs.Move._found, ["0000"]
 
-    def write_first(self: directories.Move, result: Any) -> None:
+    def write_first(self: log_dirs.Move, result: Any) -> None:
         assert len(written) < 300, "the move does not end"
         if not self._replica.gone:
             written.append(f"{len(written):04}")
             self._replica.append(batch(written[-1]), 0, 0, lambda appended: None)
         self.source.volume.disk.submit([], lambda error: found(self, result))
 
-    monkeypatch.setattr(directories.Move, "_found", write_first)
+    monkeypatch.setattr(log_dirs.Move, "_found", write_first)
     target = other(client)
     assert move(client, target) == 0
     nodes.go(5)

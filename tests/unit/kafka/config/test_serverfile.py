@@ -3,8 +3,8 @@
 import pytest
 
 from quorate.errors import ConfigError
+from quorate.kafka.config.parser import parse
 from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.config.serverfile import parse
 
 SMALL = """\
 process.roles=broker,controller

@@ -6,12 +6,12 @@ from typing import Any
 
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.controller import bootstrap, brokers, topics
-from quorate.kafka.controller.draft import Draft
-from quorate.kafka.controller.image import Delta, Image
-from quorate.kafka.controller.records import pack_entry, unpack_entry
-from quorate.kafka.controller.replay import replay
+from quorate.kafka.controller.result_builder import Draft
+from quorate.kafka.metadata.image import Delta, Image
+from quorate.kafka.metadata.partition_state import PartitionState
+from quorate.kafka.metadata.records import pack_entry, unpack_entry
+from quorate.kafka.metadata.replay import replay
 from quorate.kafka.protocol import Message
-from quorate.kafka.replication.state import PartitionState
 
 
 def settings(**values: Any) -> ServerConfig:

@@ -9,11 +9,11 @@ from tests.unit.kafka.asking import batch, produce
 from quorate.common.disk import Write
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.controller.bootstrap import METADATA_VERSION
-from quorate.kafka.controller.replay import Record
+from quorate.kafka.metadata.partition_state import PartitionState
+from quorate.kafka.metadata.replay import Record
 from quorate.kafka.protocol import Api
 from quorate.kafka.protocol import batches as wire
 from quorate.kafka.protocol.messages import pack_metadata
-from quorate.kafka.replication.state import PartitionState
 from quorate.simulation.disk.files import VirtualFiles
 from quorate.simulation.scheduler import MILLISECOND, Stream
 

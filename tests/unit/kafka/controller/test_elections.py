@@ -3,9 +3,9 @@
 from tests.unit.kafka.controller.metadata import Metadata
 
 from quorate.kafka.controller import brokers, partitions, reassignment
-from quorate.kafka.controller.draft import ELR_FEATURE, Draft
+from quorate.kafka.controller.result_builder import ELR_FEATURE, Draft
+from quorate.kafka.metadata.partition_state import DAMAGED
 from quorate.kafka.protocol import ErrorCode
-from quorate.kafka.replication.state import DAMAGED
 
 NOBODY = -1
 

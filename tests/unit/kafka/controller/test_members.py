@@ -4,8 +4,8 @@ from tests.support.kafkanodes import CONTROLLER_PORT, PORT, Client, Nodes
 
 from quorate.common.disk import Write
 from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.controller.feed import TOPIC
-from quorate.kafka.log.identity import Identity, pack_identity
+from quorate.kafka.controller.metadata_fetch import TOPIC
+from quorate.kafka.log.meta_properties import Identity, pack_identity
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.simulation.disk.files import VirtualFiles
 from quorate.simulation.scheduler import Stream

@@ -7,9 +7,9 @@ from tests.support.clock import Clock
 from tests.unit.kafka.controller.metadata import registration, settings
 
 from quorate.common.environment import MILLISECOND
-from quorate.kafka.controller.image import Delta, Image
+from quorate.kafka.controller.broker_heartbeats import GRACE
 from quorate.kafka.controller.service import ControllerService
-from quorate.kafka.controller.sessions import GRACE
+from quorate.kafka.metadata.image import Delta, Image
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 

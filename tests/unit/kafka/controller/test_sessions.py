@@ -1,8 +1,8 @@
 """Who is fenced for being silent, and how that depends on what was wrong before."""
 
 from quorate.common.environment import MILLISECOND
-from quorate.kafka.controller.image import BrokerInfo, Image
-from quorate.kafka.controller.sessions import GRACE, Sessions
+from quorate.kafka.controller.broker_heartbeats import GRACE, Sessions
+from quorate.kafka.metadata.image import BrokerInfo, Image
 
 MINUTE = 60_000 * MILLISECOND
 

@@ -4,9 +4,9 @@ from random import Random
 from typing import Any
 
 from quorate.common.environment import MILLISECOND
-from quorate.kafka.groups.classic import ClassicGroup
-from quorate.kafka.groups.events import Answer, Join, Store
-from quorate.kafka.groups.settings import GroupSettings
+from quorate.kafka.coordinator.group.classic import ClassicGroup
+from quorate.kafka.coordinator.group.events import Answer, Join, Store
+from quorate.kafka.coordinator.group.settings import GroupSettings
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 DEFAULTS = {

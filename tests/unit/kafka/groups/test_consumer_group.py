@@ -9,11 +9,11 @@ from tests.support.kafkanodes import Client, Nodes
 from tests.unit.kafka.groups.test_coordinator import commit, committed, coordinator, create, join, sync
 
 from quorate.common.environment import MILLISECOND
-from quorate.kafka.controller.image import Image, Topic
-from quorate.kafka.groups.consumer import records
-from quorate.kafka.groups.consumer.assignors import ASSIGNORS, Places
-from quorate.kafka.groups.consumer.group import Beat, Changes, ConsumerGroup
-from quorate.kafka.groups.consumer.topics import Topics, matcher
+from quorate.kafka.coordinator.group.consumer import records
+from quorate.kafka.coordinator.group.consumer.assignors import ASSIGNORS, Places
+from quorate.kafka.coordinator.group.consumer.group import Beat, Changes, ConsumerGroup
+from quorate.kafka.coordinator.group.consumer.topics import Topics, matcher
+from quorate.kafka.metadata.image import Image, Topic
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 SESSION = 45_000

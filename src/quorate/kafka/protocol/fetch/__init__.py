@@ -4,8 +4,8 @@ Versions 4 to 18. From version 12 on it is flexible; from 13 on it names topics 
 and :func:`write_fetched` gives the parts around them.
 """
 
-from quorate.kafka.protocol.fetch.answer import Fetched, FetchResponse, read_fetched, write_fetched
 from quorate.kafka.protocol.fetch.request import FetchPartition, FetchRequest, read_fetch, write_fetch
+from quorate.kafka.protocol.fetch.response import Fetched, FetchResponse, read_fetched, write_fetched
 
 __all__ = [
     "FetchPartition",

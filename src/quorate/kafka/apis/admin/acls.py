@@ -1,0 +1,80 @@
+"""DescribeAcls, CreateAcls and DeleteAcls. Without an authorizer there is nothing that they could be about."""
+
+from typing import Final
+
+from quorate.errors import RemoteProtocolError
+from quorate.kafka.apis.forwarding import Forwarding
+from quorate.kafka.metadata.acls import UNKNOWN, Acl, finds, is_nonsense
+from quorate.kafka.metadata.image import Image
+from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.protocol import Api, ErrorCode, Message
+
+_NO_AUTHORIZER: Final = {
+    "error_code": ErrorCode.SECURITY_DISABLED,
+    "error_message": "No Authorizer is configured on the broker",
+}
+
+
+class AccessApis:
+    """``authorizing``: whether this broker has an authorizer."""
+
+    def __init__(self, image: Image, forwarding: Forwarding, authorizing: bool) -> None:
+        self._image = image
+        self._forwarding = forwarding
+        self._authorizing = authorizing
+
+    def handlers(self) -> dict[Api, Handler]:
+        return {Api.DESCRIBE_ACLS: self.describe, Api.CREATE_ACLS: self.create, Api.DELETE_ACLS: self.delete}
+
+    def describe(self, request: Request) -> None:
+        """Raises RemoteProtocolError, as the others do, for numbers that no client sends: Kafka hangs up, too."""
+        if not self._authorizing:
+            request.answer(_NO_AUTHORIZER)
+            return
+        _check(request.message)
+        found: dict[tuple[int, str, int], list[Message]] = {}
+        for acl in self._image.acls.values():
+            if finds(request.message, acl):
+                found.setdefault((acl.type, acl.name, acl.pattern), []).append(_entry(acl))
+        request.answer(
+            {
+                "resources": [
+                    {"resource_type": type_, "resource_name": name, "pattern_type": pattern, "acls": rows}
+                    for (type_, name, pattern), rows in found.items()
+                ]
+            }
+        )
+
+    def create(self, request: Request) -> None:
+        rows = request.message["creations"]
+        if not self._authorizing:
+            request.answer({"results": [_NO_AUTHORIZER for _ in rows]})
+            return
+        for row in rows:
+            names = ("resource_type", "resource_pattern_type", "operation", "permission_type")
+            if any(row[name] == UNKNOWN for name in names):
+                raise RemoteProtocolError("an access list's entry about what nobody knows")
+        self._forwarding.forward(request)
+
+    def delete(self, request: Request) -> None:
+        filters = request.message["filters"]
+        if not self._authorizing:
+            request.answer({"filter_results": [_NO_AUTHORIZER for _ in filters]})
+            return
+        for wanted in filters:
+            _check(wanted)
+        self._forwarding.forward(request)
+
+
+def _check(wanted: Message) -> None:
+    if is_nonsense(wanted):
+        raise RemoteProtocolError("a filter of access lists for what nobody knows")
+
+
+def _entry(acl: Acl) -> Message:
+    return {
+        "principal": acl.principal,
+        "host": acl.host,
+        "operation": acl.operation,
+        "permission_type": acl.permission,
+    }

@@ -1,0 +1,160 @@
+"""AlterConfigs and IncrementalAlterConfigs: a broker checks what is meant for brokers, and the controllers check and store the rest."""
+
+from collections import Counter
+from collections.abc import Callable, Mapping
+
+from quorate.common.environment import MILLISECOND
+from quorate.kafka.apis.admin import loggers
+from quorate.kafka.apis.admin.describe_configs import check_node
+from quorate.kafka.apis.forwarding import failure
+from quorate.kafka.config import definitions
+from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, Image
+from quorate.kafka.metadata.interfaces import Controllers
+from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+
+_TIMEOUT = 30_000 * MILLISECOND
+_SET, _DELETE, _APPEND, _SUBTRACT = range(4)
+
+Key = tuple[int, str]
+"""A resource's type and name."""
+
+
+class AlteringApis:
+    def __init__(self, node: int, image: Image, controllers: Controllers) -> None:
+        self._node = node
+        self._image = image
+        self._controllers = controllers
+
+    def handlers(self) -> dict[Api, Handler]:
+        return {
+            Api.ALTER_CONFIGS: lambda request: self._alter(request, self._check_all),
+            Api.INCREMENTAL_ALTER_CONFIGS: lambda request: self._alter(request, self._check_changes),
+        }
+
+    def _alter(self, request: Request, check: Callable[[Message, bool], bool]) -> None:
+        """``check`` tells whether a resource is dealt with, and raises KafkaError."""
+        message, api = request.message, request.header.api
+        outcomes: dict[Key, KafkaError | None] = {}
+        left: list[Message] = []
+        keys = [(row["resource_type"], row["resource_name"]) for row in message["resources"]]
+        count = Counter(keys)
+        for key, row in zip(keys, message["resources"], strict=True):
+            try:
+                if count[key] > 1:
+                    raise KafkaError(ErrorCode.INVALID_REQUEST, "Each resource must appear at most once.")
+                if check(row, message["validate_only"]):
+                    outcomes[key] = None
+                else:
+                    left.append(row)
+            except KafkaError as error:
+                outcomes[key] = error
+
+        def answer(stored: Message) -> None:
+            rows = {(row["resource_type"], row["resource_name"]): row for row in stored["responses"]}
+            for key, error in outcomes.items():
+                rows[key] = {
+                    "error_code": ErrorCode.NONE if error is None else error.code,
+                    "error_message": None if error is None else error.message,
+                    "resource_type": key[0],
+                    "resource_name": key[1],
+                }
+            request.answer({"responses": [rows[key] for key in keys if key in rows]})
+
+        if not left:
+            answer({"responses": []})
+            return
+        rest = {"resources": left, "validate_only": message["validate_only"]}
+
+        def stored(answered: Message | KafkaError) -> None:
+            answer(failure(api, rest, answered) if isinstance(answered, KafkaError) else answered)
+
+        self._controllers.request(api, rest, stored, _TIMEOUT)
+
+    # ---- checks
+
+    def _check_all(self, row: Message, validate_only: bool) -> bool:
+        """AlterConfigs: all settings that the resource shall have."""
+        _check_names(row["configs"], lambda change: True)
+        if row["resource_type"] not in (TOPIC, BROKER, CLIENT_METRICS, GROUP):
+            raise _unknown_type(row)
+        if row["resource_type"] == BROKER:
+            self._check_broker(row["resource_name"], {change["name"]: change["value"] for change in row["configs"]})
+        return False
+
+    def _check_changes(self, row: Message, validate_only: bool) -> bool:
+        """IncrementalAlterConfigs: changes to what the resource has."""
+        type_, name = row["resource_type"], row["resource_name"]
+        _check_names(row["configs"], lambda change: bool(change["config_operation"] != _DELETE))
+        if type_ == BROKER_LOGGER:
+            check_node(self._node, name, ",", "Node")
+            loggers.alter(row["configs"], validate_only)
+            return True
+        if type_ not in (TOPIC, BROKER, CLIENT_METRICS, GROUP):
+            raise _unknown_type(row)
+        if type_ == BROKER:
+            self._check_broker(name, _changed(self._image.config(BROKER, name), row["configs"]))
+        return False
+
+    def _check_broker(self, name: str, settings: Mapping[str, str]) -> None:
+        """What a broker, or all of them (""), shall have: only what can change while it runs. Raises KafkaError."""
+        if name:
+            check_node(self._node, name, ",", "Node")
+        known = definitions.broker()
+        fixed = [key for key in settings if key in known and not known[key].update]
+        if fixed:
+            raise _refused("Cannot update these configs dynamically", fixed)
+        for key, value in settings.items():
+            if key in known:
+                try:
+                    known[key].parse(value)
+                except KafkaError as error:
+                    raise KafkaError(ErrorCode.INVALID_REQUEST, error.message) from None
+        own = [key for key in settings if key in known and known[key].update == "each"]
+        if own and not name:
+            raise _refused("Cannot update these configs at default cluster level, broker id must be specified", own)
+
+
+def _refused(why: str, names: list[str]) -> KafkaError:
+    return KafkaError(ErrorCode.INVALID_REQUEST, f"{why}: [{', '.join(names)}]")
+
+
+def _unknown_type(row: Message) -> KafkaError:
+    return KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown resource type {row['resource_type']}")
+
+
+def _check_names(changes: list[Message], needs_value: Callable[[Message], bool]) -> None:
+    """Raises KafkaError."""
+    names = [change["name"] for change in changes]
+    if len(set(names)) < len(names):
+        raise KafkaError(ErrorCode.INVALID_REQUEST, "Error due to duplicate config keys")
+    missing = [change["name"] for change in changes if change["value"] is None and needs_value(change)]
+    if missing:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, f"Null value not supported for : {', '.join(missing)}")
+
+
+def _changed(before: Mapping[str, str], changes: list[Message]) -> dict[str, str]:
+    """Raises KafkaError."""
+    after = dict(before)
+    known = definitions.broker()
+    for change in changes:
+        name, operation, value = change["name"], change["config_operation"], change["value"]
+        if operation == _SET:
+            after[name] = value
+        elif operation == _DELETE:
+            after.pop(name, None)
+        elif operation in (_APPEND, _SUBTRACT):
+            definition = known.get(name)
+            if definition is None or not definition.list:
+                verb = "append" if operation == _APPEND else "subtract"
+                raise KafkaError(ErrorCode.INVALID_CONFIG, f"Config value {verb} is not allowed for config key: {name}")
+            parts = [part for part in after.get(name, definitions.text(definition.default) or "").split(",") if part]
+            given = value.split(",")
+            if operation == _APPEND:
+                parts += [part for part in given if part not in parts]
+            else:
+                parts = [part for part in parts if part not in given]
+            after[name] = ",".join(parts)
+        else:
+            raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown operations type {operation}")
+    return after

@@ -1,0 +1,191 @@
+"""DescribeConfigs and ListConfigResources: which settings are in force, and where each is from."""
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from quorate.kafka.apis.admin import loggers
+from quorate.kafka.config import definitions, groups
+from quorate.kafka.config.definitions import CLUSTER_SOURCE, DEFAULT_SOURCE, PASSWORD, TOPIC_SOURCE, Definition
+from quorate.kafka.config.server import ServerConfig
+from quorate.kafka.config.sources import Source, Sources
+from quorate.kafka.controller.topics import check_name
+from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, Image
+from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.protocol.errors import MALFORMED
+
+LOGGER_SOURCE, METRICS_SOURCE, GROUP_SOURCE = 6, 7, 8
+"""Further places that a value can be from."""
+_RESOURCES: Final = (TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP)
+
+
+class DescribingApis:
+    def __init__(self, config: ServerConfig, image: Image) -> None:
+        self._config = config
+        self._image = image
+
+    def handlers(self) -> dict[Api, Handler]:
+        return {Api.DESCRIBE_CONFIGS: self.describe_configs, Api.LIST_CONFIG_RESOURCES: self.list_config_resources}
+
+    # ---- ListConfigResources
+
+    def list_config_resources(self, request: Request) -> None:
+        """Version 0 asks for client metrics only."""
+        image = self._image
+        wanted = request.message["resource_types"] or _RESOURCES
+        if request.header.version == 0:
+            wanted = (CLIENT_METRICS,)
+        unknown = [type_ for type_ in wanted if type_ not in _RESOURCES]
+        if unknown:
+            request.answer({"error_code": ErrorCode.UNSUPPORTED_VERSION})
+            return
+        rows: list[Message] = []
+        for type_ in dict.fromkeys(wanted):
+            names: Iterable[str]
+            if type_ == TOPIC:
+                names = image.topics
+            elif type_ in (BROKER, BROKER_LOGGER):
+                names = [str(id_) for id_, broker in image.brokers.items() if not broker.fenced]
+            else:
+                names = [name for kind, name in image.configs if kind == type_]
+            rows += [{"resource_name": name, "resource_type": type_} for name in names]
+        request.answer({"config_resources": rows})
+
+    # ---- DescribeConfigs
+
+    def describe_configs(self, request: Request) -> None:
+        message = request.message
+        results = []
+        for asked in message["resources"]:
+            named = {"resource_type": asked["resource_type"], "resource_name": asked["resource_name"]}
+            try:
+                rows = self._describe(asked["resource_type"], asked["resource_name"])
+            except KafkaError as error:
+                results.append({**named, "error_code": error.code, "error_message": error.message})
+                continue
+            keys = asked["configuration_keys"]
+            if keys:
+                rows = [row for row in rows if row["name"] in keys]
+            if not message["include_synonyms"]:
+                for row in rows:
+                    row["synonyms"] = []
+            results.append({**named, "configs": rows})
+        request.answer({"results": results})
+
+    def _describe(self, type_: int, name: str) -> list[Message]:
+        """Raises KafkaError."""
+        if type_ == TOPIC:
+            return self._topic(name)
+        if type_ == BROKER:
+            if not name:
+                return self._cluster()
+            check_node(self._config.node_id, name, " or empty string,")
+            sources = self._sources()
+            return [_broker_row(each, sources.value(each), sources.of(each)) for each in sources.names()]
+        if type_ == BROKER_LOGGER:
+            if not name:
+                raise KafkaError(ErrorCode.INVALID_REQUEST, "Broker id must not be empty")
+            check_node(self._config.node_id, name, "")
+            return [_plain_row(logger, level, LOGGER_SOURCE) for logger, level in loggers.levels().items()]
+        if type_ in (GROUP, CLIENT_METRICS):
+            if not name:
+                what = "Group" if type_ == GROUP else "Client metrics subscription"
+                raise KafkaError(ErrorCode.INVALID_REQUEST, f"{what} name must not be empty")
+            return self._group(name) if type_ == GROUP else self._metrics(name)
+        raise KafkaError(ErrorCode.INVALID_REQUEST, MALFORMED)
+
+    def _group(self, name: str) -> list[Message]:
+        own, sources = self._image.config(GROUP, name), self._sources()
+        rows = []
+        for key, definition in groups.group().items():
+            if definition.internal and key not in own:
+                continue
+            found: list[Source] = []
+            if definition.synonyms:
+                found = sources.of(definition.synonyms[0][0])
+            elif key not in own:
+                found = [(key, definition.default_text, DEFAULT_SOURCE)]
+            value = found[0][1] if found else definition.default_text
+            if key in own:
+                value = own[key]
+                found.insert(0, (key, value, GROUP_SOURCE))
+            rows.append(_row(key, value, found, definition))
+        return rows
+
+    def _metrics(self, name: str) -> list[Message]:
+        own = self._image.config(CLIENT_METRICS, name)
+        rows = []
+        for key, definition in groups.client_metrics().items():
+            value = own.get(key, definition.default_text)
+            rows.append(_row(key, value, [(key, value, METRICS_SOURCE)] if key in own else [], definition))
+        return rows
+
+    def _sources(self) -> Sources:
+        image = self._image
+        return Sources(self._config, image.config(BROKER, str(self._config.node_id)), image.config(BROKER, ""))
+
+    def _cluster(self) -> list[Message]:
+        """What was set for all brokers."""
+        sources = self._sources()
+        rows = []
+        for name, value in self._image.config(BROKER, "").items():
+            found = [source for source in sources.of(name) if source[2] == CLUSTER_SOURCE]
+            rows.append(_broker_row(name, value, found))
+        return rows
+
+    def _topic(self, name: str) -> list[Message]:
+        """Raises KafkaError."""
+        image = self._image
+        check_name(name)
+        if name not in image.topics:
+            raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "")
+        own = image.config(TOPIC, name)
+        sources = self._sources()
+        known = definitions.topic()
+        cluster = {**image.config(BROKER, ""), **image.config(BROKER, str(self._config.node_id))}
+        rows = []
+        for entry in definitions.topic_entries(own, cluster, self._config.get):
+            key, value = entry["name"], entry["value"]
+            definition = known[key]
+            found = sources.of(definition.synonyms[0][0]) if definition.synonyms else []
+            if key in own:
+                found.insert(0, (key, value, TOPIC_SOURCE))
+            rows.append(_row(key, value, found, definition))
+        return rows
+
+
+def check_node(node: int, name: str, alternative: str, kind: str = "Broker") -> None:
+    """Raises KafkaError unless ``name`` is our number: settings of one broker are its own business."""
+    if not name.removeprefix("-").isdecimal() or len(name) > 20:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, f"{kind} id must be an integer, but it is: {name}")
+    if int(name) != node:
+        raise KafkaError(
+            ErrorCode.INVALID_REQUEST, f"Unexpected broker id, expected {node}{alternative} but received {name}"
+        )
+
+
+def _broker_row(name: str, value: str | None, sources: Sequence[Source]) -> Message:
+    definition = definitions.broker().get(name)
+    row = _row(name, value, sources, definition)
+    row["read_only"] = definition is None or not definition.update
+    return row
+
+
+def _row(name: str, value: str | None, sources: Sequence[Source], definition: Definition | None) -> Message:
+    """What nobody knows may be a secret."""
+    secret = definition is None or definition.type == PASSWORD
+    return {
+        "name": name,
+        "value": None if secret else value,
+        "config_source": sources[0][2] if sources else DEFAULT_SOURCE,
+        "is_sensitive": secret,
+        "synonyms": [
+            {"name": each, "value": None if secret else found, "source": source} for each, found, source in sources
+        ],
+        "config_type": 0 if definition is None else definition.type,
+        "documentation": None,
+    }
+
+
+def _plain_row(name: str, value: str, source: int) -> Message:
+    return {"name": name, "value": value, "config_source": source, "documentation": None}

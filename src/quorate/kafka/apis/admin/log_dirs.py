@@ -1,0 +1,179 @@
+"""The broker's logs, as administrators ask for them: DescribeLogDirs, AlterReplicaLogDirs, DeleteRecords, DescribeProducers."""
+
+from collections.abc import Callable, Sequence
+
+from quorate.common.environment import MILLISECOND
+from quorate.errors import StorageError
+from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.replication.replica import PartitionReplica
+from quorate.kafka.replication.replica_manager import Replicas
+
+_UNKNOWN = -1
+_INTERNAL = ("__consumer_offsets", "__transaction_state", "__share_group_state")
+HIGH_WATERMARK = -1
+"""As an offset in DeleteRecords: everything that is committed."""
+
+
+class StorageApis:
+    """``paths``: of the log directories, in the order of ``Replicas.directories``. ``room(directory)``: bytes left on its disk; raises StorageError."""
+
+    def __init__(self, replicas: Replicas, paths: Sequence[str], room: Callable[[int], int]) -> None:
+        self._replicas = replicas
+        self._paths = paths
+        self._room = room
+
+    def handlers(self) -> dict[Api, Handler]:
+        return {
+            Api.DESCRIBE_LOG_DIRS: self.describe_log_dirs,
+            Api.ALTER_REPLICA_LOG_DIRS: self.alter_replica_log_dirs,
+            Api.DELETE_RECORDS: self.delete_records,
+        }
+
+    # ---- DescribeLogDirs
+
+    def describe_log_dirs(self, request: Request) -> None:
+        topics = request.message["topics"]
+        wanted = None if topics is None else {(row["topic"], each) for row in topics for each in row["partitions"]}
+        results = []
+        for number, path in enumerate(self._paths):
+            try:
+                room = None if self._replicas.places.all[number].offline else self._room(number)
+            except StorageError:
+                room = None
+            if room is None:
+                results.append({"error_code": ErrorCode.KAFKA_STORAGE_ERROR, "log_dir": path, "topics": []})
+                continue
+            by_topic: dict[str, list[Message]] = {}
+            places = self._replicas.places
+            for key, log in places.all[number].logs.items():
+                if wanted is None or key in wanted:
+                    move = places.moves.get(key)
+                    moves = move is not None and move.copy is log
+                    goal = move.source.end_offset if move is not None and moves else log.high_watermark
+                    row = {
+                        "partition_index": log.partition,
+                        "partition_size": log.size,
+                        "offset_lag": max(goal - log.end_offset, 0),
+                        "is_future_key": moves,
+                    }
+                    by_topic.setdefault(log.topic, []).append(row)
+            results.append(
+                {
+                    "log_dir": path,
+                    "topics": [{"name": name, "partitions": rows} for name, rows in by_topic.items()],
+                    "total_bytes": _UNKNOWN,
+                    "usable_bytes": room,
+                }
+            )
+        request.answer({"results": results})
+
+    # ---- AlterReplicaLogDirs
+
+    def alter_replica_log_dirs(self, request: Request) -> None:
+        rows: dict[str, list[Message]] = {}
+        for directory in request.message["dirs"]:
+            for topic in directory["topics"]:
+                for partition in topic["partitions"]:
+                    code = ErrorCode.NONE
+                    try:
+                        self._move(directory["path"], topic["name"], partition)
+                    except KafkaError as error:
+                        code = error.code
+                    rows.setdefault(topic["name"], []).append({"partition_index": partition, "error_code": code})
+        request.answer({"results": [{"topic_name": name, "partitions": each} for name, each in rows.items()]})
+
+    def _move(self, path: str, topic: str, partition: int) -> None:
+        """Raises KafkaError."""
+        if path not in self._paths:
+            raise KafkaError(ErrorCode.LOG_DIR_NOT_FOUND)
+        places = self._replicas.places
+        target = places.all[self._paths.index(path)]
+        if target.offline:
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR)
+        replica = self._replicas.find(topic, partition)
+        if replica is not None:
+            places.move(replica, target)
+            return
+        if self._replicas.image.partition(topic, partition) is None:
+            raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+        places.wanted[topic, partition] = target
+        raise KafkaError(ErrorCode.REPLICA_NOT_AVAILABLE)
+
+    # ---- DeleteRecords
+
+    def delete_records(self, request: Request) -> None:
+        deleting = _Deleting(request)
+        rows = [(topic["name"], row) for topic in request.message["topics"] for row in topic["partitions"]]
+        deleting.left = len(rows) + 1
+        for topic, row in rows:
+            try:
+                self._delete(deleting, topic, row["partition_index"], row["offset"])
+            except KafkaError as error:
+                deleting.done(topic, row["partition_index"], error)
+        deleting.settle()
+
+    def _delete(self, deleting: "_Deleting", topic: str, partition: int, offset: int) -> None:
+        """Raises KafkaError."""
+        if topic in _INTERNAL:
+            raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION)
+        replica = self._replicas.get(topic, partition)
+        log = replica.log
+        if not log.settings.delete:
+            raise KafkaError(ErrorCode.POLICY_VIOLATION)
+        if offset == HIGH_WATERMARK:
+            offset = log.high_watermark
+        if offset < 0:
+            raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE)
+        log.delete_before(offset)
+        deletion = _Deletion(deleting, replica, offset)
+        replica.deletions.append(deletion)
+        self._replicas.deadlines.add(deleting.request.message["timeout_ms"] * MILLISECOND, deletion)
+        replica.drain()
+
+
+class _Deleting:
+    """One request under way. ``left``: partitions without an outcome, and one more until all were begun."""
+
+    __slots__ = ("_rows", "left", "request")
+
+    def __init__(self, request: Request) -> None:
+        self.request = request
+        self.left = 0
+        self._rows: dict[str, list[Message]] = {}
+
+    def done(self, topic: str, partition: int, outcome: int | KafkaError) -> None:
+        """``outcome``: the low watermark."""
+        row = {
+            "partition_index": partition,
+            "low_watermark": _UNKNOWN if isinstance(outcome, KafkaError) else outcome,
+            "error_code": outcome.code if isinstance(outcome, KafkaError) else ErrorCode.NONE,
+        }
+        self._rows.setdefault(topic, []).append(row)
+        self.settle()
+
+    def settle(self) -> None:
+        self.left -= 1
+        if not self.left:
+            self.request.answer({"topics": [{"name": name, "partitions": rows} for name, rows in self._rows.items()]})
+
+
+class _Deletion:
+    """Waits until no live replica has the deleted records any more. A deadlines.Waiting, and a replica.Deletion."""
+
+    __slots__ = ("_deleting", "_replica", "offset", "over")
+
+    def __init__(self, deleting: _Deleting, replica: PartitionReplica, offset: int) -> None:
+        self._deleting = deleting
+        self._replica = replica
+        self.offset = offset
+        self.over = False
+
+    def end(self, outcome: int | KafkaError) -> None:
+        if not self.over:
+            self.over = True
+            log = self._replica.log
+            self._deleting.done(log.topic, log.partition, outcome)
+
+    def late(self) -> None:
+        self.end(KafkaError(ErrorCode.REQUEST_TIMED_OUT))

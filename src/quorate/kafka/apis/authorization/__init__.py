@@ -1,0 +1,1 @@
+"""The ACL rules of each request."""

@@ -1,0 +1,234 @@
+"""Rules for requests of groups and their offsets."""
+
+from collections.abc import Callable
+
+from quorate.kafka.apis.authorization.partial import (
+    CODES,
+    NOWHERE,
+    TEXTS,
+    Rule,
+    divide,
+    identity,
+    limit,
+    may,
+    named,
+    partitions,
+    topics,
+)
+from quorate.kafka.metadata.acls import (
+    DELETE,
+    DESCRIBE,
+    GROUP,
+    READ,
+    TOPIC,
+    TRANSACTIONAL_ID,
+    WRITE,
+)
+from quorate.kafka.metadata.image import Image
+from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.protocol import ErrorCode, Message
+
+
+def commit(transactional: bool) -> Rule:
+    """Who may commit may read the topics, and be in the group."""
+
+    def rule(request: Request, image: Image, handler: Handler) -> None:
+        message = request.message
+        code = ErrorCode.NONE
+        if transactional and not request.may(WRITE, TRANSACTIONAL_ID, message["transactional_id"]):
+            code = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+        elif not request.may(READ, GROUP, message["group_id"]):
+            code = ErrorCode.GROUP_AUTHORIZATION_FAILED
+        if code:
+            request.answer({"topics": [partitions(code)(topic) for topic in message["topics"]]})
+        else:
+            topics(READ)(request, image, handler)
+
+    return rule
+
+
+def fetch_offsets(request: Request, image: Image, handler: Handler) -> None:
+    message = request.message
+    several = bool(message.get("groups"))
+    groups = message["groups"] if several else [message]
+    answers: list[Callable[[Message | None], Message]] = []
+    """For each group, what is made of the handler's answer; None if the handler was not asked."""
+    rest = []
+    for group in groups:
+        if not request.may(DESCRIBE, GROUP, group["group_id"]):
+            answers.append(_no_offsets(group))
+            continue
+        rest.append(group)
+        answers.append(_known_offsets(request, image, group))
+    if not several:
+        if rest:
+            request.amend(lambda answer: answer.update(answers[0](answer)))
+            handler(request)
+        elif request.header.version < 2:
+            refused = _offset_rows(ErrorCode.GROUP_AUTHORIZATION_FAILED)
+            request.answer({"topics": [refused(topic) for topic in message["topics"]]})
+        else:
+            request.answer({"error_code": ErrorCode.GROUP_AUTHORIZATION_FAILED})
+        return
+    message["groups"] = rest
+    asked = [group["group_id"] for group in groups]
+    served = [group["group_id"] for group in rest]
+
+    def amend(answer: Message) -> None:
+        found = iter(answer["groups"])
+        told = iter(served)
+        following = next(told, None)
+        rows = []
+        for name, make in zip(asked, answers, strict=True):
+            if name == following:
+                rows.append(make(next(found)))
+                following = next(told, None)
+            else:
+                rows.append(make(None))
+        answer["groups"] = rows
+
+    request.amend(amend)
+    if rest:
+        handler(request)
+    else:
+        request.answer({"groups": []})
+
+
+def _no_offsets(group: Message) -> Callable[[Message | None], Message]:
+    code = ErrorCode.GROUP_AUTHORIZATION_FAILED
+    return lambda answer: {"group_id": group["group_id"], "topics": [], "error_code": code}
+
+
+def _known_offsets(request: Request, image: Image, group: Message) -> Callable[[Message | None], Message]:
+    """Of the topics that the client may know."""
+    refused: list[Message] = []
+    everything = group["topics"] is None
+    if not everything:
+        rest = []
+        for topic in group["topics"]:
+            if may(request, DESCRIBE, TOPIC, named(topic, image)):
+                rest.append(topic)
+            else:
+                refused.append(_offset_rows(ErrorCode.TOPIC_AUTHORIZATION_FAILED)(topic))
+        group["topics"] = rest
+
+    def make(answer: Message | None) -> Message:
+        assert answer is not None
+        if not answer.get("error_code"):
+            rows = answer["topics"]
+            if everything:
+                rows = [row for row in rows if may(request, DESCRIBE, TOPIC, named(row, image))]
+            answer["topics"] = [*rows, *refused]
+        return answer
+
+    return make
+
+
+def _offset_rows(code: ErrorCode) -> Callable[[Message], Message]:
+    def refused(topic: Message) -> Message:
+        rows = [
+            {"partition_index": number, "committed_offset": -1, "metadata": "", "error_code": code}
+            for number in topic["partition_indexes"]
+        ]
+        return {**identity(topic), "partitions": rows}
+
+    return refused
+
+
+def find_coordinator(request: Request, image: Image, handler: Handler) -> None:
+    message = request.message
+    type_ = TRANSACTIONAL_ID if message.get("key_type") == 1 else GROUP
+    code = CODES[type_]
+    if request.header.version < 4:
+        if request.may(DESCRIBE, type_, message["key"]):
+            handler(request)
+        else:
+            request.answer({"error_code": code, "error_message": TEXTS[type_], **NOWHERE})
+        return
+    divide(
+        request,
+        handler,
+        "coordinator_keys",
+        "coordinators",
+        lambda key: {"key": key, "error_code": code, **NOWHERE},
+        lambda key: request.may(DESCRIBE, type_, key),
+    )
+
+
+def describe_groups(request: Request, image: Image, handler: Handler) -> None:
+    def amend(answer: Message) -> None:
+        for row in answer["groups"]:
+            limit(request, row, "authorized_operations", GROUP, row["group_id"])
+
+    request.amend(amend)
+    code = ErrorCode.GROUP_AUTHORIZATION_FAILED
+    divide(
+        request,
+        handler,
+        "groups",
+        "groups",
+        lambda group: {"group_id": group, "error_code": code},
+        lambda group: request.may(DESCRIBE, GROUP, group),
+    )
+
+
+def join_refused(request: Request) -> Message:
+    """Older versions have no room for a missing protocol."""
+    return {
+        "error_code": ErrorCode.GROUP_AUTHORIZATION_FAILED,
+        "protocol_name": None if request.header.version >= 7 else "",
+    }
+
+
+def consumer_heartbeat(request: Request, image: Image, handler: Handler) -> None:
+    """Members of a group whose coordinator assigns tell it their topics."""
+    message = request.message
+    code = ErrorCode.NONE
+    if not request.may(READ, GROUP, message["group_id"]):
+        code = ErrorCode.GROUP_AUTHORIZATION_FAILED
+    elif not all(request.may(DESCRIBE, TOPIC, name) for name in message["subscribed_topic_names"] or ()):
+        code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
+    if code:
+        request.answer({"error_code": code})
+    else:
+        handler(request)
+
+
+def describe_consumers(request: Request, image: Image, handler: Handler) -> None:
+    """Who may not know all topics of a group is told nothing of its members."""
+
+    def amend(answer: Message) -> None:
+        for row in answer["groups"]:
+            names = {
+                topic["topic_name"]
+                for member in row.get("members") or ()
+                for assigned in ("assignment", "target_assignment")
+                for topic in member.get(assigned, {}).get("topic_partitions", ())
+            }
+            if all(request.may(DESCRIBE, TOPIC, name) for name in names):
+                limit(request, row, "authorized_operations", GROUP, row["group_id"])
+                continue
+            kept = row["group_id"]
+            row.clear()
+            row.update(
+                group_id=kept,
+                error_code=ErrorCode.TOPIC_AUTHORIZATION_FAILED,
+                error_message="The group has described topic(s) that the client is not authorized to describe.",
+            )
+
+    request.amend(amend)
+    divide(
+        request,
+        handler,
+        "group_ids",
+        "groups",
+        lambda group: {"group_id": group, "error_code": ErrorCode.GROUP_AUTHORIZATION_FAILED},
+        lambda group: request.may(DESCRIBE, GROUP, group),
+    )
+
+
+def delete_offsets(request: Request, image: Image, handler: Handler) -> None:
+    if request.may(DELETE, GROUP, request.message["group_id"]):
+        topics(READ)(request, image, handler)
+    else:
+        request.answer({"error_code": ErrorCode.GROUP_AUTHORIZATION_FAILED})

@@ -1,0 +1,172 @@
+"""How a rule divides a request: what its client may have goes to the handler, and the rest is refused in the answer."""
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from quorate.kafka.apis.forwarding import failure
+from quorate.kafka.metadata.acls import (
+    CLUSTER,
+    DESCRIBE,
+    GROUP,
+    THE_CLUSTER,
+    TOPIC,
+    TRANSACTIONAL_ID,
+)
+from quorate.kafka.metadata.image import Image
+from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.protocol import ErrorCode, KafkaError, Message
+
+Rule = Callable[[Request, Image, Handler], None]
+
+CODES: Final = {
+    TOPIC: ErrorCode.TOPIC_AUTHORIZATION_FAILED,
+    GROUP: ErrorCode.GROUP_AUTHORIZATION_FAILED,
+    CLUSTER: ErrorCode.CLUSTER_AUTHORIZATION_FAILED,
+    TRANSACTIONAL_ID: ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+}
+TEXTS: Final = {
+    TOPIC: "Topic authorization failed.",
+    GROUP: "Group authorization failed.",
+    CLUSTER: "Cluster authorization failed.",
+    TRANSACTIONAL_ID: "Transactional Id authorization failed.",
+}
+NOWHERE: Final = {"node_id": -1, "host": "", "port": -1}
+ZEROS: Final = bytes(16)
+_UNSAID: Final = -(1 << 31)
+"""Of authorized operations: nobody asked."""
+
+
+# ---- requests that may be carried out or not
+
+
+def whole(operation: int, type: int, name: str = "", refused: Callable[[Request], Message] | None = None) -> Rule:
+    """``name``: the request's field that has the name; the cluster's is known. ``refused``: the answer to who may not; by default its error code."""
+
+    def rule(request: Request, image: Image, handler: Handler) -> None:
+        if request.may(operation, type, request.message[name] if name else THE_CLUSTER):
+            handler(request)
+        elif refused is None:
+            request.answer({"error_code": CODES[type]})
+        else:
+            request.answer(refused(request))
+
+    return rule
+
+
+def _told(request: Request) -> Message:
+    """The answer of requests that the controllers carry out."""
+    error = KafkaError(ErrorCode.CLUSTER_AUTHORIZATION_FAILED, TEXTS[CLUSTER])
+    return failure(request.header.api, request.message, error)
+
+
+def administer(operation: int) -> Rule:
+    return whole(operation, CLUSTER, refused=_told)
+
+
+# ---- requests of several parts
+
+
+def parts(
+    items: str,
+    answers: str,
+    type: int,
+    operation: int,
+    refused: Callable[[Any], Message],
+    name: Callable[[Any, Image], str | None],
+) -> Rule:
+    """``items``: the parts of the request; ``answers``: where the answer tells of them. ``name``: of the resource that a part is about; None if there is none such."""
+
+    def rule(request: Request, image: Image, handler: Handler) -> None:
+        divide(request, handler, items, answers, refused, lambda item: may(request, operation, type, name(item, image)))
+
+    return rule
+
+
+def may(request: Request, operation: int, type: int, name: str | None) -> bool:
+    """Who asks for what there is not may hear so."""
+    return name is None or request.may(operation, type, name)
+
+
+def divide(
+    request: Request,
+    handler: Handler,
+    items: str,
+    answers: str,
+    refused: Callable[[Any], Message],
+    allowed: Callable[[Any], bool],
+) -> None:
+    message = request.message
+    rest, rows = [], []
+    for item in message[items]:
+        if allowed(item):
+            rest.append(item)
+        else:
+            rows.append(refused(item))
+    if rows and not rest:
+        request.answer({answers: rows})
+        return
+    if rows:
+        message[items] = rest
+        request.amend(lambda answer: answer.update({answers: [*(answer.get(answers) or ()), *rows]}))
+    handler(request)
+
+
+def named(item: Message, image: Image) -> str | None:
+    """The topic of a row that has its name or its id."""
+    name: str | None = item.get("name")
+    if name:
+        return name
+    topic = image.topic_ids.get(item.get("topic_id", ZEROS))
+    return None if topic is None else topic.name
+
+
+def itself(item: str, image: Image) -> str:
+    return item
+
+
+def identity(topic: Message) -> Message:
+    """How the request calls a topic: by its name, its id, or both."""
+    return {name: topic[name] for name in ("name", "topic_id") if name in topic}
+
+
+def partitions(code: ErrorCode, **fields: Any) -> Callable[[Message], Message]:
+    """A topic's row that says the same of all its partitions."""
+
+    def refused(topic: Message) -> Message:
+        rows = [
+            {"partition_index": row["partition_index"], "error_code": code, **fields} for row in topic["partitions"]
+        ]
+        return {**identity(topic), "partitions": rows}
+
+    return refused
+
+
+_TOPIC_REFUSED: Final = partitions(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+
+
+def topics(operation: int, refused: Callable[[Message], Message] = _TOPIC_REFUSED) -> Rule:
+    return parts("topics", "topics", TOPIC, operation, refused, named)
+
+
+def filtered(answers: str, name: str, type: int) -> Rule:
+    """The answer tells only of what the client may know."""
+
+    def rule(request: Request, image: Image, handler: Handler) -> None:
+        def amend(answer: Message) -> None:
+            answer[answers] = [row for row in answer.get(answers) or () if request.may(DESCRIBE, type, row[name])]
+
+        if type != GROUP or not request.may(DESCRIBE, CLUSTER, THE_CLUSTER):
+            request.amend(amend)
+        handler(request)
+
+    return rule
+
+
+# ---- operations that a client is told it may do
+
+
+def limit(request: Request, row: Message, field: str, type: int, name: str) -> None:
+    """Take out of a row's authorized operations those that the client may not do."""
+    operations = row.get(field, _UNSAID)
+    if operations != _UNSAID:
+        row[field] = sum(1 << bit for bit in range(16) if operations >> bit & 1 and request.may(bit, type, name))

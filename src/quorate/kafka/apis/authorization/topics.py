@@ -1,0 +1,171 @@
+"""Rules for requests about topics, the cluster, and their settings."""
+
+from quorate.kafka.apis.authorization.partial import CODES, TEXTS, ZEROS, Rule, divide, limit, may, named
+from quorate.kafka.metadata.acls import (
+    CLUSTER,
+    CREATE,
+    DELETE,
+    DESCRIBE,
+    DESCRIBE_CONFIGS,
+    GROUP,
+    THE_CLUSTER,
+    TOPIC,
+)
+from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, Image
+from quorate.kafka.metadata.image import GROUP as GROUP_CONFIG
+from quorate.kafka.metadata.image import TOPIC as TOPIC_CONFIG
+from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.protocol import ErrorCode, Message
+
+
+def metadata(request: Request, image: Image, handler: Handler) -> None:
+    message = request.message
+    asked = message["topics"]
+    everything = asked is None or (not asked and request.header.version == 0)
+    refused: list[Message] = []
+    if not everything:
+        rest = []
+        creates = message.get("allow_auto_topic_creation", True)
+        for row in asked:
+            name = named(row, image)
+            if may(request, DESCRIBE, TOPIC, name) and (
+                name is None or name in image.topics or not creates or _may_create(request, name)
+            ):
+                rest.append(row)
+                continue
+            by_id = not row.get("name")
+            refused.append(
+                {
+                    "error_code": ErrorCode.TOPIC_AUTHORIZATION_FAILED,
+                    "name": None if by_id else name,
+                    "topic_id": row.get("topic_id", ZEROS) if by_id else ZEROS,
+                    "partitions": [],
+                }
+            )
+        message["topics"] = rest
+
+    def amend(answer: Message) -> None:
+        rows = [row for row in answer["topics"] if not row["name"] or request.may(DESCRIBE, TOPIC, row["name"])]
+        if not (everything or message["topics"]):
+            rows = []
+        for row in rows:
+            limit(request, row, "topic_authorized_operations", TOPIC, row["name"] or "")
+        limit(request, answer, "cluster_authorized_operations", CLUSTER, THE_CLUSTER)
+        answer["topics"] = [*rows, *refused]
+
+    request.amend(amend)
+    handler(request)
+
+
+def _may_create(request: Request, name: str) -> bool:
+    return request.may(CREATE, CLUSTER, THE_CLUSTER) or request.may(CREATE, TOPIC, name)
+
+
+def describe_cluster(request: Request, image: Image, handler: Handler) -> None:
+    request.amend(lambda answer: limit(request, answer, "cluster_authorized_operations", CLUSTER, THE_CLUSTER))
+    handler(request)
+
+
+def describe_topic_partitions(request: Request, image: Image, handler: Handler) -> None:
+    message = request.message
+    if not message["topics"]:
+        # filtered before the handler runs, or its cursor would name a hidden topic
+        message["topics"] = [{"name": name} for name in image.topics if request.may(DESCRIBE, TOPIC, name)]
+        if not message["topics"]:
+            request.answer({"topics": [], "next_cursor": None})
+            return
+
+    def amend(answer: Message) -> None:
+        rows = answer.get("topics") or []
+        for row in rows:
+            if not row["error_code"]:
+                limit(request, row, "topic_authorized_operations", TOPIC, row["name"])
+        answer["topics"] = rows
+
+    request.amend(amend)
+    code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
+    divide(
+        request,
+        handler,
+        "topics",
+        "topics",
+        lambda row: {"error_code": code, "name": row["name"], "partitions": []},
+        lambda row: request.may(DESCRIBE, TOPIC, row["name"]),
+    )
+
+
+# ---- topics
+
+
+def create_topics(request: Request, image: Image, handler: Handler) -> None:
+    code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
+
+    def amend(answer: Message) -> None:
+        """Settings are told to those who may know them."""
+        for row in answer["topics"]:
+            if not row["error_code"] and not request.may(DESCRIBE_CONFIGS, TOPIC, row["name"]):
+                row.update(topic_config_error_code=code, num_partitions=-1, replication_factor=-1, configs=[])
+
+    request.amend(amend)
+    divide(
+        request,
+        handler,
+        "topics",
+        "topics",
+        lambda row: {"name": row["name"], "error_code": code, "error_message": "Authorization failed."},
+        lambda row: _may_create(request, row["name"]),
+    )
+
+
+def delete_topics(request: Request, image: Image, handler: Handler) -> None:
+    message = request.message
+    if message.get("topic_names"):
+        # as older versions name them
+        message["topics"] = [{"name": name} for name in message["topic_names"]]
+        message["topic_names"] = []
+
+    def unknown(row: Message) -> bool:
+        """This broker cannot check rights for an id that it does not know, but the controller may know the id."""
+        return row.get("name") is None and row["topic_id"] != ZEROS and row["topic_id"] not in image.topic_ids
+
+    def allowed(row: Message) -> bool:
+        if unknown(row):
+            return request.may(DELETE, CLUSTER, THE_CLUSTER)
+        return may(request, DELETE, TOPIC, named(row, image))
+
+    def refused(row: Message) -> Message:
+        if unknown(row):
+            return {**row, "error_code": ErrorCode.UNKNOWN_TOPIC_ID}
+        return {**row, "error_code": ErrorCode.TOPIC_AUTHORIZATION_FAILED, "error_message": TEXTS[TOPIC]}
+
+    divide(request, handler, "topics", "responses", refused, allowed)
+
+
+def config_resource(operation: int, answers: str, silent: frozenset[int]) -> Rule:
+    """``silent``: types of resources whose refusal has no text."""
+    types = {
+        TOPIC_CONFIG: TOPIC,
+        BROKER: CLUSTER,
+        BROKER_LOGGER: CLUSTER,
+        CLIENT_METRICS: CLUSTER,
+        GROUP_CONFIG: GROUP,
+    }
+
+    def refused(row: Message) -> Message:
+        kind = row["resource_type"]
+        return {
+            "error_code": CODES[types[kind]],
+            "error_message": None if kind in silent else TEXTS[types[kind]],
+            "resource_type": kind,
+            "resource_name": row["resource_name"],
+        }
+
+    def rule(request: Request, image: Image, handler: Handler) -> None:
+        def allowed(row: Message) -> bool:
+            type_ = types.get(row["resource_type"])
+            name = THE_CLUSTER if type_ == CLUSTER else row["resource_name"]
+            return type_ is None or request.may(operation, type_, name)
+
+        divide(request, handler, "resources", answers, refused, allowed)
+
+    return rule

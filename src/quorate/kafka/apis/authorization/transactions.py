@@ -1,0 +1,128 @@
+"""Rules for transactions, and for what is asked of their producers."""
+
+from quorate.kafka.apis.authorization.partial import CODES, TEXTS, divide, whole
+from quorate.kafka.metadata.acls import (
+    CLUSTER,
+    CLUSTER_ACTION,
+    DESCRIBE,
+    GROUP,
+    IDEMPOTENT_WRITE,
+    READ,
+    THE_CLUSTER,
+    TOPIC,
+    TRANSACTIONAL_ID,
+    WRITE,
+)
+from quorate.kafka.metadata.image import Image
+from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.protocol import ErrorCode, Message
+
+
+def init_producer_id(request: Request, image: Image, handler: Handler) -> None:
+    name = request.message["transactional_id"]
+    if name is not None:
+        type_, allowed = TRANSACTIONAL_ID, request.may(WRITE, TRANSACTIONAL_ID, name)
+    else:
+        type_ = CLUSTER
+        allowed = request.may(IDEMPOTENT_WRITE, CLUSTER, THE_CLUSTER) or request.may_somewhere(WRITE, TOPIC)
+    if allowed:
+        handler(request)
+    else:
+        request.answer({"error_code": CODES[type_], "producer_epoch": -1})
+
+
+def add_partitions(request: Request, image: Image, handler: Handler) -> None:
+    message = request.message
+    if request.header.version >= 4:
+        # only brokers ask so
+        whole(CLUSTER_ACTION, CLUSTER)(request, image, handler)
+        return
+    topics = message["v3_and_below_topics"]
+    mine = request.may(WRITE, TRANSACTIONAL_ID, message["v3_and_below_transactional_id"])
+    codes = []
+    for topic in topics:
+        if not mine:
+            codes.append(ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+        elif request.may(WRITE, TOPIC, topic["name"]):
+            codes.append(ErrorCode.NONE)
+        else:
+            codes.append(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+    if mine and not any(codes):
+        handler(request)
+        return
+    rows = [
+        {
+            "name": topic["name"],
+            "results_by_partition": [
+                {"partition_index": number, "partition_error_code": code or ErrorCode.OPERATION_NOT_ATTEMPTED}
+                for number in topic["partitions"]
+            ],
+        }
+        for topic, code in zip(topics, codes, strict=True)
+    ]
+    request.answer({"results_by_topic_v3_and_below": rows})
+
+
+def add_offsets(request: Request, image: Image, handler: Handler) -> None:
+    if request.may(WRITE, TRANSACTIONAL_ID, request.message["transactional_id"]):
+        whole(READ, GROUP, "group_id")(request, image, handler)
+    else:
+        request.answer({"error_code": ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED})
+
+
+def markers_refused(request: Request) -> Message:
+    code = ErrorCode.CLUSTER_AUTHORIZATION_FAILED
+    return {
+        "markers": [
+            {
+                "producer_id": marker["producer_id"],
+                "topics": [
+                    {
+                        "name": topic["name"],
+                        "partitions": [
+                            {"partition_index": number, "error_code": code} for number in topic["partition_indexes"]
+                        ],
+                    }
+                    for topic in marker["topics"]
+                ],
+            }
+            for marker in request.message["markers"]
+        ]
+    }
+
+
+def describe_transactions(request: Request, image: Image, handler: Handler) -> None:
+    def amend(answer: Message) -> None:
+        for row in answer["transaction_states"]:
+            row["topics"] = [topic for topic in row.get("topics") or () if request.may(DESCRIBE, TOPIC, topic["topic"])]
+
+    request.amend(amend)
+    code = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+    divide(
+        request,
+        handler,
+        "transactional_ids",
+        "transaction_states",
+        lambda name: {"transactional_id": name, "error_code": code},
+        lambda name: request.may(DESCRIBE, TRANSACTIONAL_ID, name),
+    )
+
+
+def active_producers_refused(topic: Message) -> Message:
+    error = {"error_code": ErrorCode.TOPIC_AUTHORIZATION_FAILED, "error_message": TEXTS[TOPIC]}
+    rows = [{"partition_index": number, **error} for number in topic["partition_indexes"]]
+    return {"name": topic["name"], "partitions": rows}
+
+
+def epochs(request: Request, image: Image, handler: Handler) -> None:
+    """OffsetForLeaderEpoch: followers ask, too."""
+    if request.may(CLUSTER_ACTION, CLUSTER, THE_CLUSTER):
+        handler(request)
+        return
+
+    def refused(topic: Message) -> Message:
+        code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
+        rows = [{"partition": row["partition"], "error_code": code} for row in topic["partitions"]]
+        return {"topic": topic["topic"], "partitions": rows}
+
+    divide(request, handler, "topics", "topics", refused, lambda topic: request.may(DESCRIBE, TOPIC, topic["topic"]))

@@ -1,0 +1,44 @@
+"""DescribeProducers: the idempotent producers that a partition's log knows, and their open transactions."""
+
+from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.replication.replica_manager import Replicas
+
+_TEXTS = {ErrorCode.UNKNOWN_TOPIC_OR_PARTITION: "This server does not host this topic-partition."}
+
+
+class ProducerApis:
+    def __init__(self, replicas: Replicas) -> None:
+        self._replicas = replicas
+
+    def handlers(self) -> dict[Api, Handler]:
+        return {Api.DESCRIBE_PRODUCERS: self.describe}
+
+    def describe(self, request: Request) -> None:
+        topics = [
+            {
+                "name": topic["name"],
+                "partitions": [self._producers(topic["name"], number) for number in topic["partition_indexes"]],
+            }
+            for topic in request.message["topics"]
+        ]
+        request.answer({"topics": topics})
+
+    def _producers(self, topic: str, partition: int) -> Message:
+        try:
+            states = self._replicas.any(topic, partition).log.producers.states
+        except KafkaError as error:
+            text = error.message or _TEXTS.get(error.code)
+            return {"partition_index": partition, "error_code": error.code, "error_message": text}
+        producers = [
+            {
+                "producer_id": producer_id,
+                "producer_epoch": state.epoch,
+                "last_sequence": state.batches[-1][1] if state.batches else -1,
+                "last_timestamp": state.timestamp,
+                "coordinator_epoch": state.coordinator_epoch,
+                "current_txn_start_offset": state.transaction,
+            }
+            for producer_id, state in states.items()
+        ]
+        return {"partition_index": partition, "active_producers": producers}

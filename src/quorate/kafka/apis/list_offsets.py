@@ -1,0 +1,140 @@
+"""Where a log begins, ends, and was at a time: ListOffsets and OffsetForLeaderEpoch. Only leaders answer."""
+
+from collections.abc import Callable
+from typing import Final
+
+from quorate.kafka.log import TimeOffset
+from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.replication.replica import PartitionReplica
+from quorate.kafka.replication.replica_manager import Replicas
+
+LATEST: Final = -1
+EARLIEST: Final = -2
+MAX_TIMESTAMP: Final = -3
+EARLIEST_LOCAL: Final = -4
+LATEST_TIERED: Final = -5
+EARLIEST_PENDING_UPLOAD: Final = -6
+"""Special timestamps of ListOffsets. Without tiered storage the earliest local offset is the earliest one, and the last two have none."""
+_CONSUMER: Final = -1
+"""The ``replica_id`` of whoever is no broker, and sees committed records only."""
+_READ_COMMITTED: Final = 1
+
+Found = Callable[[TimeOffset | KafkaError], None]
+
+
+class OffsetApis:
+    def __init__(self, replicas: Replicas) -> None:
+        self._replicas = replicas
+
+    def handlers(self) -> dict[Api, Handler]:
+        return {Api.LIST_OFFSETS: self.list_offsets, Api.OFFSET_FOR_LEADER_EPOCH: self.offset_for_leader_epoch}
+
+    # ---- ListOffsets
+
+    def list_offsets(self, request: Request) -> None:
+        message = request.message
+        answers = _Answers(request)
+        lookups: list[tuple[str, Message, Message]] = []
+        asked: set[tuple[str, int]] = set()
+        twice: set[tuple[str, int]] = set()
+        for topic in message["topics"]:
+            rows: list[Message] = []
+            answers.topics.append({"name": topic["name"], "partitions": rows})
+            for row in topic["partitions"]:
+                key = (topic["name"], row["partition_index"])
+                (twice if key in asked else asked).add(key)
+                answer: Message = {"partition_index": row["partition_index"]}
+                rows.append(answer)
+                lookups.append((topic["name"], row, answer))
+        answers.missing = len(lookups)
+        if not lookups:
+            answers.leave()
+        for name, row, answer in lookups:
+            found = answers.found(answer)
+            try:
+                if (name, row["partition_index"]) in twice:
+                    raise KafkaError(ErrorCode.INVALID_REQUEST)
+                replica = self._replicas.get(name, row["partition_index"])
+                replica.partition.check_leader(row.get("current_leader_epoch", -1))
+                consumer = message["replica_id"] == _CONSUMER
+                _look(replica, row["timestamp"], consumer, message["isolation_level"] == _READ_COMMITTED, found)
+            except KafkaError as error:
+                found(error)
+
+    # ---- OffsetForLeaderEpoch
+
+    def offset_for_leader_epoch(self, request: Request) -> None:
+        topics = [
+            {"topic": topic["topic"], "partitions": [self._end_of(topic["topic"], row) for row in topic["partitions"]]}
+            for topic in request.message["topics"]
+        ]
+        request.answer({"topics": topics})
+
+    def _end_of(self, topic: str, row: Message) -> Message:
+        answer: Message = {"partition": row["partition"]}
+        try:
+            partition = self._replicas.get(topic, row["partition"]).partition
+            epoch, end = partition.end_of_epoch(row["leader_epoch"], row["current_leader_epoch"])
+            answer.update(leader_epoch=epoch, end_offset=end)
+        except KafkaError as error:
+            answer["error_code"] = error.code
+        return answer
+
+
+class _Answers:
+    """The answers for the partitions of one ListOffsets request. They come in any order."""
+
+    __slots__ = ("_request", "missing", "topics")
+
+    def __init__(self, request: Request) -> None:
+        self._request = request
+        self.topics: list[Message] = []
+        self.missing = 0
+
+    def found(self, answer: Message) -> Found:
+        def found(result: TimeOffset | KafkaError) -> None:
+            if isinstance(result, KafkaError):
+                old = result.code == ErrorCode.OFFSET_NOT_AVAILABLE and self._request.header.version < 5
+                answer["error_code"] = ErrorCode.LEADER_NOT_AVAILABLE if old else result.code
+            else:
+                answer.update(timestamp=result.timestamp, offset=result.offset, leader_epoch=result.leader_epoch)
+            self.missing -= 1
+            if not self.missing:
+                self.leave()
+
+        return found
+
+    def leave(self) -> None:
+        self._request.answer({"topics": self.topics})
+
+
+def _look(replica: PartitionReplica, timestamp: int, consumer: bool, stable: bool, found: Found) -> None:
+    """``stable``: only of transactions that are over. Raises KafkaError."""
+    log, partition = replica.log, replica.partition
+    if timestamp == LATEST:
+        end = partition.latest() if consumer else log.end_offset
+        found(TimeOffset(min(end, log.last_stable_offset) if stable else end, -1, partition.leader_epoch))
+        return
+    if timestamp in (EARLIEST, EARLIEST_LOCAL):
+        found(TimeOffset(log.start_offset, -1, log.epochs.epoch_of(log.start_offset)))
+        return
+    if timestamp in (LATEST_TIERED, EARLIEST_PENDING_UPLOAD):
+        found(TimeOffset(-1, -1, -1))
+        return
+
+    def committed(result: TimeOffset | KafkaError) -> None:
+        """A consumer is not told of a record that may still be lost."""
+        end = log.last_stable_offset if stable else partition.high_watermark
+        if consumer and isinstance(result, TimeOffset) and result.offset >= end:
+            try:
+                partition.latest()
+                result = TimeOffset(-1, -1, -1)
+            except KafkaError as error:
+                result = error
+        found(result)
+
+    if timestamp == MAX_TIMESTAMP:
+        log.max_timestamp(committed)
+    else:
+        log.offset_for_time(timestamp, committed)

@@ -1,0 +1,227 @@
+"""What clients ask of the cluster's metadata: Metadata, DescribeCluster and DescribeTopicPartitions, all answered from this broker's image.
+
+A topic that a client asks for and that may be made (``auto.create.topics.enable``) is made before the answer. Kafka answers UNKNOWN_TOPIC_OR_PARTITION at first and lets the client ask
+again; ours saves it that wait.
+"""
+
+from typing import TYPE_CHECKING
+
+from quorate.kafka.apis.auto_topic_creation import Creator
+from quorate.kafka.controller.topics import check_name
+from quorate.kafka.metadata.image import BrokerInfo, Image, Topic
+from quorate.kafka.metadata.interfaces import Metadata
+from quorate.kafka.metadata.partition_state import PartitionState
+from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+
+if TYPE_CHECKING:
+    from quorate.kafka.config.server import ServerConfig
+
+INTERNAL = frozenset(("__consumer_offsets", "__transaction_state", "__share_group_state"))
+"""Topics of the brokers' own."""
+UNSAID = -(1 << 31)
+"""The authorized operations of whoever did not ask for them."""
+CLUSTER_OPERATIONS = 8096
+TOPIC_OPERATIONS = 3576
+"""Bits of all operations on a cluster and on a topic: without an authorizer everybody may do everything."""
+_BY_ID = 12
+"""From this version on a topic can be asked for by its id."""
+_ZEROS = bytes(16)
+
+
+class MetadataApis:
+    def __init__(self, config: "ServerConfig", metadata: Metadata, creator: Creator) -> None:
+        self._metadata = metadata
+        self._image = metadata.image
+        self._creator = creator
+        self._auto_create: bool = config.get("auto.create.topics.enable")
+
+    def handlers(self) -> dict[Api, Handler]:
+        return {
+            Api.METADATA: self.metadata,
+            Api.DESCRIBE_CLUSTER: self.describe_cluster,
+            Api.DESCRIBE_TOPIC_PARTITIONS: self.describe_topic_partitions,
+        }
+
+    # ---- Metadata
+
+    def metadata(self, request: Request) -> None:
+        message, version = request.message, request.header.version
+        asked = message["topics"]
+        if asked is None or (not asked and version == 0):
+            self._answer(request, [self._topic(request, topic) for topic in self._image.topics.values()])
+            return
+        if version < _BY_ID and any(row["name"] is None or row["topic_id"] != _ZEROS for row in asked):
+            # versions 10 and 11 have ids, and no broker that serves them
+            rows = [{"name": row["name"] or "", "error_code": ErrorCode.INVALID_REQUEST} for row in asked]
+            self._answer(request, rows)
+            return
+        missing = {row["name"] for row in asked if row["name"] and row["name"] not in self._image.topics}
+        if not (missing and self._auto_create and message.get("allow_auto_topic_creation", True)):
+            self._answer(request, [self._asked(request, row) for row in asked])
+            return
+        self._creator.create(missing, lambda: self._answer(request, [self._asked(request, row) for row in asked]))
+
+    def _answer(self, request: Request, topics: list[Message]) -> None:
+        image = self._image
+        operations = request.message.get("include_cluster_authorized_operations", False)
+        request.answer(
+            {
+                "brokers": brokers(image, request.listener),
+                "cluster_id": image.cluster_id,
+                "controller_id": self._controller(),
+                "topics": topics,
+                "cluster_authorized_operations": CLUSTER_OPERATIONS if operations else UNSAID,
+            }
+        )
+
+    def _controller(self) -> int:
+        """The broker that clients send changes to. Any broker passes them on; best is the one that leads the controllers."""
+        leader = self._metadata.leader
+        if leader in self._image.brokers and not self._image.brokers[leader].fenced:
+            return leader
+        return next((broker.id for broker in self._image.brokers.values() if not broker.fenced), -1)
+
+    def _asked(self, request: Request, row: Message) -> Message:
+        """One topic that the request names, by name or id."""
+        name, topic_id = row["name"], row.get("topic_id", _ZEROS)
+        if not name and topic_id != _ZEROS:
+            name = None  # the Java client sends an empty name with an id
+        topic = self._image.topic_ids.get(topic_id) if name is None else self._image.topics.get(name)
+        if topic is not None:
+            return self._topic(request, topic)
+        if name is None:
+            return {"error_code": ErrorCode.UNKNOWN_TOPIC_ID, "name": None, "topic_id": topic_id, "partitions": []}
+        try:
+            check_name(name)
+            code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+        except KafkaError as error:
+            code = error.code
+        return {"error_code": code, "name": name, "partitions": []}
+
+    def _topic(self, request: Request, topic: Topic) -> Message:
+        operations = request.message.get("include_topic_authorized_operations", False)
+        listener = request.listener
+        return {
+            "error_code": 0,
+            "name": topic.name,
+            "topic_id": topic.id,
+            "is_internal": topic.name in INTERNAL,
+            "partitions": [self._partition(listener, number, state) for number, state in enumerate(topic.partitions)],
+            "topic_authorized_operations": TOPIC_OPERATIONS if operations else UNSAID,
+        }
+
+    def _partition(self, listener: str, number: int, state: PartitionState) -> Message:
+        image = self._image
+        leader = image.brokers.get(state.leader)
+        if leader is None or leader.fenced or self._metadata.suspects(state.leader):
+            code, known = ErrorCode.LEADER_NOT_AVAILABLE, -1
+        elif listener not in leader.listeners:
+            code, known = ErrorCode.LISTENER_NOT_FOUND, -1
+        else:
+            code, known = ErrorCode.NONE, state.leader
+        return {
+            "error_code": code,
+            "partition_index": number,
+            "leader_id": known,
+            "leader_epoch": state.leader_epoch,
+            "replica_nodes": state.replicas,
+            "isr_nodes": state.isr,
+            "offline_replicas": _offline(image, state),
+        }
+
+    # ---- DescribeCluster
+
+    def describe_cluster(self, request: Request) -> None:
+        message = request.message
+        endpoint_type = message.get("endpoint_type", 1)
+        if endpoint_type != 1:
+            request.answer(
+                {
+                    "error_code": ErrorCode.MISMATCHED_ENDPOINT_TYPE
+                    if endpoint_type == 2
+                    else ErrorCode.UNSUPPORTED_ENDPOINT_TYPE,
+                    "error_message": "The request was sent to an endpoint of type BROKER, but we wanted an endpoint of another type",
+                }
+            )
+            return
+        image = self._image
+        operations = message.get("include_cluster_authorized_operations", False)
+        fenced = message.get("include_fenced_brokers", False)
+        rows = brokers(image, request.listener, fenced)
+        for row in rows:
+            row["broker_id"] = row.pop("node_id")
+            row["is_fenced"] = image.brokers[row["broker_id"]].fenced
+        request.answer(
+            {
+                "cluster_id": image.cluster_id,
+                "controller_id": self._controller(),
+                "endpoint_type": 1,
+                "brokers": rows,
+                "cluster_authorized_operations": CLUSTER_OPERATIONS if operations else UNSAID,
+            }
+        )
+
+    # ---- DescribeTopicPartitions
+
+    def describe_topic_partitions(self, request: Request) -> None:
+        """Topics sorted by name, some partitions at a time; ``next_cursor`` is the first one that is not in the answer."""
+        message, image = request.message, self._image
+        cursor = message.get("cursor")
+        named = sorted({row["name"] for row in message["topics"]}) or sorted(image.topics)
+        left = min(max(message.get("response_partition_limit", 2000), 1), 2000)
+        rows: list[Message] = []
+        next_cursor: Message | None = None
+        for name in named:
+            if cursor is not None and name < cursor["topic_name"]:
+                continue
+            topic = image.topics.get(name)
+            if topic is None:
+                rows.append({"error_code": ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "name": name, "partitions": []})
+                continue
+            first = cursor["partition_index"] if cursor is not None and name == cursor["topic_name"] else 0
+            if not left:
+                next_cursor = {"topic_name": name, "partition_index": first}
+                break
+            row = self._topic(request, topic)
+            row["topic_authorized_operations"] = TOPIC_OPERATIONS
+            row["partitions"] = row["partitions"][first : first + left]
+            for partition in row["partitions"]:
+                state = topic.partitions[partition["partition_index"]]
+                partition["eligible_leader_replicas"] = state.elr
+                partition["last_known_elr"] = state.last_known_elr
+            rows.append(row)
+            left -= len(row["partitions"])
+            if first + len(row["partitions"]) < len(topic.partitions):
+                next_cursor = {"topic_name": name, "partition_index": first + len(row["partitions"])}
+                break
+        request.answer({"topics": rows, "next_cursor": next_cursor})
+
+
+def brokers(image: Image, listener: str, fenced: bool = False) -> list[Message]:
+    """Brokers as Metadata has them, those that are reached on ``listener``."""
+
+    def row(broker: BrokerInfo) -> Message:
+        endpoint = broker.listeners[listener]
+        return {"node_id": broker.id, "host": endpoint.host, "port": endpoint.port, "rack": broker.rack}
+
+    return [
+        row(broker)
+        for broker in image.brokers.values()
+        if listener in broker.listeners and (fenced or not broker.fenced)
+    ]
+
+
+def endpoint(broker: BrokerInfo, listener: str) -> tuple[int, str, int, str | None]:
+    """Id, host, port and rack, as answers to Produce and Fetch name leaders."""
+    there = broker.listeners[listener]
+    return broker.id, there.host, there.port, broker.rack
+
+
+def _offline(image: Image, state: PartitionState) -> list[int]:
+    """The replicas whose broker is fenced or unknown, or whose log directory has failed."""
+    return [
+        replica
+        for replica in state.replicas
+        if (broker := image.brokers.get(replica)) is None or broker.fenced or not broker.is_online(state)
+    ]

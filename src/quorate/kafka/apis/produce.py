@@ -1,0 +1,252 @@
+"""Produce: batches are validated and appended, and the response leaves when every partition has a result."""
+
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from struct import Struct
+from typing import Final, Protocol
+
+from quorate.common.environment import MILLISECOND
+from quorate.kafka.apis.metadata import INTERNAL, endpoint
+from quorate.kafka.log import Appended, ClientBatch
+from quorate.kafka.metadata.acls import TOPIC, TRANSACTIONAL_ID, WRITE
+from quorate.kafka.network.quotas import PRODUCER, Quotas
+from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError
+from quorate.kafka.protocol.batches import CODECS, HEADER_SIZE, TRANSACTIONAL
+from quorate.kafka.protocol.compression import ZSTD
+from quorate.kafka.protocol.produce import (
+    ProducedPartition,
+    ProduceRequest,
+    ProduceResult,
+    read_produce,
+    write_produced,
+)
+from quorate.kafka.replication.replica import PartitionReplica, Unreplicated
+from quorate.kafka.replication.replica_manager import Replicas
+
+SLICE: Final = 10 * MILLISECOND
+"""For so long one request appends before the loop has a turn. Validation stops within a batch."""
+HELD_MAX: Final = 4 << 20
+"""Decompressed bytes that any request may keep between turns of the loop. Larger batches are validated one at a time."""
+_ACKS: Final = (-1, 0, 1)
+_LEADER_TOLD_FROM: Final = 10
+"""From this version on an answer NOT_LEADER_OR_FOLLOWER names the new leader (KIP-951)."""
+_ADDS_FROM: Final = 12
+"""From this version on the producer follows ``transaction.version`` 2: its partitions are added to the transaction by their leaders (KIP-890)."""
+_ZSTD_FROM: Final = 7
+"""Clients that use an older version cannot read zstd (KIP-110)."""
+_ATTRIBUTES_AT: Final = 22
+"""The low byte of a batch's attributes."""
+_PRODUCER: Final = Struct(">qh")
+_PRODUCER_AT: Final = 43
+
+
+class Admission(Protocol):
+    """Says whether a transactional batch may be appended; ``coordination.admission`` has it."""
+
+    def admit(
+        self,
+        replica: PartitionReplica,
+        transactional_id: str | None,
+        producer_id: int,
+        epoch: int,
+        add: bool,
+        decided: Callable[[ErrorCode], None],
+    ) -> None: ...
+
+    def refusal(self, code: ErrorCode, version: int) -> KafkaError:
+        """What a client of that version of Produce is told."""
+
+
+class ProduceApi:
+    """``trust_headers``: see :class:`ClientBatch`."""
+
+    def __init__(self, replicas: Replicas, admission: Admission, quotas: Quotas, trust_headers: bool) -> None:
+        self.replicas = replicas
+        self.quotas = quotas
+        self._admission = admission
+        self._trust_headers = trust_headers
+        self._large: deque[_Producing] = deque()
+        """Requests whose next batch is larger than HELD_MAX. Only the first one keeps it in memory between turns."""
+
+    def handlers(self) -> dict[Api, Handler]:
+        return {Api.PRODUCE: self.produce}
+
+    def produce(self, request: Request) -> None:
+        asked = read_produce(request.header, request.frame, request.body)
+        producing = _Producing(self, request, asked.acks, len(asked.partitions))
+        if not asked.partitions:
+            producing.leave()
+        self._go_on(producing, asked, set())
+
+    def _go_on(self, producing: "_Producing", asked: ProduceRequest, seen: set[tuple[str | bytes, int]]) -> None:
+        """Validate and append the request's batches in order, for one slice of time."""
+        now, large = self.replicas.env.now, self._large
+        until = now() + SLICE
+        while large and (large[0].request.answered or not large[0].request.connection.open):
+            large.popleft()
+        blocked = producing.queued and large[0] is not producing
+        first = producing.appended
+        for number in range(first, len(asked.partitions)):
+            producing.appended = number
+            if blocked or (number > first and now() >= until):
+                break
+            produced = asked.partitions[number]
+            try:
+                if number == len(producing.results):
+                    producing.results.append(ProduceResult(produced.topic, produced.partition))
+                    if asked.acks not in _ACKS:
+                        raise KafkaError(ErrorCode.INVALID_REQUIRED_ACKS)
+                    place = (produced.topic, produced.partition)
+                    if place in seen:
+                        raise KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate partition.")
+                    seen.add(place)
+                if not self._append(producing, produced, producing.results[number], asked, until):
+                    break
+            except KafkaError as error:
+                producing.stored(producing.results[number], error)
+            producing.validating = None
+            if producing.queued:
+                producing.queued = False
+                large.popleft()
+        else:
+            return
+        producing.request.connection.defer(partial(self._go_on, producing, asked, seen))
+
+    def _validate(self, producing: "_Producing", batch: ClientBatch, until: int) -> bool:
+        """Returns whether the validation has finished by the time ``until``."""
+        while batch.step():
+            if self.replicas.env.now() >= until:
+                producing.validating = batch
+                producing.request.cancelled = batch.cancel
+                if batch.decompressed > HELD_MAX and not producing.queued:
+                    producing.queued = True
+                    self._large.append(producing)
+                    if self._large[0] is not producing:
+                        batch.cancel()
+                        producing.validating = None
+                return False
+        return True
+
+    def _append(
+        self,
+        producing: "_Producing",
+        produced: ProducedPartition,
+        result: ProduceResult,
+        asked: ProduceRequest,
+        until: int,
+    ) -> bool:
+        """Returns False if the validation must continue in a later turn. Raises KafkaError."""
+        topic = produced.topic
+        if isinstance(topic, bytes):
+            known = self.replicas.image.topic_ids.get(topic)
+            if known is None:
+                raise KafkaError(ErrorCode.UNKNOWN_TOPIC_ID)
+            topic = known.name
+        records = produced.records or b""
+        attributes = records[_ATTRIBUTES_AT] if len(records) >= HEADER_SIZE else 0
+        transactional = attributes & TRANSACTIONAL
+        request = producing.request
+        version = request.header.version
+        if transactional and not request.may(WRITE, TRANSACTIONAL_ID, asked.transactional_id or ""):
+            raise KafkaError(ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+        if not request.may(WRITE, TOPIC, topic):
+            raise KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+        if topic in INTERNAL:
+            raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION)
+        if version < _ZSTD_FROM and attributes & CODECS == ZSTD:
+            raise KafkaError(ErrorCode.UNSUPPORTED_COMPRESSION_TYPE)
+        replica = self.replicas.get(topic, produced.partition, suspended=True)
+        batch = producing.validating
+        if batch is None:
+            log = replica.log
+            batch = ClientBatch(records, log.settings, log.folder, self.replicas.env.wall_ms(), self._trust_headers)
+        if not self._validate(producing, batch, until):
+            return False
+
+        def append() -> None:
+            timeout = asked.timeout_ms * MILLISECOND
+            replica.current().append(batch, asked.acks, timeout, lambda appended: producing.stored(result, appended))
+
+        if not transactional:
+            append()
+            return True
+
+        def decided(code: ErrorCode) -> None:
+            if code == ErrorCode.NONE:
+                append()
+            else:
+                producing.stored(result, self._admission.refusal(code, version))
+
+        producer_id, epoch = _PRODUCER.unpack_from(records, _PRODUCER_AT)
+        self._admission.admit(replica, asked.transactional_id, producer_id, epoch, version >= _ADDS_FROM, decided)
+        return True
+
+
+class _Producing:
+    """One request under way."""
+
+    __slots__ = ("_acks", "_api", "_missing", "appended", "queued", "request", "results", "validating")
+
+    def __init__(self, api: ProduceApi, request: Request, acks: int, partitions: int) -> None:
+        self._api = api
+        self.request = request
+        self._acks = acks
+        self._missing = partitions
+        self.results: list[ProduceResult] = []
+        self.appended = 0
+        """The index of the partition at which the next slice continues."""
+        self.validating: ClientBatch | None = None
+        """That partition's batch, if its validation has begun."""
+        self.queued = False
+        """The request is in the queue for large batches."""
+
+    def stored(self, result: ProduceResult, outcome: Appended | KafkaError) -> None:
+        """What became of one partition's batch."""
+        appended: Appended | None
+        if isinstance(outcome, KafkaError):
+            appended = outcome.appended if isinstance(outcome, Unreplicated) else None
+            result.error_code = outcome.code
+            result.error_message = outcome.message
+            result.record_errors = outcome.record_errors
+        else:
+            appended = outcome
+        if appended is not None:
+            result.base_offset = appended.first_offset
+            result.log_append_time = appended.log_append_time
+            result.log_start_offset = appended.log_start_offset
+        self._missing -= 1
+        if not self._missing:
+            try:
+                self.leave()
+            except Exception:
+                self.request.crashed()
+
+    def leave(self) -> None:
+        request = self.request
+        wait = self._api.quotas.count(PRODUCER, request, len(request.frame))
+        if wait:
+            request.connection.mute(wait)
+        if self._acks == 0:
+            if any(result.error_code for result in self.results):
+                # there is no answer that could say so
+                request.connection.close()
+            request.send(())
+            return
+        nodes = self._leaders() if request.header.version >= _LEADER_TOLD_FROM else None
+        request.send((write_produced(request.header, self.results, wait // MILLISECOND, nodes),))
+
+    def _leaders(self) -> list[tuple[int, str, int, str | None]] | None:
+        """Where the client should turn to for partitions that are led elsewhere."""
+        nodes: dict[int, tuple[int, str, int, str | None]] = {}
+        for result in self.results:
+            if result.error_code != ErrorCode.NOT_LEADER_OR_FOLLOWER or isinstance(result.topic, bytes):
+                continue
+            image = self._api.replicas.image
+            state = image.partition(result.topic, result.partition)
+            broker = image.brokers.get(state.leader) if state is not None else None
+            if state is not None and broker is not None and self.request.listener in broker.listeners:
+                result.leader = (state.leader, state.leader_epoch)
+                nodes[broker.id] = endpoint(broker, self.request.listener)
+        return list(nodes.values()) or None

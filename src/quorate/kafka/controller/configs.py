@@ -1,0 +1,272 @@
+"""Settings that are stored in the metadata: AlterConfigs, IncrementalAlterConfigs, UpdateFeatures, blocks of producer ids.
+
+Brokers check what is meant for brokers before they pass it on (``admin``); all values are checked here, because tools may ask a controller directly.
+"""
+
+from collections.abc import Callable, Iterable
+from logging import getLogger
+
+from quorate.kafka.config import definitions, groups
+from quorate.kafka.config.supported import SERVED
+from quorate.kafka.controller.bootstrap import METADATA_VERSION, SUPPORTED
+from quorate.kafka.controller.result_builder import ELR_FEATURE, MIN_ISR, Draft, duplicates, result
+from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC
+from quorate.kafka.protocol import ErrorCode, KafkaError, Message
+from quorate.kafka.protocol.varints import STRING_MAX
+
+log = getLogger(__name__)
+
+SET, DELETE, APPEND, SUBTRACT = range(4)
+"""Operations of IncrementalAlterConfigs."""
+UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE = 1, 2, 3
+ID_BLOCK = 1000
+"""Producer ids that a broker gets at once."""
+
+_Changes = dict[str, str | None]
+"""New values by name; None takes the setting away."""
+
+
+def creation_settings(draft: Draft, topic: str, wanted: Iterable[Message]) -> dict[str, str]:
+    """Of a new topic. Raises KafkaError (INVALID_CONFIG)."""
+    settings = {row["name"]: row["value"] for row in wanted}
+    _check_topic(topic, settings)
+    return settings
+
+
+def effective_settings(draft: Draft, settings: dict[str, str]) -> list[Message]:
+    return definitions.topic_entries(settings, draft.image.config(BROKER, ""), draft.get)
+
+
+def _check_topic(topic: str, settings: _Changes) -> None:
+    missing = [name for name, value in settings.items() if value is None]
+    if missing:
+        raise KafkaError(ErrorCode.INVALID_CONFIG, f"Null value not supported for topic configs: {','.join(missing)}")
+    given = {name: value for name, value in settings.items() if value is not None}
+    definitions.check_topic(given)
+    for name, value in given.items():
+        definition = definitions.topic()[name]
+        served = definition.internal or any(synonym in SERVED for synonym, _ in definition.synonyms)
+        # the coordinator sets this, as Kafka's does, and never compresses its records
+        served = served or (topic, name, value) == ("__transaction_state", "compression.type", "uncompressed")
+        if not served and definition.parse(value) != definition.default:
+            log.warning("topic %s: %s is a setting of Kafka's that has no effect here", topic, name)
+
+
+def alter(draft: Draft, request: Message) -> Message:
+    """AlterConfigs: what is not named goes back to its default."""
+
+    def changes(type_: int, name: str, configs: list[Message]) -> _Changes:
+        return {
+            **dict.fromkeys(draft.image.config(type_, name)),
+            **{row["name"]: row["value"] for row in configs},
+        }
+
+    return _alter(draft, request, changes)
+
+
+def alter_incrementally(draft: Draft, request: Message) -> Message:
+    """IncrementalAlterConfigs."""
+
+    def changes(type_: int, name: str, configs: list[Message]) -> _Changes:
+        now = draft.image.config(type_, name)
+        found: _Changes = {}
+        for row in configs:
+            key, operation, value = row["name"], row["config_operation"], row["value"]
+            if operation == DELETE:
+                found[key] = None
+            elif operation == SET:
+                found[key] = value
+            elif operation in (APPEND, SUBTRACT):
+                found[key] = _edited(draft, type_, key, found.get(key, now.get(key)), operation, value or "")
+            else:
+                raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown config operation {operation}")
+        return found
+
+    return _alter(draft, request, changes)
+
+
+def _edited(draft: Draft, type_: int, name: str, before: str | None, operation: int, value: str) -> str:
+    known = (definitions.topic() if type_ == TOPIC else definitions.broker()).get(name)
+    if known is None or not known.list:
+        verb = "APPEND" if operation == APPEND else "SUBTRACT"
+        raise KafkaError(ErrorCode.INVALID_CONFIG, f"Can't {verb} to key {name} because its type is not LIST.")
+    parts = [part for part in before.split(",") if part] if before is not None else list(known.default or ())
+    for part in value.split(","):
+        if operation == SUBTRACT and part in parts:
+            parts.remove(part)
+        elif operation == APPEND and part not in parts:
+            parts.append(part)
+    after = ",".join(parts)
+    if (size := len(after.encode())) > STRING_MAX:
+        raise KafkaError(ErrorCode.INVALID_CONFIG, f"{name} would have {size} bytes, expected at most {STRING_MAX}.")
+    return after
+
+
+def _alter(draft: Draft, request: Message, changes: Callable[[int, str, list[Message]], _Changes]) -> Message:
+    repeated = duplicates([(row["resource_type"], row["resource_name"]) for row in request["resources"]])
+    answers = []
+    for row in request["resources"]:
+        type_, name = row["resource_type"], row["resource_name"]
+        if (type_, name) in repeated:
+            continue
+        error = None
+        try:
+            _alter_one(draft, type_, name, changes(type_, name, row["configs"]))
+        except KafkaError as raised:
+            error = raised
+        answers.append({"resource_type": type_, "resource_name": name, **result(error)})
+    error = KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate resource.")
+    answers += [{"resource_type": type_, "resource_name": name, **result(error)} for type_, name in sorted(repeated)]
+    return {"responses": answers}
+
+
+def _alter_one(draft: Draft, type_: int, name: str, changes: _Changes) -> None:
+    image = draft.image
+    now = image.config(type_, name)
+    after = {**now, **changes}
+    after = {key: value for key, value in after.items() if value is not None or key not in now}
+    if type_ == TOPIC:
+        if not name:
+            raise KafkaError(ErrorCode.INVALID_REQUEST, "Default topic resources are not allowed.")
+        if name not in image.topics:
+            raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"The topic '{name}' does not exist.")
+        _check_topic(name, {key: value for key, value in after.items() if changes.get(key, "") is not None})
+    elif type_ == BROKER:
+        _check_broker(draft, name, changes)
+    elif type_ in (GROUP, CLIENT_METRICS):
+        if not name:
+            raise KafkaError(ErrorCode.INVALID_REQUEST, "Default group resources are not allowed.")
+        left = {key: value for key, value in after.items() if value is not None}
+        if type_ == GROUP:
+            groups.check_group(left, draft.get)
+        else:
+            groups.check_client_metrics(left)
+    elif type_ == BROKER_LOGGER:
+        raise KafkaError(ErrorCode.INVALID_REQUEST, "Loggers are changed at their broker.")
+    else:
+        raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"Unknown resource type {type_}.")
+    for key, value in changes.items():
+        if value != now.get(key):
+            draft.add("ConfigRecord", {"resource_type": type_, "resource_name": name, "name": key, "value": value})
+            if key == MIN_ISR and (type_ == TOPIC or (type_, name) == (BROKER, "")):
+                _end_eligibility(draft, name, value)
+
+
+def _end_eligibility(draft: Draft, topic_name: str, min_isr: str | None) -> None:
+    """Empty the ELR wherever a new ``min.insync.replicas`` may let the leader commit records without those replicas.
+
+    Every replicated partition gets a new partition epoch, so its leader cannot shrink the ISR before it knows the value.
+    An empty ``topic_name`` stands for all topics, and None for an inherited value. Kafka empties every ELR (KIP-966).
+    """
+    topics = draft.image.topics
+    for topic in [topics[topic_name]] if topic_name else topics.values():
+        for number, state in enumerate(topic.partitions):
+            if len(state.replicas) > 1:
+                change: Message = {"topic_id": topic.id, "partition_id": number}
+                if len(state.isr) >= int(min_isr or 1):
+                    change["eligible_leader_replicas"] = []
+                draft.add("PartitionChangeRecord", change)
+
+
+def _check_broker(draft: Draft, name: str, changes: _Changes) -> None:
+    if name:
+        if not name.removeprefix("-").isdecimal() or len(name) > 20:
+            raise KafkaError(ErrorCode.INVALID_REQUEST, "Unable to parse broker name as a base 10 number.")
+        if int(name) < 0:
+            raise KafkaError(ErrorCode.INVALID_REQUEST, "Invalid negative broker ID.")
+        if int(name) not in draft.image.brokers:
+            raise KafkaError(ErrorCode.BROKER_ID_NOT_REGISTERED, f"No node with id {name} found.")
+    for key, value in changes.items():
+        if value is not None and key in definitions.broker():
+            definitions.parse_broker(key, value)
+    if MIN_ISR in changes and draft.image.features.get(ELR_FEATURE, 0):
+        # all controllers must agree on who is eligible
+        if name:
+            why = f"Broker-level {MIN_ISR} cannot be altered while ELR is enabled."
+        elif changes[MIN_ISR] is None:
+            why = f"Cluster-level {MIN_ISR} cannot be removed while ELR is enabled."
+        else:
+            return
+        raise KafkaError(ErrorCode.INVALID_CONFIG, why)
+
+
+def update_features(draft: Draft, request: Message) -> Message:
+    """UpdateFeatures: all of them or none."""
+    kept = len(draft.records)
+    try:
+        for row in request["feature_updates"]:
+            _update_feature(draft, row["feature"], row["max_version_level"], row["upgrade_type"])
+    except KafkaError as error:
+        del draft.records[kept:]
+        text = f"The update failed for all features since the following feature had an error: {error.message}"
+        return {"error_code": error.code, "error_message": text, "results": []}
+    done = [
+        {"feature": row["feature"], "error_code": ErrorCode.NONE, "error_message": "NONE"}
+        for row in request["feature_updates"]
+    ]
+    return {**result(), "results": done}
+
+
+def _update_feature(draft: Draft, name: str, level: int, how: int) -> None:
+    why = ""
+    now = draft.image.features.get(name, 0)
+    least, most = SUPPORTED.get(name, (0, 0))
+    if how not in (UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE):
+        why = "The controller does not support the given upgrade type."
+    elif level < 0:
+        why = "A feature version cannot be less than 0."
+    elif name not in SUPPORTED:
+        why = f"Local controller {draft.get('node.id')} does not support this feature."
+    elif not least <= level <= most:
+        why = f"Local controller {draft.get('node.id')} only supports versions {least}-{most}"
+    elif level < now and how == UPGRADE:
+        why = (
+            "Can't downgrade the version of this feature without setting the upgrade type to either safe or unsafe "
+            "downgrade."
+        )
+    elif level > now and how != UPGRADE:
+        why = "Can't downgrade to a newer version."
+    elif level < now and name == METADATA_VERSION:
+        raise KafkaError(
+            ErrorCode.INVALID_UPDATE_VERSION,
+            f"Unsupported metadata.version downgrade from {now} to {level}. "
+            "Refusing to perform the requested downgrade because it might delete metadata information.",
+        )
+    for broker in draft.image.brokers.values():
+        least, most = broker.features.get(name, (0, 0))
+        if not why and not least <= level <= most:
+            why = f"Broker {broker.id} only supports versions {least}-{most}"
+    if why:
+        raise KafkaError(ErrorCode.INVALID_UPDATE_VERSION, f"Invalid update version {level} for feature {name}. {why}")
+    if level != now:
+        draft.add("FeatureLevelRecord", {"name": name, "feature_level": level})
+        if name == ELR_FEATURE and level:
+            _unify_min_isr(draft)
+
+
+def _unify_min_isr(draft: Draft) -> None:
+    """Give the cluster one default, as Kafka does: leaders and controllers must agree on which replicas are eligible."""
+    image = draft.image
+    record = {"resource_type": BROKER, "name": MIN_ISR}
+    if MIN_ISR not in image.config(BROKER, ""):
+        draft.add("ConfigRecord", {**record, "resource_name": "", "value": str(draft.get(MIN_ISR))})
+    for (type_, name), values in image.configs.items():
+        if type_ == BROKER and name and MIN_ISR in values:
+            draft.add("ConfigRecord", {**record, "resource_name": name, "value": None})
+    _end_eligibility(draft, "", None)
+
+
+def allocate_producer_ids(draft: Draft, request: Message) -> Message:
+    """AllocateProducerIds: a block that no other broker ever gets. Raises KafkaError."""
+    broker = draft.broker(request["broker_id"], request["broker_epoch"])
+    start = draft.image.next_producer_id
+    if start > (1 << 63) - 1 - ID_BLOCK:
+        raise KafkaError(
+            ErrorCode.UNKNOWN_SERVER_ERROR,
+            "Exhausted all producerIds as the next block's end producerId has exceeded long type limit",
+        )
+    draft.add(
+        "ProducerIdsRecord",
+        {"broker_id": broker.id, "broker_epoch": broker.epoch, "next_producer_id": start + ID_BLOCK},
+    )
+    return {"error_code": ErrorCode.NONE, "producer_id_start": start, "producer_id_len": ID_BLOCK}

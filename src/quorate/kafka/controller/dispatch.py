@@ -1,0 +1,36 @@
+"""What the leading controller does with each request: from a request and an image to records and an answer."""
+
+from collections.abc import Callable
+
+from quorate.kafka.controller import acls, brokers, configs, partitions, quotas_and_credentials, reassignment, topics
+from quorate.kafka.controller.result_builder import Draft
+from quorate.kafka.protocol import Api, Message
+
+HANDLERS: dict[Api, Callable[[Draft, Message], Message]] = {
+    Api.UNREGISTER_BROKER: brokers.unregister,
+    Api.ASSIGN_REPLICAS_TO_DIRS: brokers.assign_directories,
+    Api.CREATE_TOPICS: topics.create,
+    Api.DELETE_TOPICS: topics.delete,
+    Api.CREATE_PARTITIONS: topics.create_partitions,
+    Api.ALTER_PARTITION: partitions.alter,
+    Api.ELECT_LEADERS: partitions.elect,
+    Api.ALTER_PARTITION_REASSIGNMENTS: reassignment.alter,
+    Api.LIST_PARTITION_REASSIGNMENTS: reassignment.list_,
+    Api.ALTER_CONFIGS: configs.alter,
+    Api.INCREMENTAL_ALTER_CONFIGS: configs.alter_incrementally,
+    Api.UPDATE_FEATURES: configs.update_features,
+    Api.ALLOCATE_PRODUCER_IDS: configs.allocate_producer_ids,
+    Api.ALTER_CLIENT_QUOTAS: quotas_and_credentials.alter_quotas,
+    Api.ALTER_USER_SCRAM_CREDENTIALS: quotas_and_credentials.alter_scram,
+    Api.CREATE_ACLS: acls.create,
+    Api.DELETE_ACLS: acls.delete,
+}
+"""They raise KafkaError for a failure that is not that of a part of the request."""
+
+
+def carry_out(draft: Draft, api: Api, request: Message) -> Message:
+    """The answer; the draft has the records. Raises KafkaError, and then no record counts."""
+    answer = HANDLERS[api](draft, request)
+    if request.get("validate_only"):
+        draft.records.clear()
+    return answer

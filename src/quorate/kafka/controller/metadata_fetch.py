@@ -1,0 +1,186 @@
+"""How nodes that are no controllers get the metadata: Fetch and FetchSnapshot on a controller's port.
+
+The two requests are Kafka's, for partition 0 of ``__cluster_metadata``. Any controller answers them from what it has applied, which is chosen for good. What travels in their ``kafka.metadata.records`` is
+ours: entries of our log, each after the offset of its first record (i64) and its length (u32), or a part of a snapshot (``snapshot``).
+"""
+
+from collections import deque
+from collections.abc import Callable, Mapping
+from struct import Struct
+
+from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.errors import RemoteProtocolError
+from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.snapshot import snapshot
+from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.protocol import Api, ErrorCode, Message, decode_request
+
+TOPIC = "__cluster_metadata"
+TOPIC_ID = bytes(15) + b"\x01"
+ENTRY = Struct(">qI")
+KEPT_BYTES = 4 << 20
+"""Of entries; a node that lacks more gets a snapshot."""
+PART_BYTES = 1 << 20
+"""Of a snapshot, or of entries but for the first one, in one answer."""
+LEGACY = -1
+"""Instead of a snapshot's end: what Apache Kafka left in this controller's folder (``kafka.quorum.initial_state``)."""
+_WAIT_MAX_MS = 5_000
+
+
+class _Waiting:
+    __slots__ = ("offset", "request", "timer")
+
+    def __init__(self, request: Request, offset: int) -> None:
+        self.request = request
+        self.offset = offset
+        self.timer: Timer | None = None
+
+
+class Feed:
+    """``leader()``: the controller that leads, -1 for none. ``voters()``: the addresses of all by their numbers."""
+
+    def __init__(
+        self,
+        env: Environment,
+        image: Image,
+        leader: Callable[[], int],
+        voters: Callable[[], Mapping[int, tuple[str, int]]],
+    ) -> None:
+        self._env = env
+        self._image = image
+        self._leader = leader
+        self._voters = voters
+        self._entries: deque[tuple[int, bytes]] = deque()
+        """The newest ones, each with the offset of its first record."""
+        self._bytes = 0
+        self._waiting: dict[_Waiting, None] = {}
+        self.legacy: tuple[int, int, bytes] = (-1, -1, b"")
+        """Epoch and end of Kafka's log, and a snapshot of it; empty if there is none."""
+        self._snapshot: tuple[int, bytes] = (-1, b"")
+        """The offset after it, and all of it."""
+
+    def handlers(self) -> dict[Api, Handler]:
+        return {Api.FETCH: self._fetch, Api.FETCH_SNAPSHOT: self._fetch_snapshot}
+
+    # ---- what the controller tells
+
+    def applied(self, first: int, entry: bytes) -> None:
+        """An entry is in the image; ``first``: the offset of its first record."""
+        self._entries.append((first, entry))
+        self._bytes += len(entry)
+        while self._bytes > KEPT_BYTES and len(self._entries) > 1:
+            self._bytes -= len(self._entries.popleft()[1])
+
+    def replaced(self) -> None:
+        """The image came from a snapshot."""
+        self._entries.clear()
+        self._bytes = 0
+
+    def flush(self) -> None:
+        """All of a batch is applied."""
+        waiting, self._waiting = self._waiting, {}
+        for one in waiting:
+            if one.offset <= self._image.offset:
+                self._end(one)
+            else:
+                self._waiting[one] = None
+
+    # ---- requests
+
+    def _fetch(self, request: Request) -> None:
+        message = decode_request(request.header, request.frame, request.body)
+        offset = -1
+        for topic in message["topics"]:
+            if topic["topic_id"] == TOPIC_ID or topic["topic"] == TOPIC:
+                offset = max((row["fetch_offset"] for row in topic["partitions"]), default=-1)
+        if offset < 0:
+            raise RemoteProtocolError(f"controllers have partition 0 of {TOPIC} alone")
+        if offset <= self._image.offset:
+            self._answer(request, offset)
+            return
+        waiting = _Waiting(request, offset)
+        wait = min(max(message["max_wait_ms"], 0), _WAIT_MAX_MS) * MILLISECOND
+        waiting.timer = self._env.call_at(self._env.now() + wait, lambda: self._late(waiting))
+        self._waiting[waiting] = None
+
+    def _late(self, waiting: _Waiting) -> None:
+        if waiting in self._waiting:
+            del self._waiting[waiting]
+            self._end(waiting)
+
+    def _end(self, waiting: _Waiting) -> None:
+        if waiting.timer is not None:
+            waiting.timer.cancel()
+        self._answer(waiting.request, waiting.offset)
+
+    def _answer(self, request: Request, offset: int) -> None:
+        image = self._image
+        partition: Message = {
+            "partition_index": 0,
+            "error_code": ErrorCode.NONE,
+            "high_watermark": image.offset + 1,
+            "current_leader": {"leader_id": self._leader(), "leader_epoch": 0},
+            "records": b"",
+        }
+        if offset <= image.offset:
+            if self._entries and self._entries[0][0] <= offset:
+                partition["records"] = self._since(offset)
+            else:
+                partition["snapshot_id"] = {"end_offset": image.offset + 1, "epoch": 0}
+        request.answer(
+            {
+                "responses": [{"topic": TOPIC, "topic_id": TOPIC_ID, "partitions": [partition]}],
+                "node_endpoints": [
+                    {"node_id": node, "host": host, "port": port} for node, (host, port) in self._voters().items()
+                ],
+            }
+        )
+
+    def _since(self, offset: int) -> bytes:
+        """Entries from ``offset`` on, which is where one begins."""
+        found: list[bytes] = []
+        size = 0
+        for first, entry in self._entries:
+            if first >= offset:
+                if found and size + len(entry) > PART_BYTES:
+                    break
+                found += (ENTRY.pack(first, len(entry)), entry)
+                size += len(entry)
+        return b"".join(found)
+
+    def _fetch_snapshot(self, request: Request) -> None:
+        try:
+            wanted = request.message["topics"][0]["partitions"][0]
+        except IndexError:
+            raise RemoteProtocolError("a snapshot of nothing is asked for") from None
+        end, position = wanted["snapshot_id"]["end_offset"], wanted["position"]
+        if end == LEGACY:
+            epoch, end, data = self.legacy
+            self._answer_snapshot(request, epoch, end, data, position)
+            return
+        if position == 0 and self._snapshot[0] != end:
+            # the newest will do: what it has more is not asked for again
+            self._snapshot = (self._image.offset + 1, b"".join(snapshot(self._image)))
+        there, data = self._snapshot
+        if position and there != end:
+            position = len(data)
+        self._answer_snapshot(request, 0, there, data, position)
+
+    def _answer_snapshot(self, request: Request, epoch: int, end: int, data: bytes, position: int) -> None:
+        partition: Message = {"index": 0, "snapshot_id": {"end_offset": end, "epoch": epoch}}
+        if 0 <= position < len(data):
+            partition.update(
+                error_code=ErrorCode.NONE,
+                size=len(data),
+                position=position,
+                unaligned_records=data[position : position + PART_BYTES],
+            )
+        else:
+            partition["error_code"] = ErrorCode.SNAPSHOT_NOT_FOUND
+        request.answer({"error_code": ErrorCode.NONE, "topics": [{"name": TOPIC, "partitions": [partition]}]})
+
+    def close(self) -> None:
+        for waiting in self._waiting:
+            if waiting.timer is not None:
+                waiting.timer.cancel()
+        self._waiting.clear()

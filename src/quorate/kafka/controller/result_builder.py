@@ -1,0 +1,152 @@
+"""What one request comes to, before it is in the log: records, made from an image that stays as it is."""
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from random import Random
+from typing import Any
+
+from quorate.kafka.controller.partition_change import Election, Rules, change
+from quorate.kafka.metadata.image import BROKER, NO_LEADER, TOPIC, BrokerInfo, Image, Topic
+from quorate.kafka.metadata.partition_state import MIGRATING, UNASSIGNED, PartitionState
+from quorate.kafka.metadata.replay import Record, change_record
+from quorate.kafka.protocol import ErrorCode, KafkaError, Message
+
+MIN_ISR = "min.insync.replicas"
+UNCLEAN = "unclean.leader.election.enable"
+ELR_FEATURE = "eligible.leader.replicas.version"
+
+NOBODY = NO_LEADER
+
+
+class Draft:
+    """``get``: ``ServerConfig.get`` of the leading controller. ``has_session``: whether a broker's process is known to be alive."""
+
+    __slots__ = ("get", "has_session", "image", "random", "records")
+
+    def __init__(
+        self, image: Image, random: Random, get: Callable[[str], Any], has_session: Callable[[int], bool]
+    ) -> None:
+        self.image = image
+        self.random = random
+        self.get = get
+        self.has_session = has_session
+        self.records: list[Record] = []
+
+    def add(self, name: str, message: Message) -> None:
+        self.records.append((name, message))
+
+    @property
+    def next_offset(self) -> int:
+        """Of the next record that is added."""
+        return self.image.offset + len(self.records) + 1
+
+    # ---- settings
+
+    def topic_value(self, topic: str, name: str) -> str:
+        """The text of a topic's setting that is called the same in a broker's file: the topic's, else the cluster's, else that of this controller's file."""
+        for type_, resource in ((TOPIC, topic), (BROKER, "")):
+            found = self.image.config(type_, resource).get(name)
+            if found is not None:
+                return found
+        return str(self.get(name))
+
+    def min_isr(self, topic: Topic, state: PartitionState) -> int:
+        """A partition with fewer replicas than ``min.insync.replicas`` needs all of them. Kafka counts those of the topic's first partition, though its leaders count their own: where
+        the numbers differ, replicas that have all that is committed would be eligible no more."""
+        return min(int(self.topic_value(topic.name, MIN_ISR)), len(state.replicas))
+
+    def unclean(self, topic: Topic) -> bool:
+        return self.topic_value(topic.name, UNCLEAN).lower() == "true"
+
+    # ---- brokers
+
+    def broker(self, id_: int, epoch: int) -> BrokerInfo:
+        """Raises KafkaError (STALE_BROKER_EPOCH) unless this process is registered."""
+        found = self.image.brokers.get(id_)
+        if found is None:
+            raise KafkaError(ErrorCode.STALE_BROKER_EPOCH, f"No broker registration found for broker id {id_}")
+        if found.epoch != epoch:
+            raise KafkaError(ErrorCode.STALE_BROKER_EPOCH, f"Expected broker epoch {found.epoch}, but got {epoch}")
+        return found
+
+    def is_active(self, broker: int) -> bool:
+        found = self.image.brokers.get(broker)
+        return found is not None and found.active
+
+    def default_directory(self, broker: int) -> bytes:
+        """Where the broker will put a new replica, as far as that is certain."""
+        found = self.image.brokers.get(broker)
+        if found is None or not found.directories:
+            return MIGRATING
+        return found.directories[0] if len(found.directories) == 1 else UNASSIGNED
+
+    # ---- partitions
+
+    def partitions(self, where: Callable[[PartitionState], bool]) -> Iterator[tuple[Topic, int, PartitionState]]:
+        for topic in self.image.topics.values():
+            for number, state in enumerate(topic.partitions):
+                if where(state):
+                    yield topic, number, state
+
+    def rules(
+        self,
+        topic: Topic,
+        state: PartitionState,
+        election: Election | None = None,
+        active: Callable[[int], bool] | None = None,
+    ) -> Rules:
+        """``election``: by default what the topic's settings allow."""
+        active = active or self.is_active
+
+        def acceptable(broker: int) -> bool:
+            return active(broker) and self.image.brokers[broker].is_online(state)
+
+        if election is None:
+            election = Election.UNCLEAN if self.unclean(topic) else Election.ONLINE
+        return Rules(
+            acceptable,
+            self.min_isr(topic, state),
+            self.default_directory,
+            # if the feature was disabled while the ISR was empty, only these rules still find the next leader
+            elr=self.image.features.get(ELR_FEATURE, 0) > 0 or not state.isr,
+            election=election,
+        )
+
+    def change(
+        self, topic: Topic, number: int, state: PartitionState, rules: Rules, **target: Any
+    ) -> PartitionState | None:
+        """Record that the partition changes, as ``changes.change`` finds it. None if nothing does."""
+        new = change(state, rules, **target)
+        if new is not None:
+            self.records.append(change_record(topic.id, number, state, new))
+        return new
+
+    def move(
+        self,
+        where: Callable[[PartitionState], bool],
+        *,
+        gone: int = NOBODY,
+        back: int = NOBODY,
+        crashed: int = NOBODY,
+    ) -> None:
+        """Find leaders and in-sync replicas anew, where a broker has stopped serving, serves again, or may have lost records."""
+        out = (gone, crashed)
+
+        def active(broker: int) -> bool:
+            return broker not in out and (broker == back or self.is_active(broker))
+
+        for topic, number, state in self.partitions(where):
+            isr = tuple(replica for replica in state.isr if replica not in out)
+            rules = self.rules(topic, state, active=active)
+            self.change(topic, number, state, rules, isr=isr, crashed=() if crashed == NOBODY else (crashed,))
+
+
+def result(error: KafkaError | None = None) -> Message:
+    """The two fields that tell a client how its wish, or a part of it, went."""
+    if error is None:
+        return {"error_code": ErrorCode.NONE, "error_message": None}
+    return {"error_code": error.code, "error_message": error.message}
+
+
+def duplicates(names: Sequence[Any]) -> Collection[Any]:
+    seen: set[Any] = set()
+    return {name for name in names if name in seen or seen.add(name)}  # type: ignore[func-returns-value]

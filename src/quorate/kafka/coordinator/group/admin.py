@@ -1,0 +1,96 @@
+"""DescribeGroups, ListGroups and DeleteGroups."""
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from quorate.kafka.coordinator.group.classic import ClassicGroup
+from quorate.kafka.coordinator.group.generations import DEAD
+from quorate.kafka.coordinator.group.shard import Group
+from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+
+if TYPE_CHECKING:
+    from quorate.kafka.coordinator.group.coordinator import GroupCoordinator
+
+GROUP_OPERATIONS = 3400
+"""Bits of all operations on a group: without an authorizer everybody may do everything."""
+_MISSING_IS_ERROR = 6
+"""From this version of DescribeGroups on, a group that does not exist is an error, and not a dead group."""
+
+
+class Administration:
+    def __init__(self, coordinator: "GroupCoordinator") -> None:
+        self._coordinator = coordinator
+
+    def handlers(self) -> dict[Api, Handler]:
+        return {Api.DESCRIBE_GROUPS: self.describe, Api.LIST_GROUPS: self.list, Api.DELETE_GROUPS: self.delete}
+
+    def describe(self, request: Request) -> None:
+        message = request.message
+        rows = [self._described(group_id, request.header.version) for group_id in message["groups"]]
+        if message["include_authorized_operations"]:
+            for row in rows:
+                if not row.get("error_code"):
+                    row["authorized_operations"] = GROUP_OPERATIONS
+        request.answer({"groups": rows})
+
+    def _described(self, group_id: str, version: int) -> Message:
+        try:
+            if not group_id:
+                raise KafkaError(ErrorCode.INVALID_GROUP_ID)
+            group = self._coordinator.shards.of(group_id).groups.get(group_id)
+        except KafkaError as error:
+            return {"group_id": group_id, "error_code": error.code}
+        if isinstance(group, ClassicGroup):
+            return group.described()
+        row: Message = {"group_id": group_id, "group_state": DEAD}
+        if version >= _MISSING_IS_ERROR:
+            row["error_code"] = ErrorCode.GROUP_ID_NOT_FOUND
+            row["error_message"] = f"Group {group_id} {'not found' if group is None else 'is not a classic group'}."
+        return row
+
+    def list(self, request: Request) -> None:
+        message = request.message
+        states = {state.strip().lower() for state in message["states_filter"]}
+        types = {kind.strip().lower() for kind in message["types_filter"]}
+        shards = self._coordinator.shards.led.values()
+        if not all(shard.loaded for shard in shards):
+            request.answer({"error_code": ErrorCode.COORDINATOR_LOAD_IN_PROGRESS})
+            return
+        groups = [
+            {
+                "group_id": group.id,
+                "protocol_type": group.protocol_type or "",
+                "group_state": group.state,
+                "group_type": _type(group),
+            }
+            for shard in shards
+            for group in shard.groups.values()
+            if (not states or group.state.lower() in states) and (not types or _type(group) in types)
+        ]
+        request.answer({"groups": groups})
+
+    def delete(self, request: Request) -> None:
+        results = {
+            group_id: {"group_id": group_id, "error_code": ErrorCode.NONE}
+            for group_id in request.message["groups_names"]
+        }
+        missing = set(results)
+
+        def deleted(group_id: str, code: ErrorCode) -> None:
+            results[group_id]["error_code"] = code
+            missing.discard(group_id)
+            if not missing:
+                request.answer({"results": list(results.values())})
+
+        if not results:
+            request.answer({"results": []})
+        for group_id in results:
+            try:
+                self._coordinator.shards.of(group_id).delete_group(group_id, partial(deleted, group_id))
+            except KafkaError as error:
+                deleted(group_id, error.code)
+
+
+def _type(group: Group) -> str:
+    return "classic" if isinstance(group, ClassicGroup) else "consumer"

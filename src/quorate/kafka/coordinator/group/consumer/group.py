@@ -1,0 +1,486 @@
+"""A consumer group (KIP-848): members say what they subscribe to, the coordinator assigns, and each heartbeat brings a member a step further. Without I/O.
+
+Three epochs grow: the *group's* with every change of members, subscriptions or topics; the *assignment's* follows it; each *member's* follows that when the member has what it shall have.
+Nothing changes here before it is stored: a request gives :class:`Changes`, and ``apply`` takes them when they are committed. Until then the group is *busy*, and the next request waits.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
+from random import Random
+from uuid import UUID
+
+from quorate.common.environment import MILLISECOND
+from quorate.kafka.coordinator.group.consumer.assignors import ASSIGNORS, Place, Places
+from quorate.kafka.coordinator.group.consumer.members import (
+    ASSIGNMENT,
+    LEFT,
+    NOTHING,
+    PAUSED,
+    SUBSCRIPTION,
+    UNRELEASED,
+    UNREVOKED,
+    Classic,
+    ConsumerMember,
+    reconcile,
+)
+from quorate.kafka.coordinator.group.consumer.topics import Rights, Topics
+from quorate.kafka.coordinator.group.generations import DEAD, EMPTY, STABLE
+from quorate.kafka.coordinator.group.members import NEVER
+from quorate.kafka.coordinator.group.subscription import CONSUMER
+from quorate.kafka.protocol import ErrorCode, KafkaError
+
+ASSIGNING = "Assigning"
+RECONCILING = "Reconciling"
+_AGAIN = 1_000 * MILLISECOND
+
+
+class Changes:
+    """What becomes of a group. Members and targets that are None are gone; epochs that are None stay."""
+
+    __slots__ = ("assignment_epoch", "epoch", "members", "metadata_hash", "targets")
+
+    def __init__(self) -> None:
+        self.members: dict[str, ConsumerMember | None] = {}
+        self.targets: dict[str, Places | None] = {}
+        self.epoch: int | None = None
+        self.metadata_hash = 0
+        self.assignment_epoch: int | None = None
+
+    def __bool__(self) -> bool:
+        return bool(self.members or self.targets) or self.epoch is not None or self.assignment_epoch is not None
+
+
+class Beat:
+    """A ConsumerGroupHeartbeat. None: as before."""
+
+    __slots__ = (
+        "assignor",
+        "classic",
+        "client_id",
+        "epoch",
+        "host",
+        "instance_id",
+        "member_id",
+        "owned",
+        "rack",
+        "rebalance_timeout",
+        "regex",
+        "rights",
+        "topics",
+    )
+
+    def __init__(
+        self,
+        member_id: str,
+        epoch: int,
+        instance_id: str | None,
+        client_id: str,
+        host: str,
+        rack: str | None,
+        rebalance_timeout: int | None,
+        topics: tuple[str, ...] | None,
+        regex: str | None,
+        assignor: str | None,
+        owned: Places | None,
+        classic: Classic | None = None,
+        rights: Rights | None = None,
+    ) -> None:
+        self.member_id = member_id
+        self.epoch = epoch
+        self.instance_id = instance_id
+        self.client_id = client_id
+        self.host = host
+        self.rack = rack
+        self.rebalance_timeout = rebalance_timeout
+        self.topics = topics
+        self.regex = regex
+        self.assignor = assignor
+        self.owned = owned
+        self.classic = classic
+        """Of a JoinGroup, whose ``epoch`` is 0 if the member has no id yet."""
+        self.rights = rights
+        """None without an authorizer."""
+
+    @property
+    def whole(self) -> bool:
+        """It says everything, as a member does that joins, or that has missed an answer."""
+        told = self.rebalance_timeout is not None and self.owned is not None
+        return self.epoch == 0 or (told and (self.topics is not None or self.regex is not None))
+
+
+class ConsumerGroup:
+    protocol_type = CONSUMER
+    pending: Mapping[str, int] = {}
+    """Nobody is sent back with an id."""
+
+    def __init__(self, id: str, random: Random, now: int) -> None:
+        self.id = id
+        self.since = now
+        """When the last member left."""
+        self.epoch = 1
+        self.assignment_epoch = 0
+        self.metadata_hash = 0
+        self.members: dict[str, ConsumerMember] = {}
+        self.targets: dict[str, Places] = {}
+        self.static: dict[str, str] = {}
+        """Member ids by ``group.instance.id``."""
+        self.busy = False
+        """A change is on its way to the log."""
+        self.waiting: deque[Callable[[ErrorCode], None]] = deque()
+        """What is to be done when the group is not busy any more; it is told why if that never happens."""
+        self.deadline = NEVER
+        """When ``expired`` has something to tell; that may prove too early, never too late."""
+        self._owners: dict[Place, str] = {}
+        self._rights: dict[str, Rights] = {}
+        """Of members with a regular expression, as of their last heartbeats."""
+        self._sessions: dict[str, int] = {}
+        self._revocations: dict[str, int] = {}
+        """Until when members have to give up partitions."""
+        self._random = random
+        self._topics_seen = -1
+        """The version of the topics that ``metadata_hash`` is known to be of."""
+        self._dead = False
+
+    # ---- heartbeats
+
+    def heartbeat(
+        self, now: int, beat: Beat, topics: Topics, session: int, most: int
+    ) -> tuple[Changes, ConsumerMember]:
+        """What the heartbeat changes, and the member as it is then. Raises KafkaError.
+
+        ``session``: milliseconds without a heartbeat after which the member is given up; ``most``: members.
+        """
+        changes = Changes()
+        before = self._member(beat, changes, most)
+        member = before.but(
+            client_id=beat.client_id,
+            host=beat.host,
+            classic=beat.classic,
+            **{
+                name: value
+                for name, value in (
+                    ("instance_id", beat.instance_id),
+                    ("rack", beat.rack),
+                    ("rebalance_timeout", beat.rebalance_timeout),
+                    ("topics", beat.topics),
+                    ("regex", beat.regex),
+                    ("assignor", beat.assignor),
+                )
+                if value is not None
+            },
+        )
+        members = {**self.members, member.id: member}
+        for gone in [name for name, each in changes.members.items() if each is None]:
+            members.pop(gone, None)
+        if member.regex and beat.rights is not None and beat.rights != self._rights.get(member.id):
+            self._rights[member.id] = beat.rights
+            self._topics_seen = -1
+        epoch = self._next_epoch(member, members, changes, topics)
+        target = changes.targets.get(member.id) or self.targets.get(member.id, NOTHING)
+        if epoch > self.assignment_epoch:
+            target = self._assign(members, changes, topics)[member.id]
+            changes.assignment_epoch = epoch
+        # What a member gives up in this very heartbeat, or has left behind, is free for it.
+        mine = {member.id, *changes.members}
+        member = reconcile(
+            member, epoch, target, beat.owned, lambda place: self._owners.get(place, member.id) not in mine
+        )
+        if not member.same(self.members.get(member.id), SUBSCRIPTION + ASSIGNMENT):
+            changes.members[member.id] = member
+        self._watch(now, member, session)
+        return changes, member
+
+    def _member(self, beat: Beat, changes: Changes, most: int) -> ConsumerMember:
+        """Whose heartbeat it is. Raises KafkaError."""
+        if beat.classic is not None:
+            return self._classic_member(beat, changes, most)
+        joins = beat.epoch == 0
+        known = self.members.get(beat.member_id)
+        if beat.instance_id is not None:
+            known = self.members.get(self.static.get(beat.instance_id, ""))
+            if joins and known is not None and known.id != beat.member_id:
+                if known.epoch != PAUSED:
+                    raise KafkaError(
+                        ErrorCode.UNRELEASED_INSTANCE_ID,
+                        f"Static member {beat.member_id} with instance id {beat.instance_id} cannot join the group because the instance id is owned by {known.id} member.",
+                    )
+                return self._take_over(known, beat.member_id, changes)
+            if not joins:
+                known = self._static(beat)
+        if known is None:
+            if not joins:
+                raise self._unknown(beat.member_id)
+            if len(self.members) >= most:
+                raise KafkaError(ErrorCode.GROUP_MAX_SIZE_REACHED)
+            return ConsumerMember(beat.member_id or str(UUID(int=self._random.getrandbits(128), version=4)))
+        if joins:
+            return known.fresh(known.id)
+        lost = beat.epoch == known.previous_epoch and beat.owned is not None and beat.owned <= known.assigned
+        if beat.epoch != known.epoch and not lost:
+            size = "greater" if beat.epoch > known.epoch else "smaller"
+            raise KafkaError(
+                ErrorCode.FENCED_MEMBER_EPOCH,
+                f"The consumer group member has a {size} member epoch ({beat.epoch}) than the one known by the group coordinator ({known.epoch}). The member must abandon all its partitions and rejoin.",
+            )
+        return known
+
+    def _classic_member(self, beat: Beat, changes: Changes, most: int) -> ConsumerMember:
+        """Whose JoinGroup it is. Raises KafkaError."""
+        new = beat.epoch == 0
+        if beat.instance_id is None:
+            known = self.members.get(beat.member_id)
+        elif new and beat.instance_id in self.static:
+            return self._take_over(self.members[self.static[beat.instance_id]], beat.member_id, changes)
+        else:
+            known = None if new else self._static(beat)
+        if known is None:
+            if len(self.members) >= most:
+                raise KafkaError(ErrorCode.GROUP_MAX_SIZE_REACHED)
+            return ConsumerMember(beat.member_id)
+        return known
+
+    def _take_over(self, member: ConsumerMember, member_id: str, changes: Changes) -> ConsumerMember:
+        """A static member has come back under a new member id."""
+        changes.members[member.id] = None
+        changes.targets[member.id] = None
+        changes.targets[member_id] = self.targets.get(member.id, NOTHING)
+        return member.fresh(member_id)
+
+    def _static(self, beat: Beat) -> ConsumerMember:
+        """Raises KafkaError."""
+        member = self.members.get(self.static.get(beat.instance_id or "", ""))
+        if member is None:
+            raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID, f"Instance id {beat.instance_id} is unknown.")
+        if member.id != beat.member_id:
+            raise KafkaError(
+                ErrorCode.FENCED_INSTANCE_ID,
+                f"Static member {beat.member_id} with instance id {beat.instance_id} was fenced by member {member.id}.",
+            )
+        return member
+
+    def _unknown(self, member_id: str) -> KafkaError:
+        return KafkaError(ErrorCode.UNKNOWN_MEMBER_ID, f"Member {member_id} is not a member of group {self.id}.")
+
+    def _next_epoch(
+        self, member: ConsumerMember, members: Mapping[str, ConsumerMember], changes: Changes, topics: Topics
+    ) -> int:
+        known = self.members.get(next(iter(changes.members), member.id))
+        changed = not member.same(known, ("topics", "regex"))
+        metadata_hash = self.metadata_hash
+        if changed or self._topics_seen != topics.version:
+            metadata_hash = topics.digest(members, self._rights)
+            changed = changed or metadata_hash != self.metadata_hash
+        if not changed:
+            self._topics_seen = topics.version
+            return self.epoch
+        changes.epoch = self.epoch + 1
+        changes.metadata_hash = metadata_hash
+        return changes.epoch
+
+    def _assign(self, members: Mapping[str, ConsumerMember], changes: Changes, topics: Topics) -> Mapping[str, Places]:
+        subscriptions = topics.subscriptions(members.values(), self._rights)
+        sizes = {topic: topics.partitions(topic) for wanted in subscriptions.values() for topic in wanted}
+        before = {**self.targets, **{name: places for name, places in changes.targets.items() if places is not None}}
+        found = ASSIGNORS[self.assignor(members)](subscriptions, sizes, before)
+        for name, places in found.items():
+            if places != self.targets.get(name):
+                changes.targets[name] = places
+            else:
+                changes.targets.pop(name, None)
+        return found
+
+    def assignor(self, members: Mapping[str, ConsumerMember] | None = None) -> str:
+        """The one that most members ask for."""
+        asked = [member.assignor for member in (members or self.members).values() if member.assignor in ASSIGNORS]
+        return max(asked, key=asked.count) or "" if asked else next(iter(ASSIGNORS))
+
+    def leave(self, beat: Beat) -> Changes:
+        """Raises KafkaError."""
+        member = self.members.get(beat.member_id) if beat.instance_id is None else self._static(beat)
+        if member is None:
+            raise self._unknown(beat.member_id)
+        if beat.epoch == LEFT or beat.instance_id is None:
+            return self.without([member.id])
+        changes = Changes()
+        changes.members[member.id] = member.but(epoch=PAUSED, previous_epoch=member.epoch, revoking=NOTHING)
+        return changes
+
+    def without(self, names: list[str]) -> Changes:
+        changes = Changes()
+        changes.members = dict.fromkeys(names)
+        changes.targets = {name: None for name in names if name in self.targets}
+        changes.epoch = self.epoch + 1
+        changes.metadata_hash = self.metadata_hash
+        return changes
+
+    def apply(self, now: int, changes: Changes) -> None:
+        """They are committed."""
+        for name in changes.members:
+            old = self.members.get(name)
+            if old is not None:
+                for place in old.assigned | old.revoking:
+                    if self._owners.get(place) == name:
+                        del self._owners[place]
+                if old.instance_id is not None and self.static.get(old.instance_id) == name:
+                    del self.static[old.instance_id]
+        for name, member in changes.members.items():
+            if member is None:
+                self.members.pop(name, None)
+                if self._rights.pop(name, None) is not None:
+                    self._topics_seen = -1
+                self._sessions.pop(name, None)
+                self._revocations.pop(name, None)
+                continue
+            self.members[name] = member
+            if member.classic is not None and name not in self._sessions:
+                # It comes with a classic group.
+                self._watch(now, member, 0)
+            self._owners.update(dict.fromkeys(member.assigned | member.revoking, name))
+            if member.instance_id is not None:
+                self.static[member.instance_id] = name
+        for name, places in changes.targets.items():
+            if places is None:
+                self.targets.pop(name, None)
+            else:
+                self.targets[name] = places
+        if changes.epoch is not None:
+            self.epoch, self.metadata_hash = changes.epoch, changes.metadata_hash
+        if changes.assignment_epoch is not None:
+            self.assignment_epoch = changes.assignment_epoch
+        if not self.members:
+            self.since = now
+
+    # ---- members of the classic protocol
+
+    @property
+    def modern(self) -> bool:
+        """Somebody in it uses the newer protocol."""
+        return any(member.classic is None for member in self.members.values())
+
+    def supports(self, protocol_type: str, protocols: Iterable[str]) -> bool:
+        """Whether the classic members have one of ``protocols`` in common."""
+        common = [
+            {name for name, _ in member.classic.protocols}
+            for member in self.members.values()
+            if member.classic is not None
+        ]
+        return protocol_type == CONSUMER and any(all(name in each for each in common) for name in protocols)
+
+    def classic_member(self, member_id: str, instance_id: str | None, generation: int | None) -> ConsumerMember:
+        """Raises KafkaError."""
+        if instance_id is not None and self.static.get(instance_id, member_id) != member_id:
+            raise KafkaError(ErrorCode.FENCED_INSTANCE_ID)
+        member = self.members.get(member_id)
+        if member is None or member.classic is None or (instance_id is not None and instance_id not in self.static):
+            raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID)
+        if generation not in (None, member.epoch):
+            raise KafkaError(ErrorCode.ILLEGAL_GENERATION)
+        return member
+
+    def classic_heartbeat(self, now: int, member: ConsumerMember) -> None:
+        """Raises KafkaError: REBALANCE_IN_PROGRESS if the member has to join again, to give something up or to get it."""
+        self._watch(now, member, 0)
+        missing = self.targets.get(member.id, NOTHING) - member.assigned
+        released = member.state == UNRELEASED and not any(place in self._owners for place in missing)
+        if member.epoch < self.epoch or member.state == UNREVOKED or released:
+            if member.id not in self._revocations:
+                self._revocations[member.id] = self._due(now, member.rebalance_timeout)
+            raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
+
+    # ---- time
+
+    def _watch(self, now: int, member: ConsumerMember, session: int) -> None:
+        if member.classic is not None:
+            session = member.classic.session_timeout
+        self._sessions[member.id] = self._due(now, session)
+        if member.state != UNREVOKED:
+            self._revocations.pop(member.id, None)
+        elif member.id not in self._revocations:
+            self._revocations[member.id] = self._due(now, member.rebalance_timeout)
+
+    def watch(self, now: int, session: int) -> None:
+        """The sessions of loaded members begin."""
+        for member in self.members.values():
+            self._watch(now, member, session)
+
+    def expired(self, now: int) -> Changes | None:
+        """Members that are silent for too long, or keep what they should give up, are gone."""
+        timers = (self._sessions, self._revocations)
+        late = dict.fromkeys(name for due in timers for name, when in due.items() if when <= now)
+        present = [name for name in late if name in self.members]
+        for due in timers:
+            for name in late:
+                due.pop(name, None)
+        for name in late.keys() - present:
+            self._rights.pop(name, None)
+        for name in present:
+            # In case it cannot be stored.
+            self._sessions[name] = now + _AGAIN
+        self.deadline = min((when for due in timers for when in due.values()), default=NEVER)
+        return self.without(present) if present else None
+
+    def _due(self, now: int, milliseconds: int) -> int:
+        when = now + milliseconds * MILLISECOND
+        self.deadline = min(self.deadline, when)
+        return when
+
+    # ---- as any group
+
+    @property
+    def state(self) -> str:
+        if self._dead:
+            return DEAD
+        if not self.members:
+            return EMPTY
+        if self.epoch > self.assignment_epoch:
+            return ASSIGNING
+        done = all(not member.state and member.epoch == self.assignment_epoch for member in self.members.values())
+        return STABLE if done else RECONCILING
+
+    @property
+    def idle(self) -> bool:
+        """Nobody is in it, or about to be."""
+        return not (self.members or self.busy or self.waiting or self._dead)
+
+    @property
+    def expires(self) -> bool:
+        """Whether offsets that are not in use may expire now."""
+        return not self.busy
+
+    def consumes(self, topic: str) -> bool:
+        return any(topic in member.topics or member.regex for member in self.members.values())
+
+    def check_commit(
+        self, now: int, member_id: str, instance_id: str | None, epoch: int, *, transactional: bool = False
+    ) -> None:
+        """Raises KafkaError."""
+        if self._dead:
+            raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
+        nobody = epoch < 0 and not member_id and instance_id is None
+        if (epoch < 0 and not self.members) or (nobody and transactional):
+            return
+        member = self.members.get(member_id)
+        old = transactional or (member is not None and member.classic is not None)
+        self._check_epoch(member_id, epoch, ErrorCode.ILLEGAL_GENERATION if old else ErrorCode.STALE_MEMBER_EPOCH)
+
+    def check_fetch(self, member_id: str | None, epoch: int) -> None:
+        """Whether who says to be that member may read offsets. Raises KafkaError."""
+        if member_id is not None or epoch >= 0:
+            self._check_epoch(member_id or "", epoch, ErrorCode.STALE_MEMBER_EPOCH)
+
+    def _check_epoch(self, member_id: str, epoch: int, stale: ErrorCode) -> None:
+        member = self.members.get(member_id)
+        if member is None:
+            raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID)
+        if epoch != member.epoch:
+            raise KafkaError(stale)
+
+    def close(self, error: ErrorCode) -> None:
+        """This broker coordinates the group no longer, or the group is being deleted: whoever waits is told."""
+        self._dead = True
+        self.deadline = NEVER
+        while self.waiting:
+            self.waiting.popleft()(error)
+
+    def reopen(self) -> None:
+        self._dead = False

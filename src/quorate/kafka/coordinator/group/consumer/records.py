@@ -1,0 +1,149 @@
+"""The records of consumer groups in ``__consumer_offsets``, as Kafka writes them; a key's version says what the record is."""
+
+from collections.abc import Iterable
+
+from quorate.kafka.coordinator.group.consumer.assignors import Places
+from quorate.kafka.coordinator.group.consumer.group import Changes, ConsumerGroup
+from quorate.kafka.coordinator.group.consumer.members import ASSIGNMENT, SUBSCRIPTION, Classic, ConsumerMember
+from quorate.kafka.coordinator.writer import Records
+from quorate.kafka.protocol import Message, pack, unpack
+
+EPOCH, SUBSCRIBED, ASSIGNED_AT, TARGET, CURRENT = 3, 5, 6, 7, 8
+"""Versions of keys: the group's epoch; what a member says of itself; the assignment's epoch; what a member shall have; what it has."""
+KINDS = (EPOCH, SUBSCRIBED, ASSIGNED_AT, TARGET, CURRENT)
+
+_NAMES = {
+    EPOCH: "ConsumerGroupMetadata",
+    SUBSCRIBED: "ConsumerGroupMemberMetadata",
+    ASSIGNED_AT: "ConsumerGroupTargetAssignmentMetadata",
+    TARGET: "ConsumerGroupTargetAssignmentMember",
+    CURRENT: "ConsumerGroupCurrentMemberAssignment",
+}
+
+
+def _record(kind: int, group: str, member: str | None, value: Message | None) -> tuple[bytes, bytes | None]:
+    key = {"group_id": group} if member is None else {"group_id": group, "member_id": member}
+    name = _NAMES[kind]
+    return pack(f"{name}Key", kind, key), None if value is None else pack(f"{name}Value", 0, value)
+
+
+def pack_changes(group: ConsumerGroup, changes: Changes, wall_ms: int) -> Records:
+    name = group.id
+    found: Records = []
+    for member_id, member in changes.members.items():
+        if member is None:
+            found += [_record(kind, name, member_id, None) for kind in (CURRENT, TARGET, SUBSCRIBED)]
+        elif not member.same(group.members.get(member_id), SUBSCRIPTION):
+            found.append(_record(SUBSCRIBED, name, member_id, _subscription(member)))
+    if changes.epoch is not None:
+        found.append(_record(EPOCH, name, None, {"epoch": changes.epoch, "metadata_hash": changes.metadata_hash}))
+    for member_id, places in changes.targets.items():
+        if places is not None:
+            found.append(_record(TARGET, name, member_id, {"topic_partitions": pack_places(places)}))
+    if changes.assignment_epoch is not None:
+        value = {"assignment_epoch": changes.assignment_epoch, "assignment_timestamp": wall_ms}
+        found.append(_record(ASSIGNED_AT, name, None, value))
+    for member_id, member in changes.members.items():
+        if member is not None and not member.same(group.members.get(member_id), ASSIGNMENT):
+            found.append(_record(CURRENT, name, member_id, _assignment(member)))
+    return found
+
+
+def tombstones(group: ConsumerGroup) -> Records:
+    members = [
+        _record(kind, group.id, member, None) for member in group.members for kind in (CURRENT, TARGET, SUBSCRIBED)
+    ]
+    return members + [_record(kind, group.id, None, None) for kind in (ASSIGNED_AT, EPOCH)]
+
+
+def _subscription(member: ConsumerMember) -> Message:
+    return {
+        "instance_id": member.instance_id,
+        "rack_id": member.rack,
+        "client_id": member.client_id,
+        "client_host": member.host,
+        "subscribed_topic_names": list(member.topics),
+        "subscribed_topic_regex": member.regex,
+        "rebalance_timeout_ms": member.rebalance_timeout,
+        "server_assignor": member.assignor,
+        "classic_member_metadata": None
+        if member.classic is None
+        else {
+            "session_timeout_ms": member.classic.session_timeout,
+            "supported_protocols": [{"name": name, "metadata": data} for name, data in member.classic.protocols],
+        },
+    }
+
+
+def _classic(fields: Message | None) -> Classic | None:
+    if fields is None:
+        return None
+    protocols = tuple((row["name"], bytes(row["metadata"])) for row in fields["supported_protocols"])
+    return Classic(fields["session_timeout_ms"], protocols)
+
+
+def _assignment(member: ConsumerMember) -> Message:
+    return {
+        "member_epoch": member.epoch,
+        "previous_member_epoch": member.previous_epoch,
+        "state": member.state,
+        "assigned_partitions": pack_places(member.assigned),
+        "partitions_pending_revocation": pack_places(member.revoking),
+    }
+
+
+def pack_places(places: Places) -> list[Message]:
+    topics: dict[bytes, list[int]] = {}
+    for topic, number in sorted(places):
+        topics.setdefault(topic, []).append(number)
+    return [{"topic_id": topic, "partitions": numbers} for topic, numbers in topics.items()]
+
+
+def unpack_places(rows: Iterable[Message]) -> Places:
+    return frozenset((row["topic_id"], number) for row in rows for number in row["partitions"])
+
+
+def group_of(kind: int, key: bytes) -> tuple[str, str]:
+    """The group and the member (or "") that a key names. Raises RemoteProtocolError."""
+    fields = unpack((f"{_NAMES[kind]}Key",), key)[2]
+    return fields["group_id"], fields.get("member_id", "")
+
+
+def replay(group: ConsumerGroup, now: int, kind: int, member_id: str, value: bytes | None) -> None:
+    """Raises RemoteProtocolError."""
+    changes = Changes()
+    fields = {} if value is None else unpack((f"{_NAMES[kind]}Value",), value)[2]
+    member = group.members.get(member_id) or ConsumerMember(member_id)
+    if kind == EPOCH:
+        changes.epoch, changes.metadata_hash = (
+            (fields["epoch"], fields["metadata_hash"]) if fields else (group.epoch, group.metadata_hash)
+        )
+    elif kind == ASSIGNED_AT:
+        changes.assignment_epoch = fields.get("assignment_epoch", 0)
+    elif kind == TARGET:
+        changes.targets[member_id] = unpack_places(fields["topic_partitions"]) if fields else None
+    elif kind == SUBSCRIBED:
+        changes.members[member_id] = (
+            member.but(
+                instance_id=fields["instance_id"],
+                rack=fields["rack_id"],
+                client_id=fields["client_id"],
+                host=fields["client_host"],
+                topics=tuple(fields["subscribed_topic_names"]),
+                regex=fields["subscribed_topic_regex"],
+                rebalance_timeout=fields["rebalance_timeout_ms"],
+                assignor=fields["server_assignor"],
+                classic=_classic(fields["classic_member_metadata"]),
+            )
+            if fields
+            else None
+        )
+    elif fields:
+        changes.members[member_id] = member.but(
+            epoch=fields["member_epoch"],
+            previous_epoch=fields["previous_member_epoch"],
+            state=fields["state"],
+            assigned=unpack_places(fields["assigned_partitions"]),
+            revoking=unpack_places(fields["partitions_pending_revocation"]),
+        )
+    group.apply(now, changes)

@@ -1,0 +1,123 @@
+"""What a consumer group sees of the cluster's topics."""
+
+from collections.abc import Callable, Iterable, Mapping
+from functools import cache, lru_cache
+from hashlib import blake2b
+from typing import TYPE_CHECKING, NamedTuple
+
+from quorate.kafka.coordinator.group.consumer.assignors import Places
+from quorate.kafka.coordinator.group.consumer.members import ConsumerMember
+from quorate.kafka.metadata.acls import DESCRIBE, TOPIC
+from quorate.kafka.metadata.image import Image
+from quorate.kafka.protocol import ErrorCode, KafkaError, Message
+
+if TYPE_CHECKING:
+    from quorate.kafka.security.authorizer import Authorizer
+
+REGEX_MAX = 1_000
+"""Characters."""
+_MEMORY_MAX = 256 << 10
+"""Bytes of a compiled expression."""
+
+
+class Rights(NamedTuple):
+    """Of one client."""
+
+    authorizer: "Authorizer"
+    principal: str
+    host: str
+
+    def describes(self, topic: str) -> bool:
+        return self.authorizer.allowed(self.principal, self.host, DESCRIBE, TOPIC, topic)
+
+
+class Topics:
+    def __init__(self, image: Image) -> None:
+        self.version = 0
+        """Another one when topics may have come, gone, or got more partitions, or when access lists have changed."""
+        self._image = image
+
+    def partitions(self, topic_id: bytes) -> int:
+        return len(self._image.topic_ids[topic_id].partitions)
+
+    def subscriptions(
+        self, members: Iterable[ConsumerMember], rights: Mapping[str, Rights]
+    ) -> dict[str, frozenset[bytes]]:
+        """The ids of topics that exist, by member id. Members mostly subscribe alike, so each subscription is resolved once.
+
+        A regular expression matches only topics that the member may describe. ``rights`` are not stored: a new coordinator assumes those of another member until the member's
+        first heartbeat, and corrects the assignment before it answers.
+        """
+        topics = self._image.topics
+        assumed = next(iter(rights.values()), None)
+
+        @cache
+        def matching(regex: str | None) -> list[str]:
+            return list(filter(matcher(regex), topics)) if regex else []
+
+        @cache
+        def resolve(named: tuple[str, ...], regex: str | None, own: Rights | None) -> frozenset[bytes]:
+            matched = [name for name in matching(regex) if own is None or own.describes(name)]
+            return frozenset(topics[name].id for name in (*named, *matched) if name in topics)
+
+        return {
+            member.id: resolve(
+                tuple(member.topics), member.regex, rights.get(member.id, assumed) if member.regex else None
+            )
+            for member in members
+        }
+
+    def places(self, rows: Iterable[Message]) -> Places:
+        """``rows``: partitions by their topics' names. Those that do not exist are left out."""
+        topics = self._image.topics
+        return frozenset(
+            (topics[row["topic"]].id, number) for row in rows if row["topic"] in topics for number in row["partitions"]
+        )
+
+    def names(self, places: Places) -> dict[str, list[int]]:
+        """Partitions by their topics' names, of topics that still exist."""
+        topics = self._image.topic_ids
+        found: dict[str, list[int]] = {}
+        for topic, number in sorted(places):
+            if topic in topics:
+                found.setdefault(topics[topic].name, []).append(number)
+        return found
+
+    def digest(self, members: Mapping[str, ConsumerMember], rights: Mapping[str, Rights]) -> int:
+        """Another number when a topic that one of ``members`` subscribes to comes, goes, gets more partitions, or is hidden from a member."""
+        subscriptions = self.subscriptions(members.values(), rights)
+        found = sorted({topic for each in subscriptions.values() for topic in each})
+        parts = [topic + self.partitions(topic).to_bytes(4) for topic in found]
+        parts += sorted(
+            (members[name].instance_id or name).encode() + b"".join(sorted(each))
+            for name, each in subscriptions.items()
+            if rights and members[name].regex and len(each) < len(found)
+        )
+        content = b"".join(parts)
+        return int.from_bytes(blake2b(content, digest_size=8).digest(), signed=True)
+
+
+@lru_cache(256)
+def matcher(regex: str) -> Callable[[str], object]:
+    """Tells whether a whole name matches. RE2 has the syntax of Kafka's engine, and needs linear time.
+
+    Raises KafkaError: INVALID_REGULAR_EXPRESSION.
+    """
+    # most nodes do without, and start sooner then
+    import re2
+
+    options = re2.Options()
+    options.log_errors = False
+    options.never_capture = True
+    options.max_mem = _MEMORY_MAX
+    try:
+        if len(regex) <= REGEX_MAX:
+            matches: Callable[[str], object] = re2.compile(regex, options).fullmatch
+            return matches
+        reason = f"it has {len(regex)} characters, expected at most {REGEX_MAX}"
+    except re2.error as error:
+        reason = error.args[0].decode(errors="replace")
+    raise KafkaError(
+        ErrorCode.INVALID_REGULAR_EXPRESSION,
+        f"SubscribedTopicRegex `{regex[:REGEX_MAX]}` is not a valid regular expression: {reason}.",
+    )

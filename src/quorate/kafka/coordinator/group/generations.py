@@ -1,0 +1,272 @@
+"""The generations of a classic group: how one ends, who belongs to the next, and what is kept of it.
+
+::
+
+    Empty --join--> PreparingRebalance --all joined, or time is up--> CompletingRebalance --the leader's assignment is stored--> Stable
+      ^                  |        ^                                          |                                                     |
+      +--no member left--+        +---------- a member comes, goes, or changes its protocols, or the assignment fails ------------+
+
+Members join; the coordinator chooses a protocol that all of them support, and a leader; the leader assigns; every member fetches its part with SyncGroup.
+"""
+
+from random import Random
+
+from quorate.common.environment import MILLISECOND
+from quorate.errors import RemoteProtocolError
+from quorate.kafka.coordinator.group.events import Answer, Event, Store
+from quorate.kafka.coordinator.group.members import NEVER, ClassicMember, Members
+from quorate.kafka.coordinator.group.settings import GroupSettings
+from quorate.kafka.coordinator.group.subscription import CONSUMER, subscribed_topics
+from quorate.kafka.protocol import ErrorCode, Message
+
+EMPTY = "Empty"
+PREPARING = "PreparingRebalance"
+COMPLETING = "CompletingRebalance"
+STABLE = "Stable"
+DEAD = "Dead"
+"""Being deleted, or this broker coordinates it no longer."""
+_AGAIN = 1_000
+"""Milliseconds, at least, between two looks for static members. Clients may ask for a rebalance timeout of 0."""
+
+
+class Generations:
+    """What ``classic.ClassicGroup`` is built on. Times come in as nanoseconds of the monotonic clock."""
+
+    __slots__ = (
+        "_before",
+        "_delay",
+        "_events",
+        "_join_deadline",
+        "_more_came",
+        "_random",
+        "_settings",
+        "_sync_deadline",
+        "_unsynced",
+        "deadline",
+        "generation",
+        "id",
+        "members",
+        "pending",
+        "protocol",
+        "protocol_type",
+        "since",
+        "state",
+        "subscribed",
+    )
+
+    def __init__(self, id: str, settings: GroupSettings, random: Random, now: int) -> None:
+        self.id = id
+        self.state = EMPTY
+        self.since = now
+        """When ``state`` began."""
+        self.generation = 0
+        self.protocol_type: str | None = None
+        """None of a group that only stores offsets."""
+        self.protocol: str | None = None
+        self.members = Members()
+        self.pending: dict[str, int] = {}
+        """Ids of members that were sent back with them, and when they are forgotten."""
+        self.subscribed: frozenset[str] | None = None
+        """The topics that the members consume; None if they are no consumers, or cannot be understood."""
+        self.deadline = NEVER
+        """When ``tick`` has something to do; that may prove too early, never too late."""
+        self._settings = settings
+        self._random = random
+        self._before = DEAD
+        """The state before ``state``."""
+        self._delay = 0
+        """Milliseconds for which the first rebalance may still be put off."""
+        self._more_came = False
+        self._join_deadline = NEVER
+        self._sync_deadline = NEVER
+        self._unsynced: set[str] = set()
+        """Members that have not asked for their assignment yet."""
+        self._events: list[Event] = []
+
+    def drain(self) -> list[Event]:
+        events = self._events
+        self._events = []
+        return events
+
+    # ---- the group's record
+
+    def record(self, assignments: dict[str, bytes] | None = None) -> Message:
+        """``GroupMetadataValue`` without ``current_state_timestamp``; ``assignments`` if they are about to change."""
+        protocol = self.protocol
+        return {
+            "protocol_type": self.protocol_type or "",
+            "generation": self.generation,
+            "protocol": protocol,
+            "leader": self.members.leader,
+            "members": [
+                {
+                    "member_id": member.id,
+                    "group_instance_id": member.instance_id,
+                    "client_id": member.client_id,
+                    "client_host": member.host,
+                    "rebalance_timeout": member.rebalance_timeout,
+                    "session_timeout": member.session_timeout,
+                    "subscription": member.metadata(protocol),
+                    "assignment": member.assignment if assignments is None else assignments.get(member.id, b""),
+                }
+                for member in self.members.by_id.values()
+            ],
+        }
+
+    def restore(self, now: int, value: Message, age: int) -> None:
+        """Take the state of the group's last record, whose state began ``age`` nanoseconds ago. Call ``watch`` when all is loaded."""
+        self.generation = value["generation"]
+        self.protocol_type = value["protocol_type"] or None
+        self.protocol = value["protocol"]
+        self.members = Members()
+        for each in value["members"]:
+            session = each["session_timeout"]
+            rebalance = each["rebalance_timeout"]
+            member = ClassicMember(
+                each["member_id"],
+                each["group_instance_id"],
+                each["client_id"],
+                each["client_host"],
+                session if rebalance < 0 else rebalance,
+                session,
+                ((self.protocol or "", bytes(each["subscription"])),),
+                bytes(each["assignment"]),
+            )
+            self.members.add(member)
+        if value["leader"] in self.members.by_id:
+            self.members.leader = value["leader"]
+        self.state = STABLE if self.members else EMPTY
+        self.since = now - age
+        self.subscribed = self._subscriptions()
+
+    def watch(self, now: int) -> None:
+        """The sessions of restored members begin."""
+        for member in self.members.by_id.values():
+            self._extend(now, member)
+        if len(self.members) > self._settings.max_size:
+            self._prepare(now)
+
+    # ---- rebalances
+
+    def _rebalance(self, now: int) -> None:
+        if self.state == PREPARING:
+            self._complete_if_joined(now)
+        else:
+            self._prepare(now)
+
+    def _prepare(self, now: int) -> None:
+        """Every member has to join again."""
+        if self.state == COMPLETING:
+            self._reset(now, ErrorCode.REBALANCE_IN_PROGRESS)
+        self._unsynced.clear()
+        self._sync_deadline = NEVER
+        first = self.state == EMPTY
+        self._enter(PREPARING, now)
+        if first:
+            delay = self._settings.initial_rebalance_delay
+            self._more_came = False
+            self._delay = max(self._rebalance_timeout() - delay, 0)
+            self._join_deadline = self._due(now, delay)
+        elif self._all_joined():
+            self._complete(now)
+        else:
+            self._join_deadline = self._due(now, self._rebalance_timeout())
+
+    def _complete_if_joined(self, now: int) -> None:
+        # The first rebalance of a group waits for its delay: more members may come.
+        if self.state == PREPARING and self._before != EMPTY and self._all_joined():
+            self._complete(now)
+
+    def _join_time_up(self, now: int) -> None:
+        if self._before == EMPTY and self._more_came and self._delay:
+            self._more_came = False
+            delay = min(self._settings.initial_rebalance_delay, self._delay)
+            self._delay -= delay
+            self._join_deadline = self._due(now, delay)
+        else:
+            self._complete(now)
+
+    def _complete(self, now: int) -> None:
+        """Begin the next generation with the members that have joined, and with static ones, which may be restarting."""
+        self._join_deadline = NEVER
+        members = self.members
+        for member in [each for each in members.by_id.values() if each.joining is None and each.instance_id is None]:
+            members.remove(member.id)
+        if not members.elect_joined() and members:
+            self._join_deadline = self._due(now, max(self._rebalance_timeout(), _AGAIN))
+            return
+        self.generation += 1
+        if not members:
+            self.protocol = None
+            self.subscribed = self._subscriptions()
+            self._enter(EMPTY, now)
+            # If this fails, the next coordinator finds members that soon time out.
+            self._events.append(Store(self.record(), lambda later, error: None))
+            return
+        self.protocol = members.choose_protocol()
+        self.subscribed = self._subscriptions()
+        self._enter(COMPLETING, now)
+        for member in members.by_id.values():
+            request = member.joining
+            if request is not None:
+                members.wait(member, None)
+                self._events.append(Answer(request, self._joined(member)))
+            member.fresh = False
+            self._extend(now, member)
+            self._unsynced.add(member.id)
+        self._sync_deadline = self._due(now, self._rebalance_timeout())
+
+    def _reset(self, now: int, error: ErrorCode) -> None:
+        """The generation comes to nothing: members that wait for their assignment are told why."""
+        for member in self.members.by_id.values():
+            member.assignment = b""
+            if member.syncing is not None:
+                self._events.append(Answer(member.syncing, {"error_code": error}))
+                member.syncing = None
+                self._extend(now, member)
+
+    def _all_joined(self) -> bool:
+        return self.members.joining == len(self.members) and not self.pending
+
+    def _rebalance_timeout(self) -> int:
+        return max((member.rebalance_timeout for member in self.members.by_id.values()), default=0)
+
+    def _subscriptions(self) -> frozenset[str] | None:
+        if self.protocol_type != CONSUMER:
+            return None
+        try:
+            return frozenset(
+                topic
+                for member in self.members.by_id.values()
+                for topic in subscribed_topics(member.metadata(self.protocol))
+            )
+        except RemoteProtocolError:
+            return None
+
+    # ---- answers and times
+
+    def _joined(self, member: ClassicMember) -> Message:
+        """The answer to a JoinGroup; only the leader is told of the members."""
+        leads = member.id == self.members.leader
+        return {
+            "generation_id": self.generation,
+            "protocol_type": self.protocol_type,
+            "protocol_name": self.protocol,
+            "leader": self.members.leader,
+            "member_id": member.id,
+            "members": self.members.described(self.protocol) if leads else [],
+        }
+
+    def _enter(self, state: str, now: int) -> None:
+        self._before = self.state
+        self.state = state
+        self.since = now
+
+    def _extend(self, now: int, member: ClassicMember) -> None:
+        member.deadline = self._due(now, member.session_timeout)
+
+    def _due(self, now: int, milliseconds: int) -> int:
+        when = now + milliseconds * MILLISECOND
+        if when < self.deadline:
+            self.deadline = when
+        return when

@@ -1,0 +1,163 @@
+"""JoinGroup, SyncGroup, Heartbeat and LeaveGroup: from their messages to the group and back."""
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup
+from quorate.kafka.coordinator.group.consumer.migration import SEVERAL_LEAVE, Mixing, answer_leave
+from quorate.kafka.coordinator.group.events import Join
+from quorate.kafka.coordinator.group.shard import Group, Shard
+from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError
+
+if TYPE_CHECKING:
+    from quorate.kafka.coordinator.group.coordinator import GroupCoordinator
+
+NAME_MAX = 249
+"""Characters of a ``group.instance.id``, as Kafka's clients have it, and of a protocol's name and type."""
+CLIENT_ID_MAX = 255
+"""Characters of a client id that are kept, and begin the member's id."""
+_NAMED = 5
+"""From this version of SyncGroup on, members say which protocol they think was chosen."""
+
+
+class Membership:
+    def __init__(self, coordinator: "GroupCoordinator") -> None:
+        self._coordinator = coordinator
+        self._env = coordinator.env
+        self._settings = coordinator.settings
+        self._mixing = Mixing(coordinator)
+
+    def handlers(self) -> dict[Api, Handler]:
+        return {
+            Api.JOIN_GROUP: self.join,
+            Api.SYNC_GROUP: self.sync,
+            Api.HEARTBEAT: self.heartbeat,
+            Api.LEAVE_GROUP: self.leave,
+        }
+
+    def _shard(self, group_id: str) -> Shard:
+        """Raises KafkaError."""
+        if not group_id:
+            raise KafkaError(ErrorCode.INVALID_GROUP_ID)
+        return self._coordinator.shards.of(group_id)
+
+    def _group(self, group_id: str) -> tuple[Shard, Group]:
+        """A group that exists. Raises KafkaError."""
+        shard = self._shard(group_id)
+        group = shard.groups.get(group_id)
+        if group is None:
+            raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID)
+        return shard, group
+
+    def join(self, request: Request) -> None:
+        message = request.message
+        group_id, member_id = message["group_id"], message["member_id"]
+        try:
+            join = self._read_join(request)
+            if member_id:
+                shard, group = self._group(group_id)
+            else:
+                shard = self._shard(group_id)
+                group = shard.joined_group(group_id)
+        except KafkaError as error:
+            request.answer({"error_code": error.code, "member_id": member_id})
+            return
+        if isinstance(group, ConsumerGroup):
+            shard.when_free(group, partial(self._mixing.join, request, join, shard, group))
+            return
+        group.join(self._env.now(), join)
+        shard.settle(group)
+
+    def join_again(self, request: Request, member_id: str) -> None:
+        """The group that the member waited in is another one now."""
+        request.message["member_id"] = member_id
+        self.join(request)
+
+    def _read_join(self, request: Request) -> Join:
+        """Raises KafkaError."""
+        header, message = request.header, request.message
+        session, rebalance = message["session_timeout_ms"], message["rebalance_timeout_ms"]
+        if not message["group_id"]:
+            raise KafkaError(ErrorCode.INVALID_GROUP_ID)
+        if not self._settings.min_session_timeout <= session <= self._settings.max_session_timeout:
+            raise KafkaError(ErrorCode.INVALID_SESSION_TIMEOUT)
+        protocols: dict[str, bytes] = {}
+        for row in message["protocols"]:
+            protocols.setdefault(row["name"], row["metadata"])
+        names = [message["protocol_type"], message["group_instance_id"] or "", *protocols]
+        if max(map(len, names)) > NAME_MAX:
+            raise KafkaError(ErrorCode.INVALID_REQUEST)
+        return Join(
+            request,
+            header.version,
+            message["member_id"],
+            message["group_instance_id"],
+            (header.client_id or "")[:CLIENT_ID_MAX],
+            f"/{request.host}",
+            session,
+            rebalance if header.version else session,
+            message["protocol_type"],
+            tuple(protocols.items()),
+        )
+
+    def sync(self, request: Request) -> None:
+        message = request.message
+        protocol_type, protocol = message["protocol_type"], message["protocol_name"]
+        try:
+            if request.header.version >= _NAMED and (protocol_type is None or protocol is None):
+                raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+            shard, group = self._group(message["group_id"])
+            if isinstance(group, ConsumerGroup):
+                shard.when_free(group, partial(self._mixing.sync, request, shard, group))
+                return
+            group.sync(
+                self._env.now(),
+                request,
+                message["member_id"],
+                message["group_instance_id"],
+                message["generation_id"],
+                protocol_type,
+                protocol,
+                {row["member_id"]: row["assignment"] for row in message["assignments"]},
+            )
+        except KafkaError as error:
+            request.answer({"error_code": error.code})
+        else:
+            shard.settle(group)
+
+    def heartbeat(self, request: Request) -> None:
+        message = request.message
+        code = ErrorCode.NONE
+        try:
+            shard, group = self._group(message["group_id"])
+            if isinstance(group, ConsumerGroup):
+                shard.when_free(group, partial(self._mixing.heartbeat, request, shard, group))
+                return
+            group.heartbeat(
+                self._env.now(), message["member_id"], message["group_instance_id"], message["generation_id"]
+            )
+            shard.settle(group)
+        except KafkaError as error:
+            # Members need not know that their coordinator is new.
+            code = ErrorCode.NONE if error.code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS else error.code
+        request.answer({"error_code": code})
+
+    def leave(self, request: Request) -> None:
+        message = request.message
+        rows = message["members"] if request.header.version >= SEVERAL_LEAVE else [message]
+        leaving = [(row["member_id"], row.get("group_instance_id")) for row in rows]
+        try:
+            shard, group = self._group(message["group_id"])
+            if isinstance(group, ConsumerGroup):
+                shard.when_free(group, partial(self._mixing.leave, request, leaving, shard, group))
+                return
+            codes = group.leave(self._env.now(), leaving)
+            shard.settle(group)
+        except KafkaError as error:
+            if error.code == ErrorCode.UNKNOWN_MEMBER_ID:
+                codes = [error.code] * len(leaving)
+            else:
+                request.answer({"error_code": error.code})
+                return
+        answer_leave(request, leaving, codes)

@@ -1,0 +1,161 @@
+"""OffsetCommit and TxnOffsetCommit: from their messages to the shards' offsets."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING
+
+from quorate.kafka.coordinator.group.offsets import CommittedOffset, Key
+from quorate.kafka.coordinator.group.shard import Shard
+from quorate.kafka.metadata.image import Topic
+from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+
+if TYPE_CHECKING:
+    from quorate.kafka.coordinator.group.coordinator import GroupCoordinator
+
+_UNKNOWN_GROUP = 9
+"""From this version of OffsetCommit on, clients understand GROUP_ID_NOT_FOUND."""
+_BY_ID = {Api.OFFSET_COMMIT: 10, Api.TXN_OFFSET_COMMIT: 6}
+"""From these versions on, topics go by their ids."""
+_ADDS = 5
+"""From this version of TxnOffsetCommit on, the producer follows ``transaction.version`` 2, and has not added the group to its transaction."""
+_METADATA_BYTES = 32_767
+
+Offsets = list[tuple[Key, CommittedOffset]]
+
+_FOR_EVER = (1 << 63) - 1
+"""The last millisecond that a record can name."""
+
+
+class Commits:
+    def __init__(self, coordinator: "GroupCoordinator") -> None:
+        self._coordinator = coordinator
+        self._env = coordinator.env
+        self._settings = coordinator.settings
+        self._image = coordinator.image
+
+    def handlers(self) -> dict[Api, Handler]:
+        return {Api.OFFSET_COMMIT: self.commit, Api.TXN_OFFSET_COMMIT: self.commit_in_transaction}
+
+    def commit(self, request: Request) -> None:
+        message = request.message
+        now, retention = self._env.wall_ms(), message["retention_time_ms"]
+        offsets, answered = self._read(request, now, min(now + retention, _FOR_EVER) if retention >= 0 else -1)
+        if not offsets:
+            answered(ErrorCode.NONE)
+            return
+        try:
+            shard = self._coordinator.shards.of(message["group_id"])
+            unknown = ErrorCode.GROUP_ID_NOT_FOUND if request.header.version >= _UNKNOWN_GROUP else None
+            self._check(shard, message, unknown or ErrorCode.ILLEGAL_GENERATION, transactional=False)
+        except KafkaError as error:
+            answered(error.code)
+        else:
+            shard.commit(offsets, answered)
+
+    def commit_in_transaction(self, request: Request) -> None:
+        message, version = request.message, request.header.version
+        offsets, answer = self._read(request, self._env.wall_ms(), -1)
+
+        def answered(code: ErrorCode) -> None:
+            if code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS and version < 2:
+                code = ErrorCode.COORDINATOR_NOT_AVAILABLE
+            answer(code)
+
+        if not offsets:
+            answered(ErrorCode.NONE)
+            return
+        producer_id, epoch = message["producer_id"], message["producer_epoch"]
+
+        def admitted(shard: Shard, code: ErrorCode) -> None:
+            try:
+                if code:
+                    raise KafkaError(_refusal(code, version))
+                known = shard.replica.log.producers.states.get(producer_id)
+                if known is not None and epoch < known.epoch:
+                    raise KafkaError(ErrorCode.INVALID_PRODUCER_EPOCH)
+                self._check(shard, message, ErrorCode.ILLEGAL_GENERATION, transactional=True)
+            except KafkaError as error:
+                answered(error.code)
+            else:
+                shard.commit_in_transaction(producer_id, epoch, offsets, answered)
+
+        try:
+            if not message["group_id"]:
+                raise KafkaError(ErrorCode.INVALID_GROUP_ID)
+            shard = self._coordinator.shards.of(message["group_id"])
+        except KafkaError as error:
+            answered(error.code)
+        else:
+            self._coordinator.admission.admit(
+                shard.replica,
+                message["transactional_id"],
+                producer_id,
+                epoch,
+                version >= _ADDS,
+                partial(admitted, shard),
+            )
+
+    def _read(self, request: Request, now: int, expiry: int) -> tuple[Offsets, Callable[[ErrorCode], None]]:
+        """The offsets that can be committed, and how to answer when it is known what became of them."""
+        message = request.message
+        group_id = message["group_id"]
+        by_id = request.header.version >= _BY_ID[request.header.api]
+        offsets: Offsets = []
+        accepted: list[Message] = []
+        answer: list[Message] = []
+        for asked in message["topics"]:
+            topic: Topic | None
+            if by_id:
+                topic, unknown = self._image.topic_ids.get(asked["topic_id"]), ErrorCode.UNKNOWN_TOPIC_ID
+            else:
+                topic, unknown = self._image.topics.get(asked["name"]), ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+            rows: list[Message] = []
+            answer.append({"name": asked["name"], "topic_id": asked["topic_id"], "partitions": rows})
+            for row in asked["partitions"]:
+                number, metadata = row["partition_index"], row["committed_metadata"] or ""
+                result = {"partition_index": number, "error_code": ErrorCode.NONE}
+                rows.append(result)
+                if topic is None or not 0 <= number < len(topic.partitions):
+                    result["error_code"] = unknown
+                elif len(metadata) > self._settings.max_metadata or len(metadata.encode()) > _METADATA_BYTES:
+                    result["error_code"] = ErrorCode.OFFSET_METADATA_TOO_LARGE
+                else:
+                    accepted.append(result)
+                    offset = CommittedOffset(
+                        row["committed_offset"], row["committed_leader_epoch"], metadata, now, expiry, topic.id
+                    )
+                    offsets.append(((group_id, topic.name, number), offset))
+
+        def answered(code: ErrorCode) -> None:
+            for result in accepted:
+                result["error_code"] = code
+            request.answer({"topics": answer})
+
+        return offsets, answered
+
+    def _check(self, shard: Shard, message: Message, unknown: ErrorCode, *, transactional: bool) -> None:
+        """Whether who asks may commit offsets of that group; one without a generation makes it. Raises KafkaError: ``unknown`` if there is no such group."""
+        generation = message["generation_id_or_member_epoch"]
+        group = shard.groups.get(message["group_id"])
+        if group is None:
+            if generation >= 0:
+                raise KafkaError(unknown)
+            group = shard.group(message["group_id"])
+        group.check_commit(
+            self._env.now(),
+            message["member_id"],
+            message["group_instance_id"],
+            generation,
+            transactional=transactional,
+        )
+        shard.settle(group)
+
+
+def _refusal(code: ErrorCode, version: int) -> ErrorCode:
+    """What a client of that version of TxnOffsetCommit is told when the transaction's coordinator refuses."""
+    if code == ErrorCode.TRANSACTION_ABORTABLE and version < 4:
+        return ErrorCode.INVALID_TXN_STATE
+    if code == ErrorCode.NETWORK_EXCEPTION:
+        return ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    return ErrorCode.INVALID_PRODUCER_EPOCH if code == ErrorCode.PRODUCER_FENCED else code

@@ -1,0 +1,159 @@
+"""OffsetFetch and OffsetDelete: what groups have committed."""
+
+from typing import TYPE_CHECKING
+
+from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup
+from quorate.kafka.coordinator.group.generations import DEAD, EMPTY
+from quorate.kafka.coordinator.group.offsets import NO_OFFSET, CommittedOffset, Key
+from quorate.kafka.coordinator.group.shard import Shard
+from quorate.kafka.coordinator.group.subscription import CONSUMER
+from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+
+if TYPE_CHECKING:
+    from quorate.kafka.coordinator.group.coordinator import GroupCoordinator
+
+BY_ID = 10
+"""From this version of OffsetFetch on, topics go by their ids."""
+_SEVERAL_GROUPS = 8
+"""From this version of OffsetFetch on, it asks for several groups."""
+_MEMBERS = 9
+"""From this version of OffsetFetch on, members of the newer protocol say who they are."""
+_GROUP_ERRORS = 2
+"""From this version of OffsetFetch on, its answer has room for an error of the whole group."""
+
+
+class Lookups:
+    def __init__(self, coordinator: "GroupCoordinator") -> None:
+        self._coordinator = coordinator
+        self._image = coordinator.image
+
+    def handlers(self) -> dict[Api, Handler]:
+        return {Api.OFFSET_FETCH: self.fetch, Api.OFFSET_DELETE: self.delete}
+
+    # ---- OffsetFetch
+
+    def fetch(self, request: Request) -> None:
+        message, version = request.message, request.header.version
+        stable = message["require_stable"]
+        if version >= _SEVERAL_GROUPS:
+            request.answer({"groups": [self._fetch(group, version, stable) for group in message["groups"]]})
+            return
+        answer = self._fetch(message, version, stable)
+        code = answer["error_code"]
+        if code and version < _GROUP_ERRORS:
+            answer["topics"] = [
+                {
+                    "name": asked["name"],
+                    "partitions": [_row(number, None, code) for number in asked["partition_indexes"]],
+                }
+                for asked in message["topics"]
+            ]
+        del answer["group_id"]
+        request.answer(answer)
+
+    def _fetch(self, message: Message, version: int, stable: bool) -> Message:
+        """The offsets of one group; ``topics`` None: all of them."""
+        group_id = message["group_id"]
+        try:
+            shard = self._coordinator.shards.of(group_id)
+            group = shard.groups.get(group_id)
+            if version >= _MEMBERS and isinstance(group, ConsumerGroup):
+                group.check_fetch(message["member_id"], message["member_epoch"])
+        except KafkaError as error:
+            return {"group_id": group_id, "topics": [], "error_code": error.code}
+        committed = shard.offsets.of_group(group_id)
+        topics: list[Message] = []
+        if message["topics"] is None:
+            for name, partitions in committed.items():
+                topic = self._image.topics.get(name)
+                if version < BY_ID or topic is not None:
+                    rows = [self._find(shard, (group_id, name, number), stable) for number in partitions]
+                    topics.append(
+                        {"name": name, "partitions": rows}
+                        if version < BY_ID or topic is None
+                        else {"topic_id": topic.id, "partitions": rows}
+                    )
+            return {"group_id": group_id, "topics": topics, "error_code": ErrorCode.NONE}
+        for asked in message["topics"]:
+            numbers = asked["partition_indexes"]
+            if version < BY_ID:
+                name = asked["name"]
+                topics.append(
+                    {
+                        "name": name,
+                        "partitions": [self._find(shard, (group_id, name, number), stable) for number in numbers],
+                    }
+                )
+                continue
+            topic = self._image.topic_ids.get(asked["topic_id"])
+            rows = [
+                _row(number, None, ErrorCode.UNKNOWN_TOPIC_ID)
+                if topic is None
+                else self._find(shard, (group_id, topic.name, number), stable)
+                for number in numbers
+            ]
+            topics.append({"topic_id": asked["topic_id"], "partitions": rows})
+        return {"group_id": group_id, "topics": topics, "error_code": ErrorCode.NONE}
+
+    def _find(self, shard: Shard, key: Key, stable: bool) -> Message:
+        if stable and shard.offsets.unstable(key):
+            return _row(key[2], None, ErrorCode.UNSTABLE_OFFSET_COMMIT)
+        offset = shard.offsets.get(key)
+        if offset is not None and self._coordinator.gone(key[1], offset):
+            offset = None
+        return _row(key[2], offset, ErrorCode.NONE)
+
+    # ---- OffsetDelete
+
+    def delete(self, request: Request) -> None:
+        message = request.message
+        group_id = message["group_id"]
+        try:
+            if not group_id:
+                raise KafkaError(ErrorCode.INVALID_GROUP_ID)
+            shard = self._coordinator.shards.of(group_id)
+            group = shard.groups.get(group_id)
+            if group is None or group.state == DEAD:
+                raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND)
+            if group.state != EMPTY and group.protocol_type != CONSUMER:
+                raise KafkaError(ErrorCode.NON_EMPTY_GROUP)
+        except KafkaError as error:
+            request.answer({"error_code": error.code})
+            return
+        keys: list[Key] = []
+        answer: list[Message] = []
+        for asked in message["topics"]:
+            name = asked["name"]
+            topic = self._image.topics.get(name)
+            used = group.consumes(name)
+            rows = []
+            for row in asked["partitions"]:
+                number = row["partition_index"]
+                key = (group_id, name, number)
+                code = ErrorCode.NONE
+                if topic is None or not 0 <= number < len(topic.partitions):
+                    code = ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+                elif used:
+                    code = ErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
+                elif shard.offsets.get(key) is not None or shard.offsets.unstable(key):
+                    keys.append(key)
+                rows.append({"partition_index": number, "error_code": code})
+            answer.append({"name": name, "partitions": rows})
+
+        def answered(code: ErrorCode) -> None:
+            request.answer({"error_code": code} if code else {"topics": answer})
+
+        shard.delete_offsets(keys, answered)
+
+
+def _row(number: int, offset: CommittedOffset | None, code: ErrorCode) -> Message:
+    if offset is None:
+        return {"partition_index": number, "committed_offset": NO_OFFSET, "metadata": "", "error_code": code}
+    return {
+        "partition_index": number,
+        "committed_offset": offset.offset,
+        "committed_leader_epoch": offset.leader_epoch,
+        "metadata": offset.metadata,
+        "error_code": code,
+    }

@@ -1,0 +1,470 @@
+"""One partition of ``__consumer_offsets`` that this broker leads: its groups, their offsets, and the way into its log.
+
+Offsets and deletions count when their records are committed. Who is in a group changes at once: members can always join again.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from logging import DEBUG, INFO, getLogger
+
+from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.errors import RemoteProtocolError
+from quorate.kafka.coordinator.group import records
+from quorate.kafka.coordinator.group.classic import ClassicGroup
+from quorate.kafka.coordinator.group.consumer import records as consumer_records
+from quorate.kafka.coordinator.group.consumer.group import Changes, ConsumerGroup
+from quorate.kafka.coordinator.group.consumer.migration import downgrade, upgrade
+from quorate.kafka.coordinator.group.consumer.topics import Topics
+from quorate.kafka.coordinator.group.events import Answer, Store
+from quorate.kafka.coordinator.group.generations import DEAD, EMPTY
+from quorate.kafka.coordinator.group.members import NEVER
+from quorate.kafka.coordinator.group.offsets import CommittedOffset, Key, Offsets
+from quorate.kafka.coordinator.group.settings import GroupSettings
+from quorate.kafka.coordinator.group.subscription import CONSUMER
+from quorate.kafka.coordinator.loader import Loader
+from quorate.kafka.coordinator.writer import Answered, Records, Writer
+from quorate.kafka.network.request import Request
+from quorate.kafka.protocol import ErrorCode, KafkaError, Message, unpack
+from quorate.kafka.protocol.batches import TRANSACTIONAL, Batch, Record
+from quorate.kafka.replication.replica import PartitionReplica
+
+log = getLogger(__name__)
+
+Group = ClassicGroup | ConsumerGroup
+
+
+class Shard:
+    """Loads at once and then calls ``ready``; until it is ``loaded`` nothing else may be asked of it."""
+
+    def __init__(
+        self,
+        env: Environment,
+        settings: GroupSettings,
+        topics: Topics,
+        replica: PartitionReplica,
+        ready: "Callable[[Shard], None]",
+        rejoin: Callable[[Request, str], None],
+    ) -> None:
+        """``rejoin`` takes a JoinGroup request that waited in a group which is another one now, with the member's id."""
+        self.replica = replica
+        self.leader_epoch = replica.partition.leader_epoch
+        self.loaded = False
+        self.groups: dict[str, Group] = {}
+        self.offsets = Offsets()
+        self.writer = Writer(env, replica, settings.commit_timeout)
+        self._env = env
+        self._settings = settings
+        self._topics = topics
+        self._ready = ready
+        self._rejoin = rejoin
+        self._timers: dict[str, tuple[int, Timer]] = {}
+        self._expiry: Timer | None = None
+        self._loader = Loader(env, replica, settings.load_buffer, self._begin, self._replay, self._load)
+
+    def close(self) -> None:
+        """This broker leads the partition no longer: whoever waits is told NOT_COORDINATOR."""
+        self._loader.stop()
+        if self._expiry is not None:
+            self._expiry.cancel()
+        # First the groups: what becomes of their records is nothing to them any more.
+        for group in self.groups.values():
+            group.close(ErrorCode.NOT_COORDINATOR)
+            self.settle(group)
+        self.writer.close()
+        for _, timer in self._timers.values():
+            timer.cancel()
+        self._timers.clear()
+
+    # ---- loading
+
+    def _begin(self) -> None:
+        self.groups.clear()
+        self.offsets = Offsets()
+
+    def _replay(self, batch: Batch, record: Record) -> None:
+        """Raises RemoteProtocolError."""
+        key, value = record.key, record.value
+        if batch.control:
+            self.offsets.end(batch.producer_id, commit=key is not None and key[:4] == _COMMIT)
+            return
+        if key is None:
+            return
+        version = records.key_version(key)
+        if version in records.OFFSETS:
+            place = records.read_offset_key(key)
+            if value is None:
+                self.offsets.remove(place)
+                return
+            offset = records.read_offset_value(value)
+            offset.record = record.offset
+            if batch.transactional:
+                self.offsets.pend(batch.producer_id, place, offset)
+            else:
+                self.offsets.put(place, offset)
+        elif version == records.GROUP:
+            group = records.read_group_key(key)
+            if value is not None:
+                self._restore(group, unpack(("GroupMetadataValue",), value)[2])
+            elif isinstance(self.groups.get(group), ClassicGroup):
+                del self.groups[group]
+        elif version in consumer_records.KINDS:
+            self._replay_consumers(version, key, value)
+
+    def _restore(self, group: str, value: Message) -> None:
+        now = self._env.now()
+        restored = ClassicGroup(group, self._settings, self._env.random, now)
+        since = value["current_state_timestamp"]
+        age = 0 if since < 0 else max(self._env.wall_ms() - since, 0) * MILLISECOND
+        restored.restore(now, value, age)
+        self.groups[group] = restored
+
+    def _replay_consumers(self, kind: int, key: bytes, value: bytes | None) -> None:
+        """Raises RemoteProtocolError."""
+        name, member = consumer_records.group_of(kind, key)
+        group = self.groups.get(name)
+        if not isinstance(group, ConsumerGroup):
+            if value is None:
+                return
+            group = self.groups[name] = ConsumerGroup(name, self._env.random, self._env.now())
+        if kind == consumer_records.EPOCH and value is None:
+            del self.groups[name]
+        else:
+            consumer_records.replay(group, self._env.now(), kind, member, value)
+
+    def _load(self) -> None:
+        now = self._env.now()
+        for name in self.offsets.groups():
+            self.group(name)
+        self.loaded = True
+        for group in list(self.groups.values()):
+            if isinstance(group, ClassicGroup):
+                group.watch(now)
+            else:
+                group.watch(now, self._settings.consumer_session_timeout)
+            self.settle(group)
+        self._expire_later()
+        self._ready(self)
+        log.log(
+            INFO if self.groups else DEBUG,
+            "coordinator of %d groups in %s-%d",
+            len(self.groups),
+            self.replica.log.topic,
+            self.replica.log.partition,
+        )
+
+    # ---- groups
+
+    def group(self, name: str) -> Group:
+        """The group; a new and empty one if there is none."""
+        group = self.groups.get(name)
+        if group is None:
+            group = self.groups[name] = ClassicGroup(name, self._settings, self._env.random, self._env.now())
+        return group
+
+    def joined_group(self, name: str) -> Group:
+        """The group, for somebody who wants to join it with the classic protocol. An empty one of consumers becomes a classic one."""
+        group = self.group(name)
+        if isinstance(group, ConsumerGroup) and group.idle:
+            self._replace(group)
+            group = self.groups[name] = ClassicGroup(name, self._settings, self._env.random, self._env.now())
+        return group
+
+    def consumer_group(self, name: str) -> ConsumerGroup:
+        """The group, for a consumer that wants to join it with the newer protocol. A classic one becomes one of consumers.
+
+        Raises KafkaError: GROUP_ID_NOT_FOUND if that cannot be.
+        """
+        group = self.groups.get(name)
+        if isinstance(group, ConsumerGroup):
+            return group
+        if group is not None and group.state == DEAD:
+            raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
+        changes = None if group is None or group.state == EMPTY else self._upgrade(group)
+        new = self.groups[name] = ConsumerGroup(name, self._env.random, self._env.now())
+        if group is None:
+            return new
+        self._replace(group)
+        waiting = group.release()
+        group.close(ErrorCode.REBALANCE_IN_PROGRESS)
+        self.settle(group)
+        if changes is not None:
+            self.change(new, changes, _ignore, at_once=True)
+        for member_id, request in waiting:
+            assert isinstance(request, Request)
+            self._rejoin(request, member_id)
+        return new
+
+    def _upgrade(self, group: ClassicGroup) -> Changes:
+        """Raises KafkaError."""
+        able = self._settings.migration in ("bidirectional", "upgrade") and group.protocol_type == CONSUMER
+        try:
+            if able and len(group.members) <= self._settings.max_consumers:
+                return upgrade(group, self._topics)
+        except RemoteProtocolError as error:
+            log.info("group %s can't be one of consumers: %s", group.id, error)
+        raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND, f"Group {group.id} is not a consumer group.")
+
+    def _downgrade(self, group: ConsumerGroup) -> None:
+        """Only members of the classic protocol are left, and shall assign by themselves again."""
+        now = self._env.now()
+        value = downgrade(group, self._topics)
+        value["current_state_timestamp"] = self._env.wall_ms()
+        self._replace(group, (records.group_key(group.id), records.group_value(value)))
+        classic = ClassicGroup(group.id, self._settings, self._env.random, now)
+        classic.restore(now, value, 0)
+        for member in group.members.values():
+            assert member.classic is not None
+            classic.members.support(classic.members.by_id[member.id], member.classic.protocols)
+        self.groups[group.id] = classic
+        group.close(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
+        classic.watch(now)
+        classic.rebalance(now)
+        self.settle(classic)
+
+    def _replace(self, group: Group, *new: tuple[bytes, bytes | None]) -> None:
+        """Its offsets stay."""
+        self._sleep(group.id)
+        self.writer.write([*_tombstones(group), *new], lambda offset: None, _ignore)
+
+    def when_free(self, group: ConsumerGroup, action: Callable[[ErrorCode], None]) -> None:
+        """Do it when no change of the group is on its way; ``action`` gets the error if that can't be."""
+        if group.state == DEAD:
+            action(ErrorCode.COORDINATOR_NOT_AVAILABLE)
+        elif group.busy:
+            group.waiting.append(action)
+        else:
+            action(ErrorCode.NONE)
+
+    def change(self, group: ConsumerGroup, changes: Changes, answered: Answered, *, at_once: bool = False) -> None:
+        """Store what becomes of a group that is not busy. It counts when it is committed.
+
+        ``at_once``: it counts already, since its members were known before; if it can't be stored, they have to come again.
+        """
+        found = consumer_records.pack_changes(group, changes, self._env.wall_ms())
+        group.busy = True
+        if at_once:
+            group.apply(self._env.now(), changes)
+        may_downgrade = group.modern and self._settings.migration in ("bidirectional", "downgrade")
+
+        def over(first: int | None = None) -> None:
+            if first is None and at_once:
+                group.apply(self._env.now(), group.without(list(group.members)))
+            elif first is not None and not at_once:
+                group.apply(self._env.now(), changes)
+            group.busy = False
+            if may_downgrade and group.members and not group.modern:
+                self._downgrade(group)
+                return
+            while group.waiting and not group.busy:
+                group.waiting.popleft()(ErrorCode.NONE)
+            self.settle(group)
+
+        self.writer.write(found, over, answered, dropped=over)
+
+    def settle(self, group: Group) -> None:
+        """Carry out what the group has decided; to be called after everything that is asked of it."""
+        while isinstance(group, ClassicGroup) and (events := group.drain()):
+            for event in events:
+                if isinstance(event, Answer):
+                    _answer(event)
+                else:
+                    self._store(group, event)
+        timer = self._timers.get(group.id)
+        if group.deadline < (NEVER if timer is None else timer[0]):
+            self._wake(group)
+
+    def _store(self, group: ClassicGroup, store: Store) -> None:
+        value = store.value
+        value["current_state_timestamp"] = self._env.wall_ms()
+
+        def stored(code: ErrorCode) -> None:
+            store.done(self._env.now(), code)
+            self.settle(group)
+
+        self.writer.write([(records.group_key(group.id), records.group_value(value))], lambda offset: None, stored)
+
+    def _sleep(self, name: str) -> None:
+        present = self._timers.pop(name, None)
+        if present is not None:
+            present[1].cancel()
+
+    def _wake(self, group: Group) -> None:
+        self._sleep(group.id)
+        at = group.deadline
+        self._timers[group.id] = (at, self._env.call_at(at, partial(self._tick, group)))
+
+    def _tick(self, group: Group) -> None:
+        del self._timers[group.id]
+        if isinstance(group, ClassicGroup):
+            group.tick(self._env.now())
+            self.settle(group)
+        else:
+            self.when_free(group, partial(self._expire_members, group))
+
+    def _expire_members(self, group: ConsumerGroup, code: ErrorCode) -> None:
+        if not code:
+            changes = group.expired(self._env.now())
+            if changes is not None:
+                self.change(group, changes, _ignore)
+            self.settle(group)
+
+    # ---- offsets
+
+    def _postpone_expiry(self, offsets: list[tuple[Key, CommittedOffset]]) -> None:
+        """Keep the offsets that these will replace from expiring: their tombstones would remove the new ones too."""
+        for key, offset in offsets:
+            present = self.offsets.get(key)
+            if present is not None:
+                present.commit_time, present.expiry_time = offset.commit_time, offset.expiry_time
+
+    def commit(self, offsets: list[tuple[Key, CommittedOffset]], answered: Answered) -> None:
+        """Store offsets, which were checked before."""
+        self._postpone_expiry(offsets)
+
+        def committed(first: int) -> None:
+            for record, (key, offset) in enumerate(offsets, first):
+                offset.record = record
+                self.offsets.put(key, offset)
+
+        self.writer.write(
+            [(records.offset_key(key), records.offset_value(offset)) for key, offset in offsets], committed, answered
+        )
+
+    def commit_in_transaction(
+        self, producer_id: int, epoch: int, offsets: list[tuple[Key, CommittedOffset]], answered: Answered
+    ) -> None:
+        """Store offsets that count when the transaction commits."""
+        self._postpone_expiry(offsets)
+
+        def committed(first: int) -> None:
+            for record, (key, offset) in enumerate(offsets, first):
+                offset.record = record
+                self.offsets.pend(producer_id, key, offset)
+
+        self.writer.write_alone(
+            [(records.offset_key(key), records.offset_value(offset)) for key, offset in offsets],
+            committed,
+            answered,
+            attributes=TRANSACTIONAL,
+            producer_id=producer_id,
+            producer_epoch=epoch,
+        )
+
+    def end_transaction(
+        self, producer_id: int, commit: bool, marker: tuple[bytes, bytes], header: dict[str, int], answered: Answered
+    ) -> None:
+        """``marker`` and ``header``: the record that ends it, and its batch."""
+        self.writer.write_alone([marker], lambda first: self.offsets.end(producer_id, commit), answered, **header)
+
+    def delete_offsets(self, keys: list[Key], answered: Answered) -> None:
+        """Not all at once where they are many: each deletion stands for itself."""
+        if not keys:
+            answered(ErrorCode.NONE)
+        for start in range(0, len(keys), _DELETED_TOGETHER):
+            some = keys[start : start + _DELETED_TOGETHER]
+            last = start + _DELETED_TOGETHER >= len(keys)
+            self.writer.write(
+                [(records.offset_key(key), None) for key in some],
+                partial(self._deleted, some),
+                answered if last else _ignore,
+            )
+
+    def _deleted(self, keys: list[Key], first: int) -> None:
+        for key in keys:
+            self.offsets.remove(key)
+
+    def delete_group(self, name: str, answered: Answered) -> None:
+        """With its offsets. Raises KafkaError: GROUP_ID_NOT_FOUND, NON_EMPTY_GROUP."""
+        group = self.groups.get(name)
+        if group is None or group.state == DEAD:
+            raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND)
+        if group.state != EMPTY or (isinstance(group, ConsumerGroup) and not group.idle):
+            raise KafkaError(ErrorCode.NON_EMPTY_GROUP)
+        self._bury(group, answered)
+
+    def _bury(self, group: Group, answered: Answered) -> None:
+        """Nobody can join the group or commit to it while its deletion is on its way."""
+        name = group.id
+        group.close(ErrorCode.COORDINATOR_NOT_AVAILABLE)
+        keys = {(name, topic, number) for topic, numbers in self.offsets.of_group(name).items() for number in numbers}
+        self.delete_offsets(sorted(keys | self.offsets.pending_of(name)), _ignore)
+
+        def committed(first: int) -> None:
+            del self.groups[name]
+            self._sleep(name)
+            if self.offsets.of_group(name):
+                # A commit was on its way before the group was closed.
+                self.group(name)
+
+        # after a timeout the deletion may still commit, so the group stays closed
+        self.writer.write(_tombstones(group), committed, answered, group.reopen)
+
+    # ---- expiry
+
+    def _expire_later(self) -> None:
+        at = self._env.now() + self._settings.expiry_interval * MILLISECOND
+        self._expiry = self._env.call_at(at, self._expire)
+
+    def _expire(self) -> None:
+        """Delete offsets that nobody has used for the retention time, and empty groups without offsets."""
+        for group in list(self.groups.values()):
+            if group.state != DEAD:
+                self._expire_group(group)
+        self._expire_later()
+
+    def _expire_group(self, group: Group) -> None:
+        if not group.expires:
+            return
+        now, wall = self._env.now(), self._env.wall_ms()
+        # Offsets of a group that had members live as long after the last one has left.
+        since = wall - (now - group.since) // MILLISECOND if group.protocol_type and group.state == EMPTY else 0
+        expired: list[Key] = []
+        left = False
+        for topic, partitions in self.offsets.of_group(group.id).items():
+            used = group.consumes(topic)
+            for number, offset in partitions.items():
+                key = (group.id, topic, number)
+                if offset.expiry_time >= 0:
+                    over = wall >= offset.expiry_time
+                else:
+                    over = wall - max(since, offset.commit_time) >= self._settings.retention
+                if over and not used and not self.offsets.unstable(key):
+                    expired.append(key)
+                else:
+                    left = True
+        if left or group.state != EMPTY or group.pending or self.offsets.in_transaction(group.id):
+            self.delete_offsets(expired, _ignore)
+        else:
+            self._bury(group, _ignore)
+
+    def forget(self, gone: Callable[[Key, CommittedOffset], bool]) -> None:
+        """Delete offsets of topics that were deleted."""
+        keys = [
+            (group, topic, number)
+            for group in self.offsets.groups()
+            for topic, numbers in self.offsets.of_group(group).items()
+            for number, offset in numbers.items()
+            if gone((group, topic, number), offset)
+        ]
+        self.delete_offsets(keys, _ignore)
+
+
+_DELETED_TOGETHER = 1_000
+_COMMIT = b"\0\0\0\1"
+"""The key of a transaction's marker that commits: version 0, type 1."""
+
+
+def _tombstones(group: Group) -> Records:
+    """Of a group without members."""
+    if isinstance(group, ConsumerGroup):
+        return consumer_records.tombstones(group)
+    return [(records.group_key(group.id), None)]
+
+
+def _answer(event: Answer) -> None:
+    assert isinstance(event.request, Request)
+    event.request.answer(event.message)
+
+
+def _ignore(code: ErrorCode) -> None:
+    """Tried again at the next look."""

@@ -1,0 +1,122 @@
+"""Reads a partition of a coordinator's topic when this broker begins to lead it.
+
+A leader keeps all that it had when it was elected, so all of that will be committed; the loader waits for it and then reads to there. The log may be long: the loop goes
+on with other work every few hundred records.
+"""
+
+from collections.abc import Callable, Iterator
+from logging import getLogger
+
+from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.errors import RemoteProtocolError, StorageError
+from quorate.kafka.coordinator.writer import Commitment
+from quorate.kafka.log import Slice
+from quorate.kafka.protocol import KafkaError
+from quorate.kafka.protocol.batches import Batch, Record, batches, check_crc, records
+from quorate.kafka.replication.replica import PartitionReplica
+
+log = getLogger(__name__)
+
+TURN = 500
+"""Records that are read before other work has its turn."""
+AGAIN = 1_000 * MILLISECOND
+"""After an error, until the next attempt."""
+_OPENED_MAX = 100 << 20
+"""Bytes that a compressed batch may open to."""
+
+
+class Loader:
+    """``begin()``, then ``replay`` with every record in its order, then ``loaded()``; after an error all of it again."""
+
+    def __init__(
+        self,
+        env: Environment,
+        replica: PartitionReplica,
+        buffer: int,
+        begin: Callable[[], None],
+        replay: Callable[[Batch, Record], None],
+        loaded: Callable[[], None],
+    ) -> None:
+        """``buffer``: bytes that are read at a time."""
+        self._env = env
+        self._replica = replica
+        self._buffer = buffer
+        self._begin = begin
+        self._replay = replay
+        self._loaded = loaded
+        self._stopped = False
+        self._timer: Timer | None = None
+        self._next = 0
+        """The offset of the next batch to be read."""
+        self._end = replica.log.end_offset
+        self._commitment = Commitment(env, replica, self._end, self._start)
+
+    def stop(self) -> None:
+        self._stopped = True
+        self._commitment.cancel()
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _start(self) -> None:
+        self._begin()
+        self._next = self._replica.log.start_offset
+        self._read()
+
+    def _read(self) -> None:
+        if self._next >= self._end:
+            self._loaded()
+        else:
+            self._replica.log.read(self._next, self._buffer, self._end, self._found)
+
+    def _found(self, found: Slice | KafkaError) -> None:
+        if self._stopped:
+            return
+        if isinstance(found, KafkaError):
+            self._fail(found)
+        elif found.length:
+            found.file.read(found.position, found.length, self._got)
+        else:
+            self._loaded()
+
+    def _got(self, data: bytes | StorageError) -> None:
+        if self._stopped:
+            return
+        if isinstance(data, StorageError):
+            self._fail(data)
+        else:
+            self._replay_some(self._records(data))
+
+    def _records(self, data: bytes) -> Iterator[tuple[Batch, Record]]:
+        """Raises KafkaError."""
+        for at, batch in batches(data):
+            check_crc(data, at, batch)
+            for record in records(data, at, batch, _OPENED_MAX):
+                yield batch, record
+            self._next = batch.next_offset
+
+    def _replay_some(self, found: Iterator[tuple[Batch, Record]]) -> None:
+        if self._stopped:
+            return
+        try:
+            for _ in range(TURN):
+                batch, record = next(found)
+                try:
+                    self._replay(batch, record)
+                except RemoteProtocolError as error:
+                    log.error(
+                        "%s-%d: offset %d: record left out: %s",
+                        self._replica.log.topic,
+                        self._replica.log.partition,
+                        record.offset,
+                        error,
+                    )
+        except StopIteration:
+            self._read()
+        except KafkaError as error:
+            self._fail(error)
+        else:
+            self._env.call_soon(lambda: self._replay_some(found))
+
+    def _fail(self, error: Exception) -> None:
+        log.error("%s-%d cannot be loaded: %s", self._replica.log.topic, self._replica.log.partition, error)
+        self._timer = self._env.call_at(self._env.now() + AGAIN, self._start)

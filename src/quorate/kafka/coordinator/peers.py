@@ -1,0 +1,76 @@
+"""Connections to the brokers of the cluster, this one included: for what coordinators and the leaders of partitions ask of one another."""
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Generic, TypeVar
+
+from quorate.common.environment import MILLISECOND, Environment
+from quorate.kafka.metadata.image import Image
+from quorate.kafka.network.client_connection import ServerConnection
+from quorate.kafka.protocol import Api, Message
+
+if TYPE_CHECKING:
+    from quorate.kafka.config.server import ServerConfig
+
+Told = Callable[[Message | None], None]
+
+
+class Peers:
+    def __init__(self, env: Environment, config: "ServerConfig", image: Image, purpose: str) -> None:
+        """``purpose``: a part of the client id, for the other broker's log."""
+        self._env = env
+        self._image = image
+        self._listener = config.inter_broker_listener
+        self._client_id = f"broker-{config.node_id}-{purpose}"
+        self._timeout: int = config.get("request.timeout.ms") * MILLISECOND
+        self._connections: dict[int, ServerConnection] = {}
+
+    def ask(self, broker: int, api: Api, version: int, message: Message, told: Told) -> None:
+        """``told``, never called at once, gets the answer; None if there is none: the request may have been carried out or not."""
+        found = self._image.brokers.get(broker)
+        endpoint = None if found is None else found.listeners.get(self._listener)
+        if endpoint is None:
+            self._env.call_soon(lambda: told(None))
+            return
+        address = (endpoint.host, endpoint.port)
+        connection = self._connections.get(broker)
+        if connection is None or connection.address != address:
+            if connection is not None:
+                connection.abort()
+            connection = ServerConnection(self._env, address, self._client_id, self._ended, self._timeout)
+            self._connections[broker] = connection
+        connection.ask(api, version, message, told)
+
+    def _ended(self, connection: ServerConnection) -> None:
+        for broker, present in list(self._connections.items()):
+            if present is connection:
+                del self._connections[broker]
+
+    def stop(self) -> None:
+        for connection in list(self._connections.values()):
+            connection.abort()
+
+
+Task = TypeVar("Task")
+
+
+class Turns(Generic[Task]):
+    """Tasks for brokers. At most one request to each is under way; what comes meanwhile leaves together with the next one, so that much work at the same time costs few requests."""
+
+    def __init__(self, ask: Callable[[int, list[Task], Callable[[], None]], None]) -> None:
+        """``ask(broker, tasks, over)`` sends one request, and calls ``over()`` when it is answered or lost."""
+        self._ask = ask
+        self._queues: dict[int, list[Task]] = {}
+        """For each broker to which a request is under way: what is next."""
+
+    def add(self, broker: int, tasks: list[Task]) -> None:
+        queue = self._queues.get(broker)
+        if queue is None:
+            self._queues[broker] = []
+            self._ask(broker, tasks, lambda: self._over(broker))
+        else:
+            queue += tasks
+
+    def _over(self, broker: int) -> None:
+        queue = self._queues.pop(broker)
+        if queue:
+            self.add(broker, queue)

@@ -1,0 +1,357 @@
+"""The transaction coordinator of one broker: which partitions of ``__transaction_state`` it leads, and so which transactional ids are its own."""
+
+from collections.abc import Callable
+
+from quorate.common.environment import Environment
+from quorate.kafka.coordinator.find_coordinator import TRANSACTION, Finder, InternalTopic, partition_of
+from quorate.kafka.coordinator.group.consumer.topics import matcher
+from quorate.kafka.coordinator.group.coordinator import OFFSETS_TOPIC
+from quorate.kafka.coordinator.shards import Shards
+from quorate.kafka.coordinator.transaction import transitions
+from quorate.kafka.coordinator.transaction.markers import Markers
+from quorate.kafka.coordinator.transaction.metadata import NAMES, NONE, ONGOING, Partition, State
+from quorate.kafka.coordinator.transaction.producer_ids import ProducerIds
+from quorate.kafka.coordinator.transaction.settings import TransactionSettings
+from quorate.kafka.coordinator.transaction.shard import Transaction, TransactionShard
+from quorate.kafka.coordinator.transaction_verification import STATE_TOPIC
+from quorate.kafka.metadata.image import Delta, Image
+from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.replication.replica import PartitionReplica
+from quorate.kafka.replication.replica_manager import Replicas
+
+_FROM_BROKERS = 4
+"""From this version of AddPartitionsToTxn on, partitions' leaders ask, for several transactions."""
+_RENEWING = 5
+"""From this version of EndTxn on, the producer follows ``transaction.version`` 2."""
+
+Answered = Callable[[ErrorCode], None]
+
+
+class TransactionCoordinator:
+    """A listener of the metadata, to be told after ``replicas``."""
+
+    def __init__(
+        self,
+        env: Environment,
+        settings: TransactionSettings,
+        image: Image,
+        replicas: Replicas,
+        finder: Finder,
+        ids: ProducerIds,
+        markers: Markers,
+    ) -> None:
+        self._env = env
+        self._settings = settings
+        self._image = image
+        self._finder = finder
+        self._ids = ids
+        self._markers = markers
+        topic = InternalTopic(
+            STATE_TOPIC,
+            settings.partitions,
+            settings.replication_factor,
+            settings.segment_bytes,
+            compression_type="uncompressed",
+            min_insync_replicas=str(settings.min_isr),
+            unclean_leader_election_enable="false",
+        )
+        finder.add(TRANSACTION, topic)
+        self.shards: Shards[TransactionShard] = Shards(topic, image, replicas, self._begin)
+
+    def handlers(self) -> dict[Api, Handler]:
+        return {
+            Api.INIT_PRODUCER_ID: self.initialize,
+            Api.ADD_PARTITIONS_TO_TXN: self.add_partitions,
+            Api.ADD_OFFSETS_TO_TXN: self.add_offsets,
+            Api.END_TXN: self.end,
+            Api.DESCRIBE_TRANSACTIONS: self.describe,
+            Api.LIST_TRANSACTIONS: self.list,
+        }
+
+    def metadata_changed(self, image: Image, delta: Delta) -> None:
+        self.shards.metadata_changed(delta)
+
+    def _begin(self, replica: PartitionReplica) -> TransactionShard:
+        return TransactionShard(self._env, self._settings, replica, self._markers)
+
+    def stop(self) -> None:
+        self.shards.close()
+
+    # ---- InitProducerId
+
+    def initialize(self, request: Request) -> None:
+        message = request.message
+        transactional_id, timeout = message["transactional_id"], message["transaction_timeout_ms"]
+        producer_id, epoch = message["producer_id"], message["producer_epoch"]
+
+        def answer(code: ErrorCode, state: State | None = None) -> None:
+            if code == ErrorCode.PRODUCER_FENCED and request.header.version < 4:
+                code = ErrorCode.INVALID_PRODUCER_EPOCH
+            if code or state is None:
+                request.answer({"error_code": code, "producer_id": NONE, "producer_epoch": NONE})
+            else:
+                request.answer({"producer_id": state.producer_id, "producer_epoch": state.epoch})
+
+        if (producer_id == NONE) != (epoch == NONE) or transactional_id == "":
+            answer(ErrorCode.INVALID_REQUEST)
+        elif transactional_id is None:
+            self._ids.take(
+                lambda given: (
+                    answer(given.code) if isinstance(given, KafkaError) else answer(ErrorCode.NONE, State(given, 0, 0))
+                )
+            )
+        elif not 0 < timeout <= self._settings.max_timeout:
+            answer(ErrorCode.INVALID_TRANSACTION_TIMEOUT)
+        else:
+
+            def act(fresh_id: int) -> None:
+                """Raises KafkaError."""
+                shard = self.shards.of(transactional_id)
+                transaction = shard.transactions.get(transactional_id)
+                if transaction is None:
+                    transaction = Transaction(transactional_id, State(fresh_id, NONE, timeout))
+                    shard.transactions[transactional_id] = transaction
+                if transaction.busy:
+                    raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
+                now, state = self._env.wall_ms(), transaction.state
+                if state.status == ONGOING:
+                    # Whoever asks has to come back when the old transaction has ended.
+                    transitions.check_owner(state, producer_id, epoch)
+                    shard.change(
+                        transaction,
+                        transitions.fence(state, now),
+                        lambda code: answer(code or ErrorCode.CONCURRENT_TRANSACTIONS),
+                    )
+                else:
+                    following = transitions.initialize(state, now, timeout, producer_id, epoch, fresh_id)
+                    shard.change(transaction, following, lambda code: answer(code, following))
+
+            self._with_id(transactional_id, act, answer)
+
+    def _with_id(self, transactional_id: str, act: Callable[[int], None], failed: Answered) -> None:
+        """``act`` gets a fresh producer id, if that transactional id may need one; else -1."""
+
+        def run(given: int | KafkaError) -> None:
+            try:
+                if isinstance(given, KafkaError):
+                    raise given
+                act(given)
+            except KafkaError as error:
+                failed(error.code)
+
+        try:
+            transaction = self.shards.of(transactional_id).transactions.get(transactional_id)
+        except KafkaError as error:
+            failed(error.code)
+            return
+        if transaction is None or transaction.state.exhausted:
+            self._ids.take(run)
+        else:
+            run(NONE)
+
+    # ---- AddPartitionsToTxn, AddOffsetsToTxn
+
+    def add_partitions(self, request: Request) -> None:
+        message, version = request.message, request.header.version
+        if version < _FROM_BROKERS:
+            row = {
+                "transactional_id": message["v3_and_below_transactional_id"],
+                "producer_id": message["v3_and_below_producer_id"],
+                "producer_epoch": message["v3_and_below_producer_epoch"],
+                "topics": message["v3_and_below_topics"],
+                "verify_only": False,
+            }
+            self._add(row, version, lambda topics: request.answer({"results_by_topic_v3_and_below": topics}))
+            return
+        results: list[Message] = []
+        rows = message["transactions"]
+
+        def added(transactional_id: str, topics: list[Message]) -> None:
+            results.append({"transactional_id": transactional_id, "topic_results": topics})
+            if len(results) == len(rows):
+                request.answer({"results_by_transaction": results})
+
+        for row in rows:
+            name = row["transactional_id"]
+            self._add(row, version, lambda topics, name=name: added(name, topics))  # type: ignore[misc]
+        if not rows:
+            request.answer({"results_by_transaction": results})
+
+    def _add(self, row: Message, version: int, answered: Callable[[list[Message]], None]) -> None:
+        partitions = [(topic["name"], number) for topic in row["topics"] for number in topic["partitions"]]
+
+        def answer(codes: dict[Partition, ErrorCode]) -> None:
+            topics: dict[str, list[Message]] = {}
+            for (name, number), code in codes.items():
+                topics.setdefault(name, []).append({"partition_index": number, "partition_error_code": code})
+            answered([{"name": name, "results_by_partition": rows} for name, rows in topics.items()])
+
+        def ended(code: ErrorCode) -> None:
+            if code == ErrorCode.PRODUCER_FENCED and version < 2:
+                code = ErrorCode.INVALID_PRODUCER_EPOCH
+            answer(dict.fromkeys(partitions, code))
+
+        missing = [place for place in partitions if self._image.partition(*place) is None]
+        if missing:
+            codes = dict.fromkeys(partitions, ErrorCode.OPERATION_NOT_ATTEMPTED)
+            answer(codes | dict.fromkeys(missing, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
+        elif row["verify_only"]:
+            try:
+                shard = self.shards.of(row["transactional_id"])
+                transaction = shard.transactions.get(row["transactional_id"])
+                if transaction is None:
+                    raise KafkaError(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
+                transitions.check_producer(transaction.state, row["producer_id"], row["producer_epoch"])
+            except KafkaError as error:
+                ended(error.code)
+                return
+            known = transaction.state.partitions
+            answer(
+                {place: ErrorCode.NONE if place in known else ErrorCode.TRANSACTION_ABORTABLE for place in partitions}
+            )
+        else:
+            self._extend(row, frozenset(partitions), 2 if version >= _FROM_BROKERS else 0, ended)
+
+    def add_offsets(self, request: Request) -> None:
+        """The partition that keeps the group's offsets takes part in the transaction."""
+        message = request.message
+        topic = self._image.topics.get(OFFSETS_TOPIC)
+
+        def ended(code: ErrorCode) -> None:
+            if code == ErrorCode.PRODUCER_FENCED and request.header.version < 2:
+                code = ErrorCode.INVALID_PRODUCER_EPOCH
+            request.answer({"error_code": code})
+
+        if topic is None:
+            # Clients retry this request, and look for the group's coordinator only after it has succeeded.
+            self._finder.create(OFFSETS_TOPIC, lambda: ended(ErrorCode.COORDINATOR_NOT_AVAILABLE))
+            return
+        place = (OFFSETS_TOPIC, partition_of(message["group_id"], len(topic.partitions)))
+        self._extend(message, frozenset((place,)), 0, ended)
+
+    def _extend(self, message: Message, partitions: frozenset[Partition], version: int, ended: Answered) -> None:
+        """Add partitions to the transaction of the request ``message``; the first ones begin it."""
+        try:
+            if not message["transactional_id"]:
+                raise KafkaError(ErrorCode.INVALID_REQUEST)
+            shard = self.shards.of(message["transactional_id"])
+            transaction = shard.get(message["transactional_id"])
+            following = transitions.add_partitions(
+                transaction.state,
+                self._env.wall_ms(),
+                message["producer_id"],
+                message["producer_epoch"],
+                partitions,
+                version,
+            )
+        except KafkaError as error:
+            ended(error.code)
+            return
+        if following is None:
+            ended(ErrorCode.NONE)
+        else:
+            shard.change(transaction, following, ended)
+
+    # ---- EndTxn
+
+    def end(self, request: Request) -> None:
+        message = request.message
+        transactional_id = message["transactional_id"]
+        version = 2 if request.header.version >= _RENEWING else 0
+
+        def answer(code: ErrorCode, state: State | None = None) -> None:
+            if code == ErrorCode.PRODUCER_FENCED and request.header.version < 2:
+                code = ErrorCode.INVALID_PRODUCER_EPOCH
+            if code or state is None:
+                request.answer({"error_code": code})
+            else:
+                request.answer({"producer_id": state.producer_id, "producer_epoch": state.epoch})
+
+        def act(fresh_id: int) -> None:
+            """Raises KafkaError."""
+            shard = self.shards.of(transactional_id)
+            transaction = shard.get(transactional_id)
+            now = self._env.wall_ms()
+            following = transitions.end(
+                transaction.state,
+                now,
+                message["producer_id"],
+                message["producer_epoch"],
+                message["committed"],
+                version,
+                fresh_id,
+            )
+            if following is None:
+                answer(ErrorCode.NONE, transaction.state)
+                return
+            # What the producer has when the markers are written; it can use it at once.
+            afterwards = transitions.complete(following, now)
+            shard.change(transaction, following, lambda code: answer(code, afterwards))
+
+        if not transactional_id:
+            answer(ErrorCode.INVALID_REQUEST)
+        else:
+            self._with_id(transactional_id, act, answer)
+
+    # ---- for administrators
+
+    def describe(self, request: Request) -> None:
+        request.answer({"transaction_states": [self._described(name) for name in request.message["transactional_ids"]]})
+
+    def _described(self, name: str) -> Message:
+        try:
+            if not name:
+                raise KafkaError(ErrorCode.INVALID_REQUEST)
+            transaction = self.shards.of(name).transactions.get(name)
+            if transaction is None:
+                raise KafkaError(ErrorCode.TRANSACTIONAL_ID_NOT_FOUND)
+        except KafkaError as error:
+            return {"transactional_id": name, "error_code": error.code}
+        state = transaction.state
+        topics: dict[str, list[int]] = {}
+        for topic, number in sorted(state.partitions):
+            topics.setdefault(topic, []).append(number)
+        return {
+            "transactional_id": name,
+            "transaction_state": NAMES[state.status],
+            "transaction_timeout_ms": state.timeout,
+            "transaction_start_time_ms": state.started,
+            "producer_id": state.producer_id,
+            "producer_epoch": state.epoch,
+            "topics": [{"topic": topic, "partitions": numbers} for topic, numbers in topics.items()],
+        }
+
+    def list(self, request: Request) -> None:
+        message = request.message
+        shards = self.shards.led.values()
+        if not all(shard.loaded for shard in shards):
+            request.answer({"error_code": ErrorCode.COORDINATOR_LOAD_IN_PROGRESS})
+            return
+        pattern = message["transactional_id_pattern"]
+        try:
+            matches = matcher(pattern) if pattern else None
+        except KafkaError as error:
+            request.answer({"error_code": error.code})
+            return
+        wanted, producers, duration = (
+            dict.fromkeys(message["state_filters"]),
+            set(message["producer_id_filters"]),
+            message["duration_filter"],
+        )
+        now = self._env.wall_ms()
+        rows = [
+            {
+                "transactional_id": transaction.id,
+                "producer_id": transaction.state.producer_id,
+                "transaction_state": NAMES[transaction.state.status],
+            }
+            for shard in shards
+            for transaction in shard.transactions.values()
+            if (not wanted or NAMES[transaction.state.status] in wanted)
+            and (not producers or transaction.state.producer_id in producers)
+            and (duration < 0 or (transaction.state.status == ONGOING and now - transaction.state.started > duration))
+            and (matches is None or matches(transaction.id))
+        ]
+        unknown = [name for name in wanted if name not in NAMES]
+        request.answer({"unknown_state_filters": unknown, "transaction_states": rows})

@@ -1,0 +1,91 @@
+"""WriteTxnMarkers: the leader of a partition ends a producer's transaction there, by a marker in the log.
+
+A marker is refused if a later coordinator or a later transaction of that producer has been here: it comes late, and would end what it does not belong to.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from struct import Struct
+
+from quorate.common.environment import MILLISECOND, Environment
+from quorate.kafka.coordinator.group.coordinator import OFFSETS_TOPIC, GroupCoordinator
+from quorate.kafka.log import Appended
+from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
+from quorate.kafka.replication.replica import PartitionReplica
+from quorate.kafka.replication.replica_manager import Replicas
+
+_KEY = Struct(">hh")
+_VALUE = Struct(">hi")
+
+
+class Marking:
+    def __init__(self, env: Environment, replicas: Replicas, groups: GroupCoordinator, timeout: int) -> None:
+        """``timeout``: milliseconds for which the coordinator waits for the replicas."""
+        self._env = env
+        self._replicas = replicas
+        self._groups = groups
+        self._timeout = timeout * MILLISECOND
+
+    def handlers(self) -> dict[Api, Handler]:
+        return {Api.WRITE_TXN_MARKERS: self.write}
+
+    def write(self, request: Request) -> None:
+        answer: list[Message] = []
+        waiting = 1
+        """Markers that are on their way, and this loop."""
+
+        def written(row: Message, code: ErrorCode) -> None:
+            nonlocal waiting
+            row["error_code"] = code
+            waiting -= 1
+            if not waiting:
+                request.answer({"markers": answer})
+
+        for marker in request.message["markers"]:
+            topics: list[Message] = []
+            answer.append({"producer_id": marker["producer_id"], "topics": topics})
+            for topic in marker["topics"]:
+                rows: list[Message] = [{"partition_index": number} for number in topic["partition_indexes"]]
+                topics.append({"name": topic["name"], "partitions": rows})
+                waiting += len(rows)
+                for row in rows:
+                    self._mark(marker, topic["name"], row["partition_index"], partial(written, row))
+        written({}, ErrorCode.NONE)
+
+    def _mark(self, marker: Message, topic: str, number: int, written: Callable[[ErrorCode], None]) -> None:
+        commit = marker["transaction_result"]
+        record = (_KEY.pack(0, int(commit)), _VALUE.pack(0, marker["coordinator_epoch"]))
+        header = {
+            "attributes": TRANSACTIONAL | CONTROL,
+            "producer_id": marker["producer_id"],
+            "producer_epoch": marker["producer_epoch"],
+        }
+        try:
+            replica = self._replicas.get(topic, number)
+            _check(replica, marker)
+            if topic == OFFSETS_TOPIC:
+                self._groups.end_transaction(number, marker["producer_id"], commit, record, header, written)
+                return
+        except KafkaError as error:
+            written(error.code)
+            return
+
+        def appended(result: Appended | KafkaError) -> None:
+            written(result.code if isinstance(result, KafkaError) else ErrorCode.NONE)
+
+        data = build([Record(*record, self._env.wall_ms())], **header)
+        replica.append(data, -1, self._timeout, appended, client=False)
+
+
+def _check(replica: PartitionReplica, marker: Message) -> None:
+    """Raises KafkaError: INVALID_PRODUCER_EPOCH, TRANSACTION_COORDINATOR_FENCED."""
+    known = replica.log.producers.states.get(marker["producer_id"])
+    if known is None:
+        return
+    epoch = marker["producer_epoch"]
+    if epoch < known.epoch or (marker["transaction_version"] >= 2 and epoch == known.epoch and known.transaction >= 0):
+        raise KafkaError(ErrorCode.INVALID_PRODUCER_EPOCH)
+    if marker["coordinator_epoch"] < known.coordinator_epoch:
+        raise KafkaError(ErrorCode.TRANSACTION_COORDINATOR_FENCED)

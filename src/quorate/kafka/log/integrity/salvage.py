@@ -1,0 +1,97 @@
+"""``quorate kafka --salvage``: gives up the damaged records of a log that no other replica can repair.
+
+An empty batch, as compaction leaves them, ends each damaged or missing range. Consumers and followers
+then pass over these offsets. The damaged segments are set aside.
+"""
+
+from collections.abc import Iterator
+from functools import partial
+from logging import getLogger
+
+from quorate.kafka.log.cleaner.writer import Copy
+from quorate.kafka.log.damage import DamageError
+from quorate.kafka.log.partition import PartitionLog
+from quorate.kafka.log.producer_state import Aborted
+from quorate.kafka.log.reader import check_end, read_aborted, scan_of
+from quorate.kafka.log.segment import Segment
+from quorate.kafka.log.transaction_index import unpack_aborted
+from quorate.kafka.log.volume import Steps
+from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
+
+logger = getLogger(__name__)
+
+
+def salvage(log: PartitionLog) -> Steps:
+    """Verify the whole log, and rewrite each damaged segment. Nothing else may use the log meanwhile."""
+    if log.incomplete:
+        log.accept_loss()
+    if log.segment.size:
+        log.roll(log.end_offset)
+    yield partial(log.flushed, log.segment.base)
+    for segment in log.segments[:-1]:
+        yield from _rewrite(log, segment)
+    log.repaired()
+    yield log.manifest.saved
+    logger.info("%s is salvaged", log.folder)
+
+
+def _rewrite(log: PartitionLog, segment: Segment) -> Steps:
+    copy, scan = Copy(log, segment), scan_of(log, segment)
+    aborted: list[Aborted] = []
+    yield from read_aborted(log, segment, lambda entries: aborted.extend(unpack_aborted(entries)))
+    epochs = {producer: state.epoch for producer, state in log.producers.states.items()}
+    damaged = False
+    while True:
+        try:
+            yield from scan.next()
+            if scan.batch is None:
+                check_end(log, segment, scan)
+                break
+            epochs[scan.batch.producer_id] = scan.batch.producer_epoch
+            yield from copy.add((yield log.volume.read(segment.path, scan.position, scan.batch.size)))
+        except DamageError as error:
+            damaged = True
+            first, end = scan.following, error.damage.end
+            if scan.position >= scan.end:
+                end = scan.following = scan.limit
+            if first < end:
+                logger.warning("%s: the records at offsets %d to %d are given up", log.folder, first, end - 1)
+            for batch in _replacement(log, first, end, aborted, epochs):
+                yield from copy.add(batch)
+    if damaged:
+        yield from copy.end(aborted)
+        yield from copy.replace([segment], set_aside=True)
+    else:
+        yield from copy.give_up()
+
+
+def _replacement(
+    log: PartitionLog, first: int, end: int, aborted: list[Aborted], producer_epochs: dict[int, int]
+) -> Iterator[bytes]:
+    """Batches for the offsets from ``first`` up to ``end``: empty ones, and the abort markers that the index names.
+
+    Without its marker, a consumer would take all later transactions of that producer for aborted.
+    Each empty batch has one offset, the last of a range or the first of a leader epoch. A follower could not append a
+    longer one if its own log or a leader epoch ended inside it.
+    """
+    now = log.volume.env.wall_ms()
+    for entry in [*(entry for entry in aborted if first <= entry.last_offset < end), None]:
+        stop = end if entry is None else entry.last_offset
+        if first < stop:
+            starts = [start for _, start in log.epochs.entries() if first <= start < stop - 1]
+            for offset in (*starts, stop - 1):
+                yield build([], base_offset=offset, last_offset=offset, leader_epoch=_epoch(log, offset))
+        if entry is not None:
+            yield build(
+                [Record(bytes(4), bytes(6), now)],  # version 0, abort; version 0, coordinator epoch 0
+                base_offset=stop,
+                leader_epoch=_epoch(log, stop),
+                attributes=TRANSACTIONAL | CONTROL,
+                producer_id=entry.producer_id,
+                producer_epoch=producer_epochs.get(entry.producer_id, 0),
+            )
+        first = stop + 1
+
+
+def _epoch(log: PartitionLog, offset: int) -> int:
+    return log.epochs.epoch_of(max(offset, log.start_offset))

@@ -1,0 +1,64 @@
+"""The scrubber reads all logs of a directory in the background, so that damage is found before a consumer needs it."""
+
+from collections.abc import Mapping
+from functools import partial
+from typing import Final
+
+from quorate.kafka.log.damage import DamageError
+from quorate.kafka.log.partition import PartitionLog
+from quorate.kafka.log.reader import read_aborted, steady, verified
+from quorate.kafka.log.segment import Segment
+from quorate.kafka.log.volume import Steps, Volume
+from quorate.kafka.protocol import KafkaError
+
+_STEP_BYTES: Final = 1 << 18
+
+
+class Scrubber:
+    """``rate``: bytes per second, at most. ``bytes_read`` and ``passes`` count what it has done."""
+
+    def __init__(self, volume: Volume, logs: Mapping[tuple[str, int], PartitionLog], rate: int) -> None:
+        self._volume = volume
+        self._logs = logs
+        self._rate = rate
+        self.bytes_read = 0
+        self.passes = 0
+
+    def run(self, delay_ms: int, interval_ms: int) -> Steps:
+        """Make the first pass after ``delay_ms``, and wait ``interval_ms`` after each."""
+        volume = self._volume
+        yield volume.sleep(delay_ms)
+        while volume.error is None:
+            logs = [log for log in self._logs.values() if log.size]
+            # a broker that restarts more often than a pass takes must not always read the same logs
+            volume.env.random.shuffle(logs)
+            for log in logs:
+                yield from self._scrub(log)
+            self.passes += 1
+            yield volume.sleep(interval_ms)
+
+    def _scrub(self, log: PartitionLog) -> Steps:
+        """``steady`` reports the damage to the log."""
+        volume = self._volume
+        offset, end = 0, log.written_offset
+        while (offset := max(offset, log.start_offset)) < min(end, log.written_offset) and volume.error is None:
+            try:
+                found = yield from steady(log, partial(verified, log, offset, _STEP_BYTES, end, True))
+            except DamageError as error:
+                offset = max(error.damage.end, offset + 1)
+                continue
+            except KafkaError:
+                return  # the log was deleted or cut
+            offset = found.end if found.length else end
+            self.bytes_read += found.length
+            yield volume.sleep(found.length * 1000 // self._rate + 1)
+        for segment in [segment for segment in log.segments if segment.aborted]:
+            try:
+                yield from steady(log, partial(_verify_aborted, log, segment))
+            except KafkaError:
+                return
+
+
+def _verify_aborted(log: PartitionLog, segment: Segment) -> Steps:
+    if segment in log.segments and log.volume.error is None:
+        yield from read_aborted(log, segment, lambda entries: None)

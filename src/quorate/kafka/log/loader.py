@@ -1,0 +1,395 @@
+"""Opens one partition's folder, as Kafka's LogLoader does: ours, or one that Kafka wrote.
+
+1. A compaction or a deletion that was interrupted is completed or undone (``.deleted``, ``.cleaned``, ``.swap``).
+2. Synced segments are compared with the manifest, or trusted if the folder has none.
+3. From the first segment that is not synced or does not match, ``recovery`` reads every batch.
+4. The end of the log is compared with all evidence of where it was. A shorter log is *incomplete*.
+
+Leader epochs behind the recovery point are taken from the batches alone. Kafka keeps those of the checkpoint file,
+which may be of batches that were lost.
+"""
+
+from collections.abc import Generator
+from contextlib import suppress
+from functools import partial
+from itertools import pairwise
+from logging import INFO, WARNING, getLogger
+from typing import Any, Final, NamedTuple
+
+from quorate.common.disk import Allocate, Operation, Remove, Rename
+from quorate.kafka.log.checkpoints import unpack_epochs
+from quorate.kafka.log.damage import Damage, DamageError
+from quorate.kafka.log.file_names import (
+    ABORTED,
+    CLEANED,
+    DELETED,
+    EPOCHS,
+    INDEX,
+    LOG,
+    MANIFEST,
+    METADATA,
+    SEGMENT_FILES,
+    SNAPSHOT,
+    SWAP,
+    TEMPORARY,
+    TIME_INDEX,
+    WRITTEN_EPOCH,
+    base_of,
+    folder_of,
+    path_of,
+)
+from quorate.kafka.log.leader_epoch_cache import LeaderEpochs
+from quorate.kafka.log.manifest import Manifest, Summary, unpack_evidence, unpack_manifest
+from quorate.kafka.log.meta_properties import id_from, id_text
+from quorate.kafka.log.partition import PartitionLog
+from quorate.kafka.log.producer_state import ProducerStates
+from quorate.kafka.log.reader import missing
+from quorate.kafka.log.recovery import Recovery
+from quorate.kafka.log.scanner import Scan, file_size, first_time, reopen, restore_producers
+from quorate.kafka.log.segment import INDEX_ENTRY, TIME_ENTRY, Segment
+from quorate.kafka.log.settings import LogSettings
+from quorate.kafka.log.transaction_index import ENTRY_SIZE as ABORTED_ENTRY_SIZE
+from quorate.kafka.log.volume import Step, Steps, Volume
+
+log = getLogger(__name__)
+
+_NOWHERE: Final = 1 << 63
+
+
+class Known(NamedTuple):
+    """A log's entries in the directory's checkpoints. These have no checksums, so the manifest takes precedence."""
+
+    clean: bool
+    """The log was closed cleanly in this directory."""
+    recovery_point: int
+    start_offset: int
+    high_watermark: int
+    cleaned: int
+    """The log was compacted up to this offset; -1 for never."""
+
+
+def load(
+    volume: Volume, topic: str, partition: int, settings: LogSettings, known: Known
+) -> Generator[Step, Any, PartitionLog]:
+    """Open the log, and repair its files where a crash explains their state. Raises StorageError."""
+    folder = folder_of(topic, partition)
+    names = volume.disk.list(folder)
+    if any(name.endswith((CLEANED, SWAP, TEMPORARY)) for name in names):
+        yield from _end_what_was_begun(volume, folder, names)
+        names = volume.disk.list(folder)
+    file_epochs = _read_epochs(volume, folder)
+    stored = _read_manifest(volume, folder)
+    manifest = stored or Manifest(
+        known.start_offset, known.recovery_point, known.cleaned, _NOWHERE, epochs=tuple(file_epochs or ())
+    )
+    bases = _bases(names, LOG)
+    start = yield from _start_offset(volume, folder, manifest, known, names, bases)
+    segments = [Segment(folder, base, settings.index_interval_bytes) for base in bases]
+    snapshots, epochs = _bases(names, SNAPSHOT), LeaderEpochs([*manifest.epochs])
+    synced = _NOWHERE if known.clean else manifest.recovery_point
+    trusted = 0
+    if stored is not None or file_epochs is not None:
+        trusted = yield from _open_synced(volume, segments, stored, synced)
+    manifest = _with_gaps_checked(volume, manifest, known, segments[trusted:])
+    evidence = volume.disk.read(f"{folder}/{WRITTEN_EPOCH}") if WRITTEN_EPOCH in names else b""
+    written_epoch, epoch_start, gaps_end = unpack_evidence(evidence) or (-1, 0, _NOWHERE)
+    dense_from = max(gaps_end, manifest.written_from, manifest.cleaned_offset, known.cleaned)
+    recovery = Recovery(
+        volume, segments, snapshots, epochs, synced, manifest.written_from, dense_from, manifest.epochs_from
+    )
+    if trusted < len(segments):
+        yield from recovery.run(trusted)
+    elif segments and (snapshots or stored):  # Kafka writes no snapshot for a log without producers
+        recovery.producers = yield from restore_producers(
+            volume, segments, snapshots, segments[-1].end, recovery.damages
+        )
+    recovery_point = min(synced, segments[min(trusted, len(segments) - 1)].base) if segments else start
+    if not segments or segments[-1].end < start:
+        recovery.drop(0)
+        recovery.operations += [Remove(path_of(folder, snapshot, SNAPSHOT)) for snapshot in snapshots]
+        recovery.operations.append(Allocate(path_of(folder, start, LOG), 0))
+        recovery.producers, recovery_point = ProducerStates(), start
+        segments.append(Segment(folder, start, settings.index_interval_bytes))
+        snapshots.clear()
+    end = segments[-1].end
+    operations = recovery.operations + _remove_unused(folder, names, bases, segments, snapshots)
+    if operations:
+        yield volume.submit(*operations)
+    if settings.flush_messages == 1:
+        # a process that was killed leaves what it wrote, but maybe not synced
+        small = (f"{folder}/{METADATA}", f"{folder}/{WRITTEN_EPOCH}")
+        for path in (*(segment.path for segment in segments[trusted:]), *small, folder, ""):
+            yield volume.flush(path)
+    if 0 <= (yield from first_time(volume, segments[0])) < volume.env.wall_ms() - volume.producer_expiration_ms:
+        recovery.producers.forgotten = True  # one that was silent since then would be in no snapshot
+    start = max(start, segments[0].base)
+    epochs.cut_end(end)
+    epochs.cut_start(start)
+    epochs.saved = epochs.entries() == (file_epochs or [])
+    loaded = PartitionLog(
+        volume,
+        topic,
+        partition,
+        _read_topic_id(volume, folder),
+        settings,
+        segments,
+        start,
+        end,
+        recovery_point,
+        max(start, min(known.high_watermark, end)),
+        epochs,
+        recovery.producers,
+        snapshots,
+    )
+    loaded.written_epoch, loaded.written_epoch_start = written_epoch, epoch_start
+    loaded.gaps_end = end if gaps_end == _NOWHERE else gaps_end
+    loaded.written_from = min(manifest.written_from, end)
+    loaded.rewriting = manifest.rewriting
+    loaded.epochs_from = min(manifest.epochs_from, end)
+    loaded.cleaned_offset = min(manifest.cleaned_offset, segments[-1].base)
+    loaded.touched = trusted < len(segments) or bool(operations) or stored is None or not epochs.saved
+    _report(loaded, manifest, known, recovery)
+    yield from _settle(loaded, manifest, stored is None, names)
+    return loaded
+
+
+def _bases(names: list[str], suffix: str) -> list[int]:
+    return sorted([base for name in names if name.endswith(suffix) and (base := base_of(name)) is not None])
+
+
+def _start_offset(
+    volume: Volume, folder: str, manifest: Manifest, known: Known, names: list[str], bases: list[int]
+) -> Generator[Step, Any, int]:
+    """The log start offset. If the first segments are lost, an empty one takes their place in ``bases``.
+
+    The loss is then a gap like any other. As a higher start offset, it would spread to the followers.
+    """
+    if not bases:
+        return manifest.start_offset
+    start = max(manifest.start_offset, known.start_offset if known.start_offset <= bases[0] else 0)
+    # a manifest from before the first roll lists no segment
+    listed = [summary.base for summary in manifest.segments] or [manifest.written_from]
+    first = max([base for base in listed if base <= start], default=min(listed))
+    # retention had passed the start offset, and the crash came before the manifest was saved
+    deleted = any(first <= base < bases[0] for base in _bases(names, LOG + DELETED))
+    if max(start, first) < bases[0] and not deleted:
+        bases.insert(0, max(start, first))
+        yield volume.submit(Allocate(path_of(folder, bases[0], LOG), 0))
+    return start
+
+
+def _with_gaps_checked(volume: Volume, manifest: Manifest, known: Known, segments: list[Segment]) -> Manifest:
+    """Lower ``written_from`` to the first listed segment that is missing or short, or it would pass for a gap.
+
+    The cleaner also removes segments, but it rewrites the one before them. After a crash during a pass of the
+    cleaner, the manifest may be older than its last work.
+    """
+    sizes_hold = known.clean or not manifest.rewriting
+    summaries = {summary.base: summary for summary in manifest.segments}
+    for segment, following in pairwise(segments):
+        summary, size = summaries.get(segment.base), volume.disk.size(segment.path)
+        if size and summary is not None:
+            lost = size == summary.size and summary.end in summaries and summary.end < following.base
+            lost = lost or (sizes_hold and size < summary.size)
+        else:  # ``_start_offset`` puts an empty file in the place of a lost first segment
+            lost = not size and any(each.size and each.base <= segment.base < each.end for each in manifest.segments)
+        if lost and segment.base < manifest.written_from:
+            epochs_from = max(manifest.epochs_from, manifest.written_from)
+            return manifest._replace(written_from=segment.base, epochs_from=epochs_from)
+    return manifest
+
+
+def _open_synced(
+    volume: Volume, segments: list[Segment], manifest: Manifest | None, synced: int
+) -> Generator[Step, Any, int]:
+    """Open segments from their indexes, up to the first one that has to be read in full. Returns its number."""
+    summaries = {summary.base: summary for summary in manifest.segments} if manifest else {}
+    for number, segment in enumerate(segments):
+        following = segments[number + 1].base if number + 1 < len(segments) else _NOWHERE
+        if following > synced:
+            return number
+        opened = Segment(segment.folder, segment.base, segment.interval)
+        summary = summaries.get(segment.base)
+        problem = yield from _open_segment(volume, opened, following, summary)
+        if not problem and summary is not None and summary.end < following < _NOWHERE and summary.end in summaries:
+            problem = "the next segment is missing"
+        if problem or (manifest is not None and summary is None):
+            if problem and opened.size:
+                # after a crash, the cleaner may have replaced the segment just before
+                level = WARNING if synced == _NOWHERE else INFO
+                log.log(level, "%s: %s; the log is read from this segment on", segment.path, problem)
+            return number
+        segments[number] = opened
+    return len(segments)
+
+
+def _open_segment(
+    volume: Volume, segment: Segment, following: int, summary: Summary | None
+) -> Generator[Step, Any, str]:
+    """Fill in a new ``segment`` without reading all of it. Returns why it cannot be trusted; empty if it can."""
+    folder, base = segment.folder, segment.base
+    segment.size = size = volume.disk.size(segment.path)
+    if not all(volume.disk.exists(path_of(folder, base, suffix)) for suffix in (INDEX, TIME_INDEX)):
+        return "an index is missing"
+    entries = file_size(volume, segment, INDEX) // INDEX_ENTRY.size
+    times = file_size(volume, segment, TIME_INDEX) // TIME_ENTRY.size
+    if aborted := file_size(volume, segment, ABORTED) // ABORTED_ENTRY_SIZE:
+        segment.add_aborted((yield volume.read(path_of(folder, base, ABORTED), 0, aborted * ABORTED_ENTRY_SIZE)))
+    if summary is not None:
+        if size != summary.size:
+            return f"it has {size} bytes, expected {summary.size}"
+        if (entries, times, segment.aborted_crc) != (summary.index_entries, summary.time_entries, summary.aborted_crc):
+            return "an index differs from the manifest"
+    if following == _NOWHERE:
+        try:
+            yield from reopen(volume, segment, size)
+        except DamageError as error:
+            return error.damage.reason
+        if summary is not None and segment.end != summary.end:
+            return f"it ends at offset {segment.end}, expected {summary.end}"
+        if summary is not None and segment.highest_time()[0] != summary.max_time:
+            return "the time index differs from the manifest"
+        if segment.saved != entries:
+            return "the index disagrees with the log"
+        segment.condense(len(segment.lasts))
+        segment.restore_times(times)
+    elif summary is not None:
+        segment.recent_from = summary.end
+        segment.restore(entries, 0, times, summary.max_time, summary.max_time_offset)
+    else:
+        newest, relative = -1, 0
+        if times:
+            last = yield volume.read(path_of(folder, base, TIME_INDEX), (times - 1) * TIME_ENTRY.size, TIME_ENTRY.size)
+            newest, relative = TIME_ENTRY.unpack(last)
+        segment.recent_from = following
+        segment.restore(entries, 0, times, newest, base + relative)
+    return ""
+
+
+def _remove_unused(
+    folder: str, names: list[str], bases: list[int], segments: list[Segment], snapshots: list[int]
+) -> list[Operation]:
+    """Removes indexes without a segment, and the snapshots that no later start needs."""
+    operations: list[Operation] = []
+    present = set(bases)
+    for name in names:
+        if name.endswith((INDEX, TIME_INDEX, ABORTED)) and (base := base_of(name)) is not None and base not in present:
+            operations.append(Remove(f"{folder}/{name}"))
+    end = segments[-1].end
+    useful = {segment.base for segment in segments} | {max([each for each in snapshots if each <= end], default=end)}
+    for snapshot in [snapshot for snapshot in snapshots if snapshot not in useful]:
+        snapshots.remove(snapshot)
+        operations.append(Remove(path_of(folder, snapshot, SNAPSHOT)))
+    return operations
+
+
+def _report(loaded: PartitionLog, manifest: Manifest, known: Known, recovery: Recovery) -> None:
+    """Tell the log of its damage, and whether it is shorter than it was."""
+    for damage in recovery.damages:
+        loaded.report(damage)
+    for segment, following in pairwise(loaded.segments):
+        if loaded.written_from <= segment.end < following.base:
+            loaded.report(missing(segment, segment.end, following.base))
+    # valid batches prove nothing here: a copy from before a compaction has records whose tombstones are gone
+    synced = _NOWHERE if known.clean else 0 if manifest.rewriting else manifest.recovery_point
+    summaries = {summary.base: summary for summary in manifest.segments if summary.base < synced}
+    for segment in loaded.segments:
+        summary = summaries.get(segment.base)
+        if summary is not None and segment.end == summary.end and segment.size != summary.size:
+            reason = f"the file was replaced: it has {segment.size} bytes, expected {summary.size}"
+            loaded.report(Damage(segment.path, 0, segment.base, segment.end, reason))
+    for first, end in (*recovery.unresolved, manifest.unresolved):
+        if first < min(end, loaded.end_offset):
+            loaded.report_unresolved(first, end)
+    durable = 0
+    if manifest.segments:
+        durable = manifest.segments[-1].end if known.clean else manifest.recovery_point
+    # A loss of power takes records that were never synced, and their offsets are used again, as in Kafka.
+    expected = max(durable, manifest.expected_end, known.high_watermark if recovery.tail_damaged else 0)
+    reached = max(expected, known.high_watermark)
+    if loaded.end_offset < reached:
+        loaded.report_incomplete(f"it had reached offset {reached}", expected)
+    elif recovery.lost or manifest.expected_end >= 0:
+        loaded.report_incomplete("records may be missing from its end", expected)
+
+
+def _settle(loaded: PartitionLog, manifest: Manifest, adopted: bool, names: list[str]) -> Steps:
+    """Save in the manifest what this start has found. Only then remove the files of deleted segments."""
+    volume = loaded.volume
+    if loaded.recovery_point < loaded.segment.base:
+        yield partial(loaded.flushed, loaded.segment.base)
+    elif (
+        loaded.damaged
+        or (adopted and loaded.end_offset)
+        or loaded.recovery_point < manifest.recovery_point
+        or loaded.start_offset != manifest.start_offset
+    ):
+        loaded.save_manifest()
+        yield loaded.manifest.saved
+    if deleted := [name for name in names if name.endswith(DELETED) and name not in (MANIFEST, WRITTEN_EPOCH)]:
+        yield volume.submit(*[Remove(f"{loaded.folder}/{name}") for name in deleted])
+
+
+def _end_what_was_begun(volume: Volume, folder: str, names: list[str]) -> Steps:
+    """Remove what was to be removed. Compacted segments that were whole take their place, and those they were made of go."""
+    unfinished = min([base_of(name) or 0 for name in names if name.endswith(CLEANED)], default=None)
+    swaps = []
+    operations: list[Operation] = []
+    for name in names:
+        if name.endswith(SWAP) and (unfinished is None or (base_of(name) or 0) < unfinished):
+            swaps.append(name)
+        elif name.endswith((CLEANED, SWAP, TEMPORARY)):
+            operations.append(Remove(f"{folder}/{name}"))
+    replaced = [name for name in swaps if name.endswith(LOG + SWAP)]
+    if replaced:
+        begin = min([base_of(name) or 0 for name in replaced])
+        end = begin
+        for name in replaced:
+            segment = Segment(folder, base_of(name) or 0, 0)
+            segment.path += SWAP
+            scan = Scan(volume, segment, volume.disk.size(segment.path))
+            while scan.position < scan.end:
+                with suppress(DamageError):  # recovery reports it when the file has its final name
+                    yield from scan.next()
+            end = max(end, scan.following)
+        for name in names:
+            base = base_of(name)
+            if name.endswith((*SEGMENT_FILES, SNAPSHOT)) and base is not None and begin <= base < end:
+                operations.append(Remove(f"{folder}/{name}"))
+    operations += [Rename(f"{folder}/{name}", f"{folder}/{name.removesuffix(SWAP)}") for name in swaps]
+    yield volume.submit(*operations)
+
+
+def _read_epochs(volume: Volume, folder: str) -> list[tuple[int, int]] | None:
+    """None if the file is missing or damaged."""
+    path = f"{folder}/{EPOCHS}"
+    return unpack_epochs(volume.disk.read(path)) if volume.disk.exists(path) else None
+
+
+def _read_manifest(volume: Volume, folder: str) -> Manifest | None:
+    """None if Apache Kafka has used the folder last, or if the file is damaged."""
+    path = f"{folder}/{MANIFEST}"
+    if not volume.disk.exists(path):
+        return None
+    manifest = unpack_manifest(volume.disk.read(path))
+    if manifest is None:
+        log.warning("%s is damaged, and is written anew", path)
+    return manifest
+
+
+def pack_topic_id(topic_id: bytes) -> bytes:
+    """The content of ``partition.metadata``, which ends without a newline."""
+    return f"version: 0\ntopic_id: {id_text(topic_id)}".encode()
+
+
+def _read_topic_id(volume: Volume, folder: str) -> bytes:
+    """Zeros if it is not there, as after a loss of power right after the partition was made."""
+    path = f"{folder}/{METADATA}"
+    if volume.disk.exists(path):
+        _, found, text = volume.disk.read(path).decode("ascii", "replace").partition("topic_id: ")
+        if found:
+            try:
+                return id_from(text.strip())
+            except ValueError:
+                log.warning("%s makes no sense", path)
+    return bytes(16)

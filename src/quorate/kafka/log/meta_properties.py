@@ -1,0 +1,80 @@
+"""What a log directory says of itself: ``meta.properties``, and ``.kafka_cleanshutdown`` after a clean stop."""
+
+import json
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from datetime import UTC, datetime
+from typing import Final
+
+from quorate.common.disk import Disk
+from quorate.errors import UsageError
+from quorate.kafka.log.file_names import CLEAN_SHUTDOWN
+
+PROPERTIES: Final = "meta.properties"
+
+
+class Identity:
+    """``cluster_id``: text, as in the file. ``directory_id``: 16 bytes (the file has them as 22 characters of URL-safe Base64)."""
+
+    __slots__ = ("cluster_id", "directory_id", "node_id")
+
+    def __init__(self, node_id: int, cluster_id: str, directory_id: bytes) -> None:
+        self.node_id = node_id
+        self.cluster_id = cluster_id
+        self.directory_id = directory_id
+
+
+def read_identity(disk: Disk) -> Identity | None:
+    """None if the directory was never formatted. Raises StorageError, UsageError for a file that makes no sense."""
+    if not disk.exists(PROPERTIES):
+        return None
+    values: dict[str, str] = {}
+    for line in disk.read(PROPERTIES).decode("utf-8", "replace").splitlines():
+        name, sign, value = line.partition("=")
+        if sign and not line.startswith(("#", "!")):
+            values[name.strip()] = value.strip().replace("\\", "")
+    if values.get("version") != "1":
+        raise UsageError(
+            f"{PROPERTIES}: version is {values.get('version')}, expected 1 (a folder of Kafka with ZooKeeper has 0)"
+        )
+    try:
+        directory = id_from(values["directory.id"])
+        return Identity(int(values["node.id"]), values["cluster.id"], directory)
+    except KeyError as error:
+        raise UsageError(f"{PROPERTIES}: {error.args[0]} is missing") from None
+    except ValueError as error:
+        raise UsageError(f"{PROPERTIES}: {error}") from None
+
+
+def pack_identity(identity: Identity, now_ms: int) -> bytes:
+    date = datetime.fromtimestamp(now_ms // 1000, UTC).strftime("%a %b %d %H:%M:%S UTC %Y")
+    return (
+        f"#\n#{date}\nnode.id={identity.node_id}\ndirectory.id={id_text(identity.directory_id)}\n"
+        f"version=1\ncluster.id={identity.cluster_id}\n"
+    ).encode()
+
+
+def id_text(value: bytes) -> str:
+    """16 bytes as Kafka writes them."""
+    return urlsafe_b64encode(value)[:22].decode()
+
+
+def id_from(text: str) -> bytes:
+    """Raises ValueError."""
+    value = urlsafe_b64decode(f"{text}==") if len(text) == 22 else b""
+    if len(value) != 16:
+        raise ValueError(f"'{text}' is no id of 22 characters")
+    return value
+
+
+def read_clean_shutdown(disk: Disk) -> int | None:
+    """The broker epoch of the clean stop that ended the life before this one, -1 if it is not told; None after any other end. Raises StorageError."""
+    if not disk.exists(CLEAN_SHUTDOWN):
+        return None
+    try:
+        return int(json.loads(disk.read(CLEAN_SHUTDOWN))["brokerEpoch"])
+    except (ValueError, KeyError, TypeError):
+        return -1
+
+
+def pack_clean_shutdown(broker_epoch: int) -> bytes:
+    return json.dumps({"version": 0, "brokerEpoch": broker_epoch}, separators=(",", ":")).encode()

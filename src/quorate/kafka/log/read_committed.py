@@ -1,0 +1,78 @@
+"""Reading for consumers with isolation level read_committed: they get all batches up to the last stable offset, and are told which transactions in them were aborted."""
+
+from collections.abc import Callable, Generator
+from functools import partial
+from typing import Any
+
+from quorate.kafka.log.damage import DamageError
+from quorate.kafka.log.partition import PartitionLog
+from quorate.kafka.log.reader import Slice, read_aborted, steady
+from quorate.kafka.log.transaction_index import unpack_aborted
+from quorate.kafka.log.volume import Step, Steps
+from quorate.kafka.protocol import KafkaError
+
+Aborted = list[tuple[int, int]]
+"""Producer id and first offset."""
+
+
+def read_committed(
+    log: PartitionLog,
+    aborted: Aborted,
+    offset: int,
+    max_bytes: int,
+    below: int,
+    done: Callable[[Slice | KafkaError], None],
+    *,
+    at_least_one: bool = True,
+) -> None:
+    """As ``PartitionLog.read``. Before ``done`` is called, ``aborted`` gets every aborted transaction to which the batches may belong; maybe later ones, too."""
+
+    def found(part: Slice | KafkaError) -> None:
+        segments = log.segments[log.segment_of(offset) :]
+        if isinstance(part, KafkaError) or not part.length or not any(segment.aborted for segment in segments):
+            done(part)
+        else:
+            log.volume.run(_tell(log, aborted, offset, part, done))
+
+    unresolved = log.unresolved
+    if unresolved is not None and offset < unresolved.end:
+        if offset >= unresolved.offset:
+            done(DamageError(unresolved))
+            return
+        below = min(below, unresolved.offset)
+    log.read(offset, max_bytes, below, found, at_least_one=at_least_one)
+
+
+def _tell(
+    log: PartitionLog,
+    aborted: Aborted,
+    offset: int,
+    part: Slice,
+    done: Callable[[Slice | KafkaError], None],
+) -> Steps:
+    try:
+        aborted += yield from steady(log, partial(_look, log, offset, part.end))
+    except KafkaError as error:
+        done(error)
+    else:
+        done(part)
+
+
+def _look(log: PartitionLog, offset: int, end: int) -> Generator[Step, Any, Aborted]:
+    found: Aborted = []
+    complete = False
+
+    def take(entries: bytes) -> None:
+        nonlocal complete
+        for entry in unpack_aborted(entries, offset):
+            if complete:
+                return
+            if entry.first_offset < end:
+                found.append((entry.producer_id, entry.first_offset))
+            # a transaction that was aborted later began behind what is read
+            complete = entry.last_stable_offset >= end
+
+    for segment in log.segments[log.segment_of(offset) :]:
+        if segment.aborted and not complete:
+            yield from read_aborted(log, segment, take)
+    return found

@@ -1,0 +1,394 @@
+"""Reads a segment's file batch by batch, and verifies each one. All code that reads old batches uses ``Scan``."""
+
+import re
+from bisect import bisect_left
+from collections.abc import Generator, Iterable
+from contextlib import suppress
+from logging import getLogger
+from typing import Any, Final
+
+from quorate.errors import StorageError
+from quorate.kafka.log.damage import Damage, DamageError, SetAside
+from quorate.kafka.log.file_names import INDEX, SNAPSHOT, TIME_INDEX, path_of
+from quorate.kafka.log.leader_epoch_cache import LeaderEpochs
+from quorate.kafka.log.producer_state import ProducerStates, unpack_producers
+from quorate.kafka.log.segment import MOST_OFFSETS, RECENT, TIME_ENTRY, Segment, unpack_index
+from quorate.kafka.log.volume import Step, Steps, Volume
+from quorate.kafka.protocol.batches import CRC_FROM, HEADER, HEADER_SIZE, LENGTH_END, MAGIC_AT, PREFIX, Batch
+from quorate.kafka.protocol.checksum import crc32c
+
+log = getLogger(__name__)
+
+CHUNK: Final = 1 << 20
+"""The most bytes that one step reads and verifies."""
+_FIRST_CHUNK: Final = 8192
+_SEARCH_CHUNK: Final = 1 << 16
+_CANDIDATE: Final = re.compile(rb"\x02(?<=\x00.{16})", re.DOTALL)
+"""The magic byte of a possible batch, 16 bytes after the first byte of its offset."""
+
+
+class Scan:
+    """Goes through a segment from ``position`` to ``end`` (bytes).
+
+    After each ``yield from next()``, ``batch`` is the header of the batch at ``at`` in ``data``, and ``position`` is
+    its place in the file. ``batch`` is None at the end. Of a large batch, ``data`` may have only the beginning.
+
+    A batch's CRC does not cover its offset, length and leader epoch. So offsets must also grow, from ``following`` on,
+    and stay below ``limit``. If ``epochs`` is set, each batch from the offset ``written_from`` on must have the leader
+    epoch that it names. From the offset ``dense_from`` on, a gap before a batch is damage.
+    """
+
+    __slots__ = (
+        "_volume",
+        "at",
+        "batch",
+        "chunk",
+        "data",
+        "dense_from",
+        "end",
+        "epochs",
+        "following",
+        "limit",
+        "path",
+        "position",
+        "written_from",
+    )
+
+    def __init__(self, volume: Volume, segment: Segment, end: int | None = None, limit: int | None = None) -> None:
+        self._volume = volume
+        self.path = segment.path
+        self.position = 0
+        self.end = segment.size if end is None else end
+        self.following = segment.base
+        """The offset after the batches before ``position``."""
+        self.limit = segment.base + MOST_OFFSETS + 1 if limit is None else limit
+        self.epochs: LeaderEpochs | None = None
+        self.written_from = 0
+        self.dense_from = self.limit
+        self.chunk = _FIRST_CHUNK
+        """Bytes that the next read asks for."""
+        self.data = b""
+        self.at = 0
+        self.batch: Batch | None = None
+
+    def next(self, stop: int | None = None) -> Steps:
+        """Go to the next batch. A batch that ends beyond the byte ``stop`` is not read, and ``batch`` is None.
+
+        Raises:
+            DamageError: no valid batch begins here. The next call continues after the damage.
+        """
+        self._pass()
+        if self.position >= self.end:
+            return
+        if len(self.data) - self.at < HEADER_SIZE:
+            yield from self._fill(HEADER_SIZE)
+        if len(self.data) - self.at < HEADER_SIZE:
+            yield from self._fail("the file ends inside a batch header", 0)
+        batch = _header(self.data, self.at)
+        problem = self._header_problem(self.data, self.at, self.position)
+        if not problem and stop is not None and self.position + batch.size > stop:
+            return
+        if not problem and not (yield from self._is_whole(batch)):
+            problem = "the batch fails its checksum"
+        if not problem and batch.base_offset > self.following and (yield from self._overlaps_next(batch)):
+            problem = f"the batch claims offset {batch.base_offset}, which overlaps the next batch"
+        if not problem and self.epochs is not None and batch.base_offset >= self.written_from:
+            expected = self.epochs.epoch_of(batch.base_offset)
+            if expected >= 0 and batch.leader_epoch not in (expected, -1):
+                problem = f"the batch has leader epoch {batch.leader_epoch}, expected {expected}"
+        if problem:
+            yield from self._fail(problem, batch.size)
+        if self.dense_from <= self.following < batch.base_offset:
+            first, self.following = self.following, batch.base_offset
+            reason = f"offsets {first} to {batch.base_offset - 1} are missing"
+            raise DamageError(Damage(self.path, self.position, first, batch.base_offset, reason))
+        self.batch = batch
+
+    def next_from(self, start: int) -> Steps:
+        """As ``next``, but damage before the offset ``start`` is skipped: those records are deleted."""
+        while True:
+            try:
+                return (yield from self.next())
+            except DamageError as error:
+                if error.damage.end > start:
+                    raise
+
+    def advance(self, below: int, stop: int) -> Steps:
+        """Verify the batches that are before the offset ``below`` and end by the byte ``stop``.
+
+        Afterwards ``position`` is where the last of them ends. Raises DamageError.
+        """
+        while self.batch is not None and self.batch.last_offset < below:
+            epoch = self.batch.leader_epoch
+            self._pass()
+            self._pass_ordinary(epoch, below, stop)
+            if self.following >= below or self.position >= stop:
+                return
+            yield from self.next(stop)
+
+    def _pass(self) -> None:
+        batch = self.batch
+        if batch is not None:
+            self.position += batch.size
+            self.at += batch.size
+            self.following = batch.next_offset
+            self.batch = None
+
+    def _pass_ordinary(self, epoch: int, below: int, stop: int) -> None:
+        """Verify the buffered batches that continue the offsets and the epoch, without an object for each."""
+        if self.epochs is not None:
+            below = min(below, self.epochs.next_start(self.following - 1, below))
+        below = min(below, self.limit)
+        view, at, following = memoryview(self.data), self.at, self.following
+        end = min(len(view), at + stop - self.position)
+        last, unpack = end - HEADER_SIZE, PREFIX.unpack_from
+        while at <= last:
+            offset, length, found, magic, crc, _, delta = unpack(view, at)
+            after = at + length + LENGTH_END
+            if offset != following or found != epoch or magic != 2 or not at + HEADER_SIZE <= after <= end:
+                break
+            if offset + delta >= below or crc32c(view[at + CRC_FROM : after]) != crc:
+                break
+            at, following = after, offset + delta + 1
+        self.position += at - self.at
+        self.at, self.following = at, following
+
+    def _read(self, position: int, length: int) -> Generator[Step, Any, bytes]:
+        """While the log runs, a segment that cannot be read in a folder that still exists is damage."""
+        try:
+            data: bytes = yield self._volume.read(self.path, position, length)
+        except StorageError as error:
+            if self.epochs is None or not self._volume.disk.exists(self.path.rpartition("/")[0]):
+                raise
+            damage = Damage(self.path, self.position, self.following, self.limit, f"it cannot be read: {error}")
+            self.position, self.data, self.at = self.end, b"", 0
+            raise DamageError(damage) from None
+        return data
+
+    def _fill(self, least: int) -> Steps:
+        length = min(max(self.chunk, least), CHUNK, self.end - self.position)
+        self.chunk = min(4 * self.chunk, CHUNK)
+        self.data = yield from self._read(self.position, length)
+        self.at = 0
+
+    def _header_problem(self, data: bytes, at: int, position: int) -> str:
+        offset, length, _, magic, _, _, delta = PREFIX.unpack_from(data, at)
+        size, left = length + LENGTH_END, self.end - position
+        if magic != 2:
+            return f"the batch has magic {magic}, expected 2"
+        if not HEADER_SIZE <= size <= left:
+            return f"the batch claims {size} bytes, expected {HEADER_SIZE} to {left}"
+        if not self.following <= offset <= offset + delta < self.limit:
+            return (
+                f"the batch claims offsets {offset} to {offset + delta}, expected {self.following} to {self.limit - 1}"
+            )
+        return ""
+
+    def _is_whole(self, batch: Batch) -> Generator[Step, Any, bool]:
+        """Whether its CRC is right. A wrong length must not make us take memory for it."""
+        if self.at + batch.size > len(self.data) and (self.at or len(self.data) < CHUNK):
+            yield from self._fill(batch.size)
+        buffered = memoryview(self.data)[self.at + CRC_FROM : self.at + batch.size]
+        start = self.position + CRC_FROM + len(buffered)
+        return (yield from self._crc(start, self.position + batch.size, crc32c(buffered))) == batch.crc
+
+    def _crc(self, position: int, stop: int, crc: int) -> Generator[Step, Any, int]:
+        """Continue ``crc`` over a part of the file. Returns -1 if the file ends before ``stop``."""
+        while position < stop:
+            data = yield from self._read(position, min(CHUNK, stop - position))
+            if not data:
+                return -1
+            crc = crc32c(data, crc)
+            position += len(data)
+        return crc
+
+    def _overlaps_next(self, batch: Batch) -> Generator[Step, Any, bool]:
+        """Compaction leaves gaps between batches. After a damaged offset, the next batch is inside the gap."""
+        after = self.at + batch.size
+        header = self.data[after : after + HEADER_SIZE]
+        if len(header) < HEADER_SIZE <= self.end - self.position - batch.size:
+            header = yield from self._read(self.position + batch.size, HEADER_SIZE)
+        if len(header) < HEADER_SIZE or header[MAGIC_AT] != 2:
+            return False
+        return self.following < _header(header, 0).base_offset < batch.next_offset
+
+    def _fail(self, reason: str, size: int) -> Steps:
+        """Move to the next valid batch, or to the end, and raise DamageError. ``size`` is what the header claims."""
+        position = self.position
+        found = None
+        if size >= HEADER_SIZE and (yield from self._batch_at(position + size)) == self.following + self._count():
+            found = position + size  # only the content is damaged, so nothing inside it is taken for a batch
+        start = position + 1
+        while found is None and start + HEADER_SIZE <= self.end:
+            data = yield from self._read(start, min(_SEARCH_CHUNK, self.end - start))
+            if len(data) < HEADER_SIZE:
+                break
+            for match in _CANDIDATE.finditer(data, 0, len(data) - HEADER_SIZE + MAGIC_AT + 1):
+                at = match.start() - MAGIC_AT
+                if not self._header_problem(data, at, start + at) and (yield from self._batch_at(start + at)) >= 0:
+                    found = start + at
+                    break
+            start += len(data) - HEADER_SIZE + 1
+        end = self.limit if found is None else (yield from self._batch_at(found))
+        self.position, self.data, self.at = self.end if found is None else found, b"", 0
+        raise DamageError(Damage(self.path, position, self.following, end, reason))
+
+    def _count(self) -> int:
+        """How many offsets the header at ``position`` claims."""
+        return _header(self.data, self.at).last_offset_delta + 1
+
+    def _batch_at(self, position: int) -> Generator[Step, Any, int]:
+        """The first offset of the valid batch that begins at ``position``; -1 if there is none."""
+        if position + HEADER_SIZE > self.end:
+            return -1
+        header = yield from self._read(position, HEADER_SIZE)
+        if len(header) < HEADER_SIZE or self._header_problem(header, 0, position):
+            return -1
+        batch = _header(header, 0)
+        crc = yield from self._crc(position + CRC_FROM, position + batch.size, 0)
+        return batch.base_offset if crc == batch.crc else -1
+
+    def begin_at(self, position: int, last_offset: int) -> Generator[Step, Any, bool]:
+        """Start at an index entry, if the file agrees that the batch at ``position`` ends with ``last_offset``."""
+        if not 0 <= position <= self.end - HEADER_SIZE:
+            return False
+        length = min(self.chunk, self.end - position)
+        data = yield from self._read(position, length)
+        if len(data) < HEADER_SIZE or self._header_problem(data, 0, position):
+            return False
+        batch = _header(data, 0)
+        # before version 4, Kafka's followers made one entry for several batches, with the last offset of them all
+        if batch.last_offset > last_offset or (
+            batch.last_offset < last_offset and batch.base_offset >= self.written_from
+        ):
+            return False
+        self.position, self.following, self.data, self.at = position, batch.base_offset, data, 0
+        return True
+
+
+def _header(data: bytes, at: int) -> Batch:
+    offset, length, epoch, _, *rest = HEADER.unpack_from(data, at)
+    return Batch(offset, length + LENGTH_END, epoch, *rest)
+
+
+def index_batch(segment: Segment, position: int, batch: Batch) -> None:
+    """Add a batch of the file to the segment's indexes. Damaged bytes may lie between it and the batch before."""
+    if position != segment.size:
+        segment.condense(len(segment.lasts))
+        segment.size = position
+    if not position:
+        segment.first_time = batch.max_timestamp
+    segment.add(batch.last_offset, batch.size, batch.max_timestamp)
+    if len(segment.lasts) > RECENT:
+        segment.condense(RECENT // 2)
+
+
+def read_set_aside(volume: Volume, old: SetAside, offset: int) -> Generator[Step, Any, bytes]:
+    """Some valid batches that begin exactly at ``offset`` and have no gap; empty if there are none.
+
+    Nothing is taken from a compacted log: it may have records whose tombstones or markers the leader has dropped.
+    """
+    segment = next((segment for segment in reversed(old.segments) if segment.base <= offset), None)
+    if segment is None or old.compacted or offset >= old.end:
+        return b""
+    scan = Scan(volume, segment, limit=old.end)
+    scan.epochs = old.epochs
+    start = stop = 0
+    with suppress(DamageError):
+        yield from scan.next_from(offset)
+        while (batch := scan.batch) is not None and batch.base_offset <= offset and stop - start < CHUNK:
+            if batch.base_offset == offset and stop in (0, scan.position):
+                start = start if stop else scan.position
+                offset, stop = batch.next_offset, scan.position + batch.size
+            yield from scan.next_from(offset)
+    data: bytes = (yield volume.read(segment.path, start, stop - start)) if stop else b""
+    return data
+
+
+def read_snapshot(volume: Volume, folder: str, offset: int) -> Generator[Step, Any, ProducerStates | None]:
+    """The producers' states at ``offset``; None if the snapshot is missing or damaged."""
+    path = path_of(folder, offset, SNAPSHOT)
+    if not volume.disk.exists(path):
+        return None
+    content = yield volume.read(path, 0, volume.disk.size(path))
+    found = unpack_producers(content, volume.env.wall_ms(), volume.producer_expiration_ms)
+    if found is None:
+        log.warning("%s is damaged: the producers' states are read from the log instead", path)
+    else:
+        found.restored(offset)
+    return found
+
+
+def restore_producers(
+    volume: Volume, segments: list[Segment], snapshots: Iterable[int], end: int, damages: list[Damage]
+) -> Generator[Step, Any, ProducerStates]:
+    """The producers' states at the offset ``end``, from the newest of ``snapshots`` up to there and the batches since.
+
+    Damaged batches are skipped, and appended to ``damages``.
+    """
+    found: ProducerStates | None = None
+    start = 0
+    for snapshot in sorted([snapshot for snapshot in snapshots if snapshot <= end], reverse=True):
+        if (found := (yield from read_snapshot(volume, segments[0].folder, snapshot))) is not None:
+            start = snapshot
+            break
+    found = found or ProducerStates()
+    for segment in segments:
+        if segment.base >= end or segment.end <= start:
+            continue
+        scan = Scan(volume, segment)
+        while scan.position < scan.end and scan.following < end:
+            try:
+                yield from scan.next()
+            except DamageError as error:
+                damages.append(error.damage)
+            if scan.batch is not None and start <= scan.batch.base_offset and scan.batch.last_offset < end:
+                found.add_batch(scan.data, scan.at, scan.batch)
+    return found
+
+
+def reopen(volume: Volume, segment: Segment, size: int, start: int = 0) -> Steps:
+    """Make a new ``segment`` ready for appends, from its index files and the end of its first ``size`` bytes.
+
+    Index entries beyond ``size`` do not count. Raises DamageError for damage from the offset ``start`` on.
+    """
+    offsets, positions = unpack_index((yield from _read_all(volume, segment, INDEX)))
+    saved = bisect_left(positions, size)
+    scan = Scan(volume, segment, size)
+    if saved and not (yield from scan.begin_at(positions[saved - 1], segment.base + offsets[saved - 1])):
+        saved = 0
+    segment.recent_from = scan.following
+    segment.size = scan.position
+    content = (yield from _read_all(volume, segment, TIME_INDEX)) if saved else b""
+    times = bisect_left(
+        range(len(content) // TIME_ENTRY.size),
+        offsets[saved - 1] + 1 if saved else 0,
+        key=lambda number: TIME_ENTRY.unpack_from(content, number * TIME_ENTRY.size)[1],
+    )
+    newest, relative = TIME_ENTRY.unpack_from(content, (times - 1) * TIME_ENTRY.size) if times else (-1, 0)
+    segment.restore(saved, scan.position, times, newest, segment.base + relative)
+    yield from scan.next_from(start)
+    while scan.batch is not None:
+        index_batch(segment, scan.position, scan.batch)
+        yield from scan.next_from(start)
+    if saved and segment.lasts:
+        segment.condense(1)  # a gap may precede the indexed batch, so ``recent_from`` is exact only behind it
+    segment.first_time = yield from first_time(volume, segment)
+
+
+def first_time(volume: Volume, segment: Segment) -> Generator[Step, Any, int]:
+    """The highest timestamp (ms) in the header of the segment's first batch; -1 if there is none."""
+    header = yield volume.read(segment.path, 0, min(HEADER_SIZE, segment.size))
+    return _header(header, 0).max_timestamp if len(header) == HEADER_SIZE else -1
+
+
+def file_size(volume: Volume, segment: Segment, suffix: str) -> int:
+    """Bytes in one of the segment's files; 0 if it is missing."""
+    path = path_of(segment.folder, segment.base, suffix)
+    return volume.disk.size(path) if volume.disk.exists(path) else 0
+
+
+def _read_all(volume: Volume, segment: Segment, suffix: str) -> Generator[Step, Any, bytes]:
+    size = file_size(volume, segment, suffix)
+    content: bytes = (yield volume.read(path_of(segment.folder, segment.base, suffix), 0, size)) if size else b""
+    return content

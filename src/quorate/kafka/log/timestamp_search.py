@@ -1,0 +1,108 @@
+"""Finding records by their time. This opens batches, also compressed ones, but only those that must have the record."""
+
+from bisect import bisect_left
+from collections.abc import Callable, Generator
+from typing import Any
+
+from quorate.kafka.log.damage import DamageError
+from quorate.kafka.log.file_names import TIME_INDEX, path_of
+from quorate.kafka.log.files import LogFiles
+from quorate.kafka.log.reader import index_mismatch, seek, steady
+from quorate.kafka.log.segment import TIME_ENTRY, Segment
+from quorate.kafka.log.validation import MOST_OPENED
+from quorate.kafka.log.volume import Step, Steps
+from quorate.kafka.protocol import KafkaError
+from quorate.kafka.protocol.batches import records
+
+
+class TimeOffset:
+    """A record found by its time (ms); -1 for each if there is none."""
+
+    __slots__ = ("leader_epoch", "offset", "timestamp")
+
+    def __init__(self, offset: int, timestamp: int, leader_epoch: int) -> None:
+        self.offset = offset
+        self.timestamp = timestamp
+        self.leader_epoch = leader_epoch
+
+
+Found = Generator[Step, Any, TimeOffset | None]
+
+
+def search(log: LogFiles, look: Callable[[], Found], done: Callable[[TimeOffset | KafkaError], None]) -> Steps:
+    """Tell ``done`` what ``look`` has found."""
+    result: TimeOffset | KafkaError
+    try:
+        result = (yield from steady(log, look)) or TimeOffset(-1, -1, -1)
+    except KafkaError as error:
+        result = error
+    done(result)
+
+
+def first_since(log: LogFiles, timestamp: int, start: int) -> Found:
+    """The first record at the offset ``start`` or later whose time is ``timestamp`` or later."""
+    found = None
+    for segment in log.segments[log.segment_of(start) :]:
+        if segment.highest_time()[0] >= timestamp:
+            offset = yield from _before(log, segment, timestamp)
+            found = yield from _record(log, segment, offset, timestamp, start)
+            if found is not None:
+                break
+    # the times of lost records are unknown, so they may be the ones that were asked for
+    damage = log.damage
+    if damage is not None and damage.end > start and found is not None and found.offset == damage.end:
+        raise DamageError(damage)
+    return found
+
+
+def highest(log: LogFiles) -> Found:
+    """The first record with the highest time of all."""
+    segment = max(log.segments, key=lambda segment: segment.highest_time()[0])
+    timestamp, offset = segment.highest_time()
+    return None if timestamp < 0 else (yield from _record(log, segment, offset, timestamp, 0))
+
+
+def _before(log: LogFiles, segment: Segment, timestamp: int) -> Generator[Step, Any, int]:
+    """An offset of the segment before which no record is that late."""
+    while segment.unsettled:
+        yield log.volume.submit()
+    cuts, entries = log.cuts, b"".join(segment.unsaved_times)
+    path = path_of(segment.folder, segment.base, TIME_INDEX)
+    if segment.saved_times and log.volume.disk.exists(path):
+        saved = yield log.volume.read(path, 0, segment.saved_times * TIME_ENTRY.size)
+        entries = saved[: len(saved) // TIME_ENTRY.size * TIME_ENTRY.size] + entries
+    size = TIME_ENTRY.size
+    count = bisect_left(
+        range(len(entries) // size), timestamp, key=lambda n: TIME_ENTRY.unpack_from(entries, n * size)[0]
+    )
+    if not count:
+        return segment.base
+    time, relative = TIME_ENTRY.unpack_from(entries, (count - 1) * size)
+    offset: int = segment.base + relative
+    if segment.base <= offset < min(segment.end, log.written_offset):
+        batch = (yield from seek(log, segment, offset)).batch
+        if batch is not None and batch.max_timestamp == time:
+            return offset
+    if cuts == log.cuts and not log.written_offset <= offset < segment.end:
+        index_mismatch(log, segment, TIME_INDEX, offset)
+    return segment.base
+
+
+def _record(log: LogFiles, segment: Segment, offset: int, timestamp: int, start: int) -> Found:
+    """The first record at ``start`` or later with that time or a later one; batches before ``offset`` have none."""
+    written = log.written_offset
+    if max(offset, start) >= written:
+        return None
+    scan = yield from seek(log, segment, max(offset, start))
+    while (batch := scan.batch) is not None:
+        if batch.max_timestamp >= timestamp:
+            data = yield log.volume.read(segment.path, scan.position, batch.size)
+            if len(data) < batch.size:
+                return None  # it was cut meanwhile
+            for record in records(data, 0, batch, MOST_OPENED):
+                if record.timestamp >= timestamp and record.offset >= start:
+                    return TimeOffset(record.offset, record.timestamp, batch.leader_epoch)
+        if batch.next_offset >= written:
+            break
+        yield from scan.next()
+    return None

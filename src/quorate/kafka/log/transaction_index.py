@@ -1,0 +1,31 @@
+"""``.txnindex``: the transactions that were aborted in a segment, in the order of their markers.
+
+Consumers with isolation level read_committed need them to skip aborted records. The file has no checksum of its own,
+so the segment keeps one, and the manifest stores it.
+"""
+
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator
+from struct import Struct
+from typing import Final
+
+from quorate.kafka.log.producer_state import Aborted
+
+_ENTRY: Final = Struct(">hqqqq")
+ENTRY_SIZE: Final = _ENTRY.size
+
+
+def pack_aborted(entries: Iterable[Aborted]) -> bytes:
+    return b"".join([_ENTRY.pack(0, *entry) for entry in entries])
+
+
+def count_before(content: bytes, offset: int) -> int:
+    """How many of the entries have their marker before ``offset``."""
+    entries = range(len(content) // ENTRY_SIZE)
+    return bisect_left(entries, offset, key=lambda number: _ENTRY.unpack_from(content, number * ENTRY_SIZE)[3])
+
+
+def unpack_aborted(content: bytes, offset: int = 0) -> Iterator[Aborted]:
+    """The entries whose marker is at ``offset`` or later. A partial entry at the end is left out."""
+    whole = memoryview(content)[count_before(content, offset) * ENTRY_SIZE : len(content) // ENTRY_SIZE * ENTRY_SIZE]
+    return (Aborted(*entry) for _, *entry in _ENTRY.iter_unpack(whole))

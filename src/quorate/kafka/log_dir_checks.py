@@ -1,0 +1,162 @@
+"""The checks of ``log.dirs`` and ``metadata.log.dir`` at start-up: which node and cluster the folders belong to.
+
+Apache Kafka makes the same checks (``KafkaRaftServer.initializeLogDirs``). It also refuses a folder that was never
+formatted. Quorate formats such a folder, unless the folder holds partitions.
+"""
+
+from collections.abc import Callable, Mapping
+from hashlib import blake2b
+from typing import TYPE_CHECKING, NamedTuple
+
+from quorate.common.disk import Disk, LogDisk, Remove, Rename, Sync, Write
+from quorate.common.environment import Environment
+from quorate.errors import StorageError, UsageError
+from quorate.kafka.log.file_names import TEMPORARY, parse_folder
+from quorate.kafka.log.meta_properties import PROPERTIES, Identity, id_from, id_text, pack_identity, read_identity
+from quorate.kafka.quorum import kraft_import, member
+
+if TYPE_CHECKING:
+    from quorate.kafka.config.server import ServerConfig
+
+Disks = Callable[[str], LogDisk]
+"""Returns a disk on a folder, which is made if it is missing. Each call returns a new disk with its own queue."""
+
+
+class Folder(NamedTuple):
+    """``identity`` is new if the folder has no ``meta.properties``. ``failure``: why it is unusable, else empty."""
+
+    path: str
+    disk: LogDisk
+    identity: Identity
+    failure: str
+
+
+class Folders:
+    """``logs``: the entries of ``log.dirs``, in order. ``metadata``: a controller's ``metadata.log.dir``, else None.
+
+    Args:
+        unusable: Log directories that the process could not create or lock, with the reasons.
+
+    Raises:
+        UsageError: The folders contradict each other or the configuration. No file has been changed.
+        StorageError: A controller cannot read ``metadata.log.dir``, or no log directory can be read.
+    """
+
+    def __init__(self, env: Environment, disks: Disks, config: "ServerConfig", unusable: Mapping[str, str]) -> None:
+        self._env = env
+        self._config = config
+        paths = [*config.log_dirs, config.metadata_dir] if config.controller else config.log_dirs
+        opened = {path: disks(path) for path in dict.fromkeys(paths)}
+        failures = dict(unusable)
+        self._found: dict[str, Identity] = {}
+        self._with_partitions: list[str] = []
+        for path, disk in opened.items():
+            try:
+                if path not in failures:
+                    self._inspect(path, disk)
+            except StorageError as error:
+                if config.controller and path == config.metadata_dir:
+                    raise
+                failures[path] = str(error)
+        if config.broker and failures.keys() >= set(config.log_dirs):
+            raise StorageError(f"no log directory can be used: {'; '.join(failures.values())}")
+        if self._with_partitions and not self._found:
+            # beside a known folder it is a new disk to which partitions were moved; their topic ids are checked later
+            raise UsageError(
+                f"{self._with_partitions[0]}/{PROPERTIES} is missing, so the cluster of the partitions in this folder"
+                " is unknown: restore the file, or move the partitions away"
+            )
+        self.cluster_id = self._cluster_id()
+        if config.controller and list(config.voters) == [config.node_id]:
+            self._require_metadata(disks)
+        folders = {
+            path: Folder(path, disk, self._found.get(path) or self._new_identity(), failures.get(path, ""))
+            for path, disk in opened.items()
+        }
+        self.logs = [folders[path] for path in config.log_dirs]
+        self.metadata = folders[config.metadata_dir] if config.controller else None
+
+    def format_metadata_folder(self, failed: Callable[[str], None]) -> None:
+        """Write ``meta.properties`` to a new ``metadata.log.dir``, unless the broker does so as for any log directory."""
+        folder = self.metadata
+        if folder is None or folder.path in self._found or (self._config.broker and folder in self.logs):
+            return
+        temporary = PROPERTIES + TEMPORARY
+        write = Write(temporary, 0, [pack_identity(folder.identity, self._env.wall_ms())])
+        folder.disk.submit(
+            [Remove(temporary), write, Sync(temporary), Rename(temporary, PROPERTIES), Sync("")],
+            lambda error: None if error is None else failed(str(error)),
+        )
+
+    def _inspect(self, path: str, disk: Disk) -> None:
+        config = self._config
+        partitions = [name for name in disk.list("") if name != kraft_import.FOLDER and parse_folder(name) is not None]
+        if path != config.metadata_dir and _holds_metadata(disk):
+            raise UsageError(
+                f"{path}/{kraft_import.FOLDER} holds cluster metadata, but this node expects its metadata in"
+                f" {config.metadata_dir} (metadata.log.dir, by default the first of log.dirs):"
+                f" set metadata.log.dir={path}, or move {kraft_import.FOLDER}"
+            )
+        try:
+            identity = read_identity(disk)
+        except UsageError as error:
+            raise UsageError(f"{path}/{error}") from None
+        if partitions:
+            self._with_partitions.append(path)
+        if identity is None:
+            return
+        if identity.node_id != config.node_id:
+            raise UsageError(f"{path}: it belongs to node {identity.node_id}, and node.id is {config.node_id}")
+        for other, known in self._found.items():
+            if known.directory_id == identity.directory_id:
+                raise UsageError(
+                    f"{other} and {path} have the same directory.id {id_text(known.directory_id)} in {PROPERTIES};"
+                    " expected a different id for each folder"
+                )
+        self._found[path] = identity
+
+    def _cluster_id(self) -> str:
+        config = self._config
+        clusters = {identity.cluster_id: path for path, identity in self._found.items()}
+        if len(clusters) > 1:
+            listed = ", ".join(f"{path} to {cluster}" for cluster, path in clusters.items())
+            raise UsageError(f"the folders belong to several clusters: {listed}")
+        cluster_id = next(iter(clusters), config.cluster_id or _new_cluster(config))
+        if config.cluster_id not in ("", cluster_id):
+            raise UsageError(
+                f"{clusters[cluster_id]} belongs to the cluster {cluster_id}, and not to {config.cluster_id}"
+            )
+        try:
+            id_from(cluster_id)
+        except ValueError as error:
+            raise UsageError(f"the cluster's id: {error}") from None
+        return cluster_id
+
+    def _require_metadata(self, disks: Disks) -> None:
+        """The only controller cannot get its metadata from another node: it would begin an empty cluster."""
+        root = self._config.metadata_dir
+        if not self._with_partitions or disks(f"{root}/{member.FOLDER}").list(""):
+            return
+        if not _apache_files(disks(f"{root}/{kraft_import.FOLDER}").list("")):
+            raise UsageError(
+                f"{self._with_partitions[0]} holds partitions, but the only controller finds no metadata in"
+                f" {root}/{kraft_import.FOLDER}: correct metadata.log.dir, restore that folder, or move the partitions away"
+            )
+
+    def _new_identity(self) -> Identity:
+        return Identity(self._config.node_id, self.cluster_id, self._env.random.randbytes(16))
+
+
+def _holds_metadata(disk: Disk) -> bool:
+    return bool(_apache_files(disk.list(kraft_import.FOLDER)) or disk.list(member.FOLDER))
+
+
+def _apache_files(names: list[str]) -> list[str]:
+    """Apache Kafka's segments and snapshots among the names in ``__cluster_metadata-0``."""
+    return [name for name in names if name.endswith((".log", ".checkpoint"))]
+
+
+def _new_cluster(config: "ServerConfig") -> str:
+    """The id of a cluster that was never formatted. All its nodes compute the same one."""
+    voters = ",".join(sorted(f"{host}:{port}" for host, port in config.voters.values()))
+    return id_text(blake2b(voters.encode(), digest_size=16).digest())

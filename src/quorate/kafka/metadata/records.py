@@ -1,0 +1,43 @@
+"""Entries of the metadata log as bytes: records as Apache Kafka writes them into ``__cluster_metadata``, each after its length (u32)."""
+
+from collections.abc import Iterable
+from struct import Struct
+
+from quorate.errors import RemoteProtocolError
+from quorate.kafka.metadata.replay import Record
+from quorate.kafka.protocol.messages import pack_metadata, unpack_metadata
+
+_LENGTH = Struct(">I")
+
+VERSIONS = {
+    "RegisterBrokerRecord": 3,
+    "PartitionRecord": 2,
+    "PartitionChangeRecord": 2,
+    "BrokerRegistrationChangeRecord": 2,
+}
+"""In which we write a record; 0 for the others."""
+
+
+def pack_entry(records: Iterable[Record]) -> bytes:
+    pieces: list[bytes] = []
+    for name, message in records:
+        packed = pack_metadata(name, VERSIONS.get(name, 0), message)
+        pieces += (_LENGTH.pack(len(packed)), packed)
+    return b"".join(pieces)
+
+
+def unpack_entry(data: bytes) -> list[Record]:
+    """Raises RemoteProtocolError."""
+    found = []
+    at, end = 0, len(data)
+    while at < end:
+        if end - at < _LENGTH.size:
+            raise RemoteProtocolError(f"metadata entry cut short at byte {at} of {end}")
+        (length,) = _LENGTH.unpack_from(data, at)
+        at += _LENGTH.size
+        if length > end - at:
+            raise RemoteProtocolError(f"metadata record of {length} bytes at byte {at} of {end}")
+        name, _, message = unpack_metadata(data[at : at + length])
+        found.append((name, message))
+        at += length
+    return found

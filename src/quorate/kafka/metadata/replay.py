@@ -1,0 +1,325 @@
+"""What each record of the metadata log does to an image.
+
+The records are those of Apache Kafka's ``__cluster_metadata`` (``metadata/src/main/resources/common/metadata``). A record says what is from now on, not what was
+asked for: nothing is decided here, so every member gets the same image, whatever its version and configuration.
+"""
+
+from collections.abc import Callable, Iterable
+
+from quorate.errors import RemoteProtocolError
+from quorate.kafka.metadata.acls import acl_of
+from quorate.kafka.metadata.image import TOPIC, BrokerInfo, Delta, Endpoint, Image, Topic
+from quorate.kafka.metadata.partition_state import MIGRATING, PartitionState
+from quorate.kafka.protocol import Message
+
+Record = tuple[str, Message]
+"""Name of the record's type, as Kafka has it, and its fields."""
+
+PROTOCOLS = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
+"""By their numbers in records and requests."""
+
+_KEEP_LEADER = -2
+"""In a PartitionChangeRecord: the leader and its epoch stay."""
+
+
+def replay(image: Image, records: Iterable[Record], delta: Delta) -> None:
+    """Raises RemoteProtocolError for a record that cannot follow what is there."""
+    for name, message in records:
+        image.offset += 1
+        apply = _REPLAYS.get(name)
+        if apply is None:
+            raise RemoteProtocolError(f"metadata record {image.offset} is a {name}, which is not supported")
+        try:
+            apply(image, message, delta)
+        except KeyError as error:
+            raise RemoteProtocolError(
+                f"metadata record {image.offset}, a {name}, is about {error}, which is not there"
+            ) from None
+
+
+# ---- brokers
+
+
+def _register(image: Image, message: Message, delta: Delta) -> None:
+    endpoints = {
+        point["name"]: Endpoint(point["host"], point["port"], PROTOCOLS[point["security_protocol"]])
+        for point in message["end_points"]
+    }
+    features = {
+        feature["name"]: (feature["min_supported_version"], feature["max_supported_version"])
+        for feature in message["features"]
+    }
+    broker = BrokerInfo(
+        message["broker_id"],
+        message["broker_epoch"],
+        message["incarnation_id"],
+        endpoints,
+        message["rack"],
+        tuple(message.get("log_dirs") or ()),
+        features,
+    )
+    broker.cordoned = tuple(message.get("cordoned_log_dirs") or ())
+    broker.fenced = message["fenced"]
+    broker.shutting_down = message.get("in_controlled_shutdown", False)
+    image.brokers[broker.id] = broker
+    delta.brokers.add(broker.id)
+
+
+def _unregister(image: Image, message: Message, delta: Delta) -> None:
+    del image.brokers[message["broker_id"]]
+    delta.brokers.add(message["broker_id"])
+
+
+def _change_broker(image: Image, message: Message, delta: Delta) -> None:
+    broker = image.brokers[message["broker_id"]].copy()
+    fenced, shutting_down = message.get("fenced", 0), message.get("in_controlled_shutdown", 0)
+    if fenced:
+        # 1 fences, -1 unfences
+        broker.fenced = fenced > 0
+    if shutting_down:
+        broker.shutting_down = shutting_down > 0
+    if message.get("log_dirs"):
+        broker.directories = tuple(message["log_dirs"])
+    if message.get("cordoned_log_dirs") is not None:
+        broker.cordoned = tuple(message["cordoned_log_dirs"])
+    image.brokers[broker.id] = broker
+    delta.brokers.add(broker.id)
+
+
+def _fence(image: Image, message: Message, delta: Delta) -> None:
+    """Of old metadata versions."""
+    _change_broker(image, {"broker_id": message["id"], "fenced": 1}, delta)
+
+
+def _unfence(image: Image, message: Message, delta: Delta) -> None:
+    _change_broker(image, {"broker_id": message["id"], "fenced": -1}, delta)
+
+
+# ---- topics
+
+
+def _topic(image: Image, message: Message, delta: Delta) -> None:
+    topic = Topic(message["name"], message["topic_id"], [])
+    image.topics[topic.name] = image.topic_ids[topic.id] = topic
+    delta.topics[topic.name] = set()
+
+
+def _remove_topic(image: Image, message: Message, delta: Delta) -> None:
+    topic = image.topic_ids.pop(message["topic_id"])
+    del image.topics[topic.name]
+    if image.configs.pop((TOPIC, topic.name), None) is not None:
+        delta.configs.add((TOPIC, topic.name))
+    delta.topics.pop(topic.name, None)
+    delta.deleted[topic.id] = topic
+
+
+def _partition(image: Image, message: Message, delta: Delta) -> None:
+    topic = image.topic_ids[message["topic_id"]]
+    number = message["partition_id"]
+    replicas = tuple(message["replicas"])
+    state = PartitionState(
+        message["leader"],
+        message["leader_epoch"],
+        message["partition_epoch"],
+        tuple(message["isr"]),
+        replicas,
+        tuple(message["adding_replicas"]),
+        tuple(message["removing_replicas"]),
+        tuple(message.get("eligible_leader_replicas") or ()),
+        message.get("leader_recovery_state", 0) == 1,
+        tuple(message.get("last_known_elr") or ()),
+        tuple(message.get("directories") or (MIGRATING,) * len(replicas)),
+    )
+    if number == len(topic.partitions):
+        topic.partitions.append(state)
+    elif number < len(topic.partitions):
+        topic.partitions[number] = state
+    else:
+        raise RemoteProtocolError(
+            f"metadata has partition {number} of {topic.name!r} before partition {len(topic.partitions)}"
+        )
+    delta.topics.setdefault(topic.name, set()).add(number)
+
+
+def _change_partition(image: Image, message: Message, delta: Delta) -> None:
+    topic = image.topic_ids[message["topic_id"]]
+    number = message["partition_id"]
+    old = topic.partitions[number]
+    leader = message.get("leader", _KEEP_LEADER)
+    recovery = message.get("leader_recovery_state", -1)
+
+    def ids(name: str, otherwise: tuple[int, ...]) -> tuple[int, ...]:
+        found = message.get(name)
+        return otherwise if found is None else tuple(found)
+
+    replicas = ids("replicas", old.replicas)
+    directories = message.get("directories")
+    if directories is None:
+        known = dict(zip(old.replicas, old.directories, strict=True))
+        directories = [known.get(replica, MIGRATING) for replica in replicas]
+    topic.partitions[number] = PartitionState(
+        old.leader if leader == _KEEP_LEADER else leader,
+        old.leader_epoch + (leader != _KEEP_LEADER),
+        old.partition_epoch + 1,
+        ids("isr", old.isr),
+        replicas,
+        ids("adding_replicas", old.adding),
+        ids("removing_replicas", old.removing),
+        ids("eligible_leader_replicas", old.elr),
+        old.recovering if recovery == -1 else recovery == 1,
+        ids("last_known_elr", old.last_known_elr),
+        tuple(directories),
+    )
+    delta.topics.setdefault(topic.name, set()).add(number)
+
+
+def _clear_elr(image: Image, message: Message, delta: Delta) -> None:
+    """Apache Kafka writes this record when ``min.insync.replicas`` changes. An empty name stands for all topics."""
+    name = message["topic_name"]
+    cleared: Message = {"eligible_leader_replicas": [], "last_known_elr": []}
+    for topic in [topic for topic in image.topics.values() if name in ("", topic.name)]:
+        for number, state in enumerate(topic.partitions):
+            if state.elr or state.last_known_elr:
+                _change_partition(image, {"topic_id": topic.id, "partition_id": number, **cleared}, delta)
+
+
+def partition_record(topic_id: bytes, number: int, state: PartitionState) -> Record:
+    """The whole of a partition."""
+    return "PartitionRecord", {
+        "partition_id": number,
+        "topic_id": topic_id,
+        "replicas": list(state.replicas),
+        "isr": list(state.isr),
+        "removing_replicas": list(state.removing),
+        "adding_replicas": list(state.adding),
+        "leader": state.leader,
+        "leader_recovery_state": int(state.recovering),
+        "leader_epoch": state.leader_epoch,
+        "partition_epoch": state.partition_epoch,
+        "directories": list(state.directories),
+        "eligible_leader_replicas": list(state.elr) or None,
+        "last_known_elr": list(state.last_known_elr) or None,
+    }
+
+
+_CHANGES = (
+    ("isr", "isr"),
+    ("replicas", "replicas"),
+    ("removing_replicas", "removing"),
+    ("adding_replicas", "adding"),
+    ("eligible_leader_replicas", "elr"),
+    ("last_known_elr", "last_known_elr"),
+    ("directories", "directories"),
+)
+
+
+def change_record(topic_id: bytes, number: int, old: PartitionState, new: PartitionState) -> Record:
+    """What makes ``new`` of ``old``."""
+    message: Message = {"partition_id": number, "topic_id": topic_id}
+    for field, name in _CHANGES:
+        if getattr(old, name) != getattr(new, name):
+            message[field] = list(getattr(new, name))
+    if new.leader_epoch != old.leader_epoch:
+        message["leader"] = new.leader
+    if new.recovering != old.recovering:
+        message["leader_recovery_state"] = int(new.recovering)
+    return "PartitionChangeRecord", message
+
+
+# ---- the rest
+
+
+def _config(image: Image, message: Message, delta: Delta) -> None:
+    key = message["resource_type"], message["resource_name"]
+    settings = dict(image.configs.get(key, {}))
+    if message["value"] is None:
+        settings.pop(message["name"], None)
+    else:
+        settings[message["name"]] = message["value"]
+    if settings:
+        image.configs[key] = settings
+    else:
+        image.configs.pop(key, None)
+    delta.configs.add(key)
+
+
+def _feature(image: Image, message: Message, delta: Delta) -> None:
+    if message["feature_level"]:
+        image.features[message["name"]] = message["feature_level"]
+    else:
+        image.features.pop(message["name"], None)
+    image.features_epoch = image.offset
+    delta.features = True
+
+
+def _producer_ids(image: Image, message: Message, delta: Delta) -> None:
+    image.next_producer_id = message["next_producer_id"]
+
+
+def _quota(image: Image, message: Message, delta: Delta) -> None:
+    entity = tuple(sorted((part["entity_type"], part["entity_name"]) for part in message["entity"]))
+    quotas = dict(image.quotas.get(entity, {}))
+    if message["remove"]:
+        quotas.pop(message["key"], None)
+    else:
+        quotas[message["key"]] = message["value"]
+    if quotas:
+        image.quotas[entity] = quotas
+    else:
+        image.quotas.pop(entity, None)
+    delta.quotas = True
+
+
+def _scram(image: Image, message: Message, delta: Delta) -> None:
+    key = message["name"], message["mechanism"]
+    image.scram[key] = message["salt"], message["stored_key"], message["server_key"], message["iterations"]
+    delta.scram.add(message["name"])
+
+
+def _remove_scram(image: Image, message: Message, delta: Delta) -> None:
+    del image.scram[message["name"], message["mechanism"]]
+    delta.scram.add(message["name"])
+
+
+def _acl(image: Image, message: Message, delta: Delta) -> None:
+    image.acls[message["id"]] = acl_of(message)
+    delta.acls = True
+
+
+def _remove_acl(image: Image, message: Message, delta: Delta) -> None:
+    del image.acls[message["id"]]
+    delta.acls = True
+
+
+def _nothing(image: Image, message: Message, delta: Delta) -> None:
+    """Records about Kafka's own controllers, and those that only move the log on."""
+
+
+_REPLAYS: dict[str, Callable[[Image, Message, Delta], None]] = {
+    "RegisterBrokerRecord": _register,
+    "UnregisterBrokerRecord": _unregister,
+    "BrokerRegistrationChangeRecord": _change_broker,
+    "FenceBrokerRecord": _fence,
+    "UnfenceBrokerRecord": _unfence,
+    "TopicRecord": _topic,
+    "RemoveTopicRecord": _remove_topic,
+    "PartitionRecord": _partition,
+    "PartitionChangeRecord": _change_partition,
+    "ClearElrRecord": _clear_elr,
+    "ConfigRecord": _config,
+    "FeatureLevelRecord": _feature,
+    "ProducerIdsRecord": _producer_ids,
+    "ClientQuotaRecord": _quota,
+    "UserScramCredentialRecord": _scram,
+    "RemoveUserScramCredentialRecord": _remove_scram,
+    "AccessControlEntryRecord": _acl,
+    "RemoveAccessControlEntryRecord": _remove_acl,
+    "NoOpRecord": _nothing,
+    "RegisterControllerRecord": _nothing,
+    "ZkMigrationStateRecord": _nothing,
+}
+
+
+def is_known(name: str) -> bool:
+    """Whether records of this type can be replayed."""
+    return name in _REPLAYS

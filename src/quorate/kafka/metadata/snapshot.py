@@ -1,0 +1,154 @@
+"""An image as records that make it anew, for snapshots of the metadata log.
+
+A snapshot is one record of what no record tells (``u8 version, i64 offset, i64 offset of the last change of features``), and then entries as in the log.
+"""
+
+from collections.abc import Iterator
+from struct import Struct
+
+from quorate.errors import CorruptionError, RemoteProtocolError
+from quorate.kafka.metadata.acls import row_of
+from quorate.kafka.metadata.image import BrokerInfo, Delta, Image
+from quorate.kafka.metadata.records import pack_entry, unpack_entry
+from quorate.kafka.metadata.replay import PROTOCOLS, Record, partition_record, replay
+
+VERSION = 1
+_HEAD = Struct(">Bqq")
+_LENGTH = Struct(">I")
+_PIECE = 500
+"""Records in one piece."""
+_PIECE_BYTES = 4 << 20
+"""A larger piece is cut, because the reader of a snapshot file limits the size of pieces."""
+
+
+def records_of(image: Image) -> Iterator[Record]:
+    """What makes this image of an empty one, but for its offset."""
+    for name, level in sorted(image.features.items(), key=lambda item: (item[0] != "metadata.version", item[0])):
+        yield "FeatureLevelRecord", {"name": name, "feature_level": level}
+    for broker in image.brokers.values():
+        yield _broker_record(broker)
+    for topic in image.topics.values():
+        yield "TopicRecord", {"name": topic.name, "topic_id": topic.id}
+        for number, state in enumerate(topic.partitions):
+            yield partition_record(topic.id, number, state)
+    for (type_, resource), settings in image.configs.items():
+        for name, value in settings.items():
+            yield (
+                "ConfigRecord",
+                {"resource_type": type_, "resource_name": resource, "name": name, "value": value},
+            )
+    for entity, quotas in image.quotas.items():
+        parts = [{"entity_type": type_, "entity_name": name} for type_, name in entity]
+        for key, limit in quotas.items():
+            yield "ClientQuotaRecord", {"entity": parts, "key": key, "value": limit, "remove": False}
+    for (user, mechanism), (salt, stored_key, server_key, iterations) in image.scram.items():
+        yield (
+            "UserScramCredentialRecord",
+            {
+                "name": user,
+                "mechanism": mechanism,
+                "salt": salt,
+                "stored_key": stored_key,
+                "server_key": server_key,
+                "iterations": iterations,
+            },
+        )
+    for id_, acl in image.acls.items():
+        yield "AccessControlEntryRecord", {"id": id_, **row_of(acl)}
+    if image.next_producer_id:
+        yield (
+            "ProducerIdsRecord",
+            {"broker_id": -1, "broker_epoch": -1, "next_producer_id": image.next_producer_id},
+        )
+
+
+def _broker_record(broker: BrokerInfo) -> Record:
+    return "RegisterBrokerRecord", {
+        "broker_id": broker.id,
+        "incarnation_id": broker.incarnation,
+        "broker_epoch": broker.epoch,
+        "end_points": [
+            {
+                "name": name,
+                "host": endpoint.host,
+                "port": endpoint.port,
+                "security_protocol": PROTOCOLS.index(endpoint.protocol),
+            }
+            for name, endpoint in broker.listeners.items()
+        ],
+        "features": [
+            {"name": name, "min_supported_version": least, "max_supported_version": most}
+            for name, (least, most) in broker.features.items()
+        ],
+        "rack": broker.rack,
+        "fenced": broker.fenced,
+        "in_controlled_shutdown": broker.shutting_down,
+        "log_dirs": list(broker.directories),
+    }
+
+
+def snapshot(image: Image) -> Iterator[bytes]:
+    """``image`` must not change while this is read."""
+    yield _HEAD.pack(VERSION, image.offset, image.features_epoch)
+    records = []
+    for record in records_of(image):
+        records.append(record)
+        if len(records) == _PIECE:
+            yield from _framed(records)
+            records = []
+    if records:
+        yield from _framed(records)
+
+
+def _framed(records: list[Record]) -> Iterator[bytes]:
+    entry = pack_entry(records)
+    data = _LENGTH.pack(len(entry)) + entry
+    for at in range(0, len(data), _PIECE_BYTES):
+        yield data[at : at + _PIECE_BYTES]
+
+
+def restore(data: bytes, cluster_id: str) -> Image:
+    """Raises CorruptionError."""
+    restorer = Restorer(cluster_id)
+    restorer.feed(data)
+    restorer.finish()
+    return restorer.image
+
+
+class Restorer:
+    """Makes an image of a snapshot, in whatever pieces it comes."""
+
+    def __init__(self, cluster_id: str) -> None:
+        self.image = Image(cluster_id)
+        self._head: tuple[int, int, int] | None = None
+        self._rest = b""
+
+    def feed(self, piece: bytes) -> None:
+        data = self._rest + piece
+        at = 0
+        if self._head is None:
+            if len(data) < _HEAD.size:
+                self._rest = data
+                return
+            self._head = _HEAD.unpack_from(data)
+            if self._head[0] != VERSION:
+                raise CorruptionError(
+                    "metadata snapshot", 0, f"version {self._head[0]}, this program reads version {VERSION}"
+                )
+            at = _HEAD.size
+        while len(data) - at >= _LENGTH.size:
+            (length,) = _LENGTH.unpack_from(data, at)
+            end = at + _LENGTH.size + length
+            if end > len(data):
+                break
+            try:
+                replay(self.image, unpack_entry(data[at + _LENGTH.size : end]), Delta())
+            except RemoteProtocolError as error:
+                raise CorruptionError("metadata snapshot", at, str(error)) from None
+            at = end
+        self._rest = data[at:]
+
+    def finish(self) -> None:
+        if self._head is None or self._rest:
+            raise CorruptionError("metadata snapshot", 0, f"cut short: {len(self._rest)} bytes begin what does not end")
+        _, self.image.offset, self.image.features_epoch = self._head

@@ -1,0 +1,199 @@
+"""Who a client is: SaslHandshake and SaslAuthenticate, with PLAIN (RFC 4616), SCRAM (RFC 5802) and OAUTHBEARER (RFC 7628).
+
+On a listener that asks for it, a client may do nothing else before it has proved who it is. SCRAM's credentials are in the metadata; PLAIN's passwords are in the configuration file.
+"""
+
+import hashlib
+import hmac
+import re
+from base64 import b64decode, b64encode
+from collections.abc import Generator, Iterable
+from logging import getLogger
+from typing import TYPE_CHECKING, Final
+
+from quorate.common.environment import Environment
+from quorate.errors import RemoteProtocolError
+from quorate.kafka.config.security import BEARER
+from quorate.kafka.metadata.image import Image
+from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.protocol import Api, ErrorCode
+from quorate.kafka.security.oauthbearer import TokenError, Tokens
+
+if TYPE_CHECKING:
+    from quorate.kafka.config.server import Listener, ServerConfig
+    from quorate.kafka.network.connection import ClientConnection
+
+log = getLogger(__name__)
+
+_BEFORE: Final = frozenset((Api.API_VERSIONS, Api.SASL_HANDSHAKE, Api.SASL_AUTHENTICATE))
+_SCRAM: Final = {"SCRAM-SHA-256": (1, "sha256"), "SCRAM-SHA-512": (2, "sha512")}
+_FIRST: Final = re.compile(r"n,(?:a=([^,\x01]+))?,\x01((?:[A-Za-z]+=[!-~ \t\r\n]+\x01)*)\x01")
+"""What a client says first with a token: for whom it speaks, and fields."""
+_TOKEN: Final = re.compile(r"bearer +([-_.A-Za-z0-9]+)", re.IGNORECASE | re.ASCII)
+
+Conversation = Generator[bytes, bytes, tuple[str, bytes]]
+"""Gets what the client sends and gives what it is told; returns the user's name and the last word. Raises PermissionError."""
+
+
+class Sasl:
+    def __init__(self, env: Environment, config: "ServerConfig", listeners: "Iterable[Listener]", image: Image) -> None:
+        """Raises ConfigError."""
+        self._env = env
+        self._image = image
+        self._listeners = {
+            listener.name: (
+                config.security.mechanisms(listener.name),
+                config.security.users(listener.name),
+            )
+            for listener in listeners
+            if listener.protocol.startswith("SASL")
+        }
+        """Of those that ask who a client is: the mechanisms, and the passwords for PLAIN."""
+        most: int = config.get("socket.request.max.bytes")
+        self.max_bytes = {name: min(config.security.login_max_bytes(name), most) for name in self._listeners}
+        """Of a request before the login, by listener."""
+        self._tokens = {
+            name: config.security.tokens(name)
+            for name, (mechanisms, _) in self._listeners.items()
+            if BEARER in mechanisms
+        }
+        self._conversations: dict[ClientConnection, Conversation] = {}
+        self._known: dict[ClientConnection, None] = {}
+
+    def handlers(self) -> dict[Api, Handler]:
+        return {Api.SASL_HANDSHAKE: self._handshake, Api.SASL_AUTHENTICATE: self._authenticate}
+
+    def check(self, request: Request) -> None:
+        """Raises RemoteProtocolError if the client has to say first who it is."""
+        if (
+            request.listener in self._listeners
+            and request.header.api not in _BEFORE
+            and request.connection not in self._known
+        ):
+            raise RemoteProtocolError(f"{request.header.api.name} before authentication")
+
+    def knows(self, connection: "ClientConnection") -> bool:
+        """Whether that client has proved who it is."""
+        return connection in self._known
+
+    def _handshake(self, request: Request) -> None:
+        mechanisms, users = self._listeners.get(request.listener, ([], {}))
+        wanted = request.message["mechanism"]
+        connection = request.connection
+        if not mechanisms or connection in self._known:
+            request.answer({"error_code": ErrorCode.ILLEGAL_SASL_STATE, "mechanisms": mechanisms})
+            return
+        if wanted not in mechanisms:
+            request.answer({"error_code": ErrorCode.UNSUPPORTED_SASL_MECHANISM, "mechanisms": mechanisms})
+            return
+        if wanted == BEARER:
+            conversation = self._bearer(self._tokens[request.listener])
+        else:
+            conversation = _plain(users) if wanted == "PLAIN" else self._scram(wanted)
+        next(conversation)
+        if connection not in self._conversations:
+            connection.leaving[lambda: self._forget(connection)] = None
+        self._conversations[connection] = conversation
+        request.answer({"error_code": ErrorCode.NONE, "mechanisms": mechanisms})
+
+    def _forget(self, connection: "ClientConnection") -> None:
+        self._conversations.pop(connection, None)
+        self._known.pop(connection, None)
+
+    def _authenticate(self, request: Request) -> None:
+        connection = request.connection
+        conversation = self._conversations.get(connection)
+        if conversation is None or connection in self._known:
+            request.answer(
+                {
+                    "error_code": ErrorCode.ILLEGAL_SASL_STATE,
+                    "error_message": "SaslAuthenticate request received after successful authentication"
+                    if connection in self._known
+                    else "SaslAuthenticate request received before a SaslHandshake",
+                }
+            )
+            return
+        try:
+            told = conversation.send(bytes(request.message["auth_bytes"]))
+        except StopIteration as end:
+            user, told = end.value
+            del self._conversations[connection]
+            connection.logged_in(f"User:{user}")
+            self._known[connection] = None
+        except PermissionError as error:
+            request.answer({"error_code": ErrorCode.SASL_AUTHENTICATION_FAILED, "error_message": str(error)})
+            connection.close()
+            return
+        request.answer({"error_code": ErrorCode.NONE, "error_message": None, "auth_bytes": told})
+
+    def _scram(self, mechanism: str) -> Conversation:
+        number, hash_name = _SCRAM[mechanism]
+        failed = _failed(mechanism)
+        first = (yield b"").decode("utf-8", "replace")
+        # who is spoken for, after the flag for channel binding, is the client itself
+        flag, _, bare = first.split(",", 2) if first.count(",") > 1 else ("", "", "")
+        fields = _fields(bare.split(","))
+        user = fields.get("n", "").replace("=2C", ",").replace("=3D", "=")
+        credential = self._image.scram.get((user, number))
+        if flag not in ("n", "y") or not fields.get("r") or credential is None:
+            raise failed
+        salt, stored_key, server_key, iterations = credential
+        nonce = fields["r"] + b64encode(self._env.secret(18)).decode()
+        challenge = f"r={nonce},s={b64encode(salt).decode()},i={iterations}"
+        final = (yield challenge.encode()).decode("utf-8", "replace")
+        fields = _fields(final.split(","))
+        proof = _decoded(fields.get("p", ""))
+        said = f"{bare},{challenge},{final.rpartition(',p=')[0]}".encode()
+        signature = hmac.digest(stored_key, said, hash_name)
+        client_key = bytes(mine ^ theirs for mine, theirs in zip(signature, proof, strict=False))
+        proven = hmac.compare_digest(hashlib.new(hash_name, client_key).digest(), stored_key)
+        if fields.get("r") != nonce or len(proof) != len(signature) or not proven:
+            raise failed
+        return user, b"v=" + b64encode(hmac.digest(server_key, said, hash_name))
+
+    def _bearer(self, tokens: Tokens) -> Conversation:
+        first = _FIRST.fullmatch((yield b"").decode("utf-8", "replace"))
+        fields = _fields(first[2].split("\x01")) if first is not None else {}
+        token = _TOKEN.fullmatch(fields.get("auth", ""))
+        if first is None or token is None:
+            raise _failed(BEARER)
+        try:
+            user = tokens.user(token[1], self._env.wall_ms())
+        except TokenError as error:
+            log.warning("a client's token is refused: %.200s", error)
+            scope = f', "scope":"{error.scope}"' if error.scope else ""
+            why = f'{{"status":"{error.status}"{scope}}}'
+            # the client says that it has heard that, and is told once more
+            yield why.encode()
+            raise PermissionError(why) from None
+        if first[1] not in (None, user):
+            raise PermissionError(
+                f"Authentication failed: Client requested an authorization id ({first[1]}) that is different from the token's principal name ({user})"
+            )
+        return user, b""
+
+
+def _failed(mechanism: str) -> PermissionError:
+    return PermissionError(
+        f"Authentication failed during authentication due to invalid credentials with SASL mechanism {mechanism}"
+    )
+
+
+def _plain(users: dict[str, str]) -> Conversation:
+    parts = (yield b"").decode("utf-8", "replace").split("\0")
+    if len(parts) == 3:
+        _, user, password = parts
+        if hmac.compare_digest(users.get(user, "").encode(), password.encode()) and user in users:
+            return user, b""
+    raise PermissionError("Authentication failed: Invalid username or password")
+
+
+def _fields(parts: Iterable[str]) -> dict[str, str]:
+    return {name: value for name, _, value in (part.partition("=") for part in parts)}
+
+
+def _decoded(text: str) -> bytes:
+    try:
+        return b64decode(text, validate=True)
+    except ValueError:
+        return b""

@@ -1,0 +1,1 @@
+"""Replication of the metadata: voters, observers and the controller listener."""

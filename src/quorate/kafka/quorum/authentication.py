@@ -1,0 +1,110 @@
+"""A controllers' listener that is not open to all. Other members and Kafka's requests alike have to log in first, if the listener asks for it; and if there is an authorizer, only those get in who may
+act for the cluster: whoever is in may do everything."""
+
+from collections.abc import Callable
+from functools import partial
+from logging import getLogger
+from typing import TYPE_CHECKING
+
+from quorate.common.environment import Connection, Environment, Handler, Listener
+from quorate.kafka.controller.bootstrap import SUPPORTED
+from quorate.kafka.metadata.acls import CLUSTER, CLUSTER_ACTION, THE_CLUSTER
+from quorate.kafka.metadata.image import Image
+from quorate.kafka.network.connection import ClientConnection
+from quorate.kafka.network.connections import Connections
+from quorate.kafka.network.dispatch import Dispatcher
+from quorate.kafka.network.sasl_server import Sasl
+from quorate.kafka.security.authorizer import Authorizer
+
+if TYPE_CHECKING:
+    from quorate.kafka.config.server import ServerConfig
+
+log = getLogger(__name__)
+
+
+class Guard:
+    """Implements runtime.environment.Environment: as ``env``, but whom it accepts may come in. ``watch`` must be called before anybody comes."""
+
+    def __init__(self, env: Environment, config: "ServerConfig") -> None:
+        self.random = env.random
+        self.now = env.now
+        self.wall_ms = env.wall_ms
+        self.secret = env.secret
+        self.call_soon = env.call_soon
+        self.call_at = env.call_at
+        self.connect = env.connect
+        self._env = env
+        self._config = config
+        self._asks = config.controller_listeners[0].protocol.startswith("SASL")
+        self._authorizing = bool(config.get("authorizer.class.name"))
+
+    def watch(self, image: Image) -> None:
+        """``image`` has the credentials for SCRAM and the access lists. Raises ConfigError."""
+        config = self._config
+        self.authorizer = Authorizer(image, *config.security.access())
+        self._sasl = Sasl(self._env, config, config.controller_listeners, image)
+        dispatcher = Dispatcher(config.node_id, image, SUPPORTED)
+        dispatcher.add(self._sasl.handlers())
+        dispatcher.check = self._sasl.check
+        self._connections = Connections(self._env, config, dispatcher.run)
+        self._connections.login_max_bytes = self._sasl.max_bytes
+        self._connections.principals = config.security.principals()
+        self.newcomer = self._connections.accept(config.controller_listeners[0].name)
+
+    def knows(self, newcomer: ClientConnection) -> bool:
+        """Whether it has said who it is, as far as it is asked."""
+        return not self._asks or self._sasl.knows(newcomer)
+
+    def admits(self, newcomer: ClientConnection) -> bool:
+        return not self._authorizing or self.authorizer.allowed(
+            newcomer.principal, newcomer.host, CLUSTER_ACTION, CLUSTER, THE_CLUSTER
+        )
+
+    def listen(
+        self, host: str, port: int, accept: Callable[[], Handler], backlog: int = 0, *, members: bool = False
+    ) -> Listener:
+        return self._env.listen(host, port, partial(_Visitor, self, accept), backlog, members=members)
+
+    def close(self) -> None:
+        self._connections.close()
+
+
+class _Visitor:
+    """One connection. Implements runtime.environment.Handler."""
+
+    def __init__(self, guard: Guard, accept: Callable[[], Handler]) -> None:
+        self._guard = guard
+        self._accept = accept
+        self._newcomer: ClientConnection = guard.newcomer()
+        self._handler: Handler = self._newcomer
+        self._connection: Connection | None = None
+
+    def connected(self, connection: Connection) -> None:
+        self._connection = connection
+        self._handler.connected(connection)
+
+    def received(self, data: bytes) -> None:
+        """Raises RemoteProtocolError."""
+        if self._handler is self._newcomer and self._guard.knows(self._newcomer):
+            assert self._connection is not None
+            if not self._guard.admits(self._newcomer):
+                log.warning(
+                    "%s from %s may not speak with controllers: name it in super.users, or let it do CLUSTER_ACTION",
+                    self._newcomer.principal,
+                    self._newcomer.host,
+                )
+                self._connection.abort()
+                return
+            self._newcomer.closed("it may come in")
+            self._handler = self._accept()
+            self._handler.connected(self._connection)
+        self._handler.received(data)
+
+    def writing_paused(self) -> None:
+        self._handler.writing_paused()
+
+    def writing_resumed(self) -> None:
+        self._handler.writing_resumed()
+
+    def closed(self, reason: str) -> None:
+        self._handler.closed(reason)

@@ -1,0 +1,269 @@
+"""A broker's life as the controllers see it: it registers, sends heartbeats, and asks before it stops.
+
+A heartbeat leaves when something has changed, and else every ``broker.heartbeat.interval.ms``. So a broker serves as soon as its image contains its own registration, and it is gone as soon as
+others have taken over what it led.
+"""
+
+from collections.abc import Callable, Sequence
+from logging import getLogger
+
+from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.kafka.controller.bootstrap import SUPPORTED
+from quorate.kafka.log.file_names import METADATA_OFFSET
+from quorate.kafka.metadata.image import Delta, Endpoint, Image
+from quorate.kafka.metadata.interfaces import Metadata
+from quorate.kafka.metadata.replay import PROTOCOLS
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+
+log = getLogger(__name__)
+
+_PAUSE_MIN = 50 * MILLISECOND
+_PAUSE_MAX = 1_000 * MILLISECOND
+"""Between attempts that fail."""
+_FOR_GOOD = frozenset(
+    (ErrorCode.INCONSISTENT_CLUSTER_ID, ErrorCode.UNSUPPORTED_VERSION, ErrorCode.INVALID_REGISTRATION)
+)
+"""Reasons why a registration is refused, and will be the next time."""
+
+
+class Registration:
+    """A broker's registration data. ``previous_epoch``: of a clean shutdown, -1 after a crash. ``directories``: ids (16 bytes) of its log directories.
+
+    ``metadata_offset``: the highest offset of the metadata that was applied to these directories, -1 if unknown.
+    """
+
+    __slots__ = ("broker", "cluster_id", "directories", "listeners", "metadata_offset", "previous_epoch", "rack")
+
+    def __init__(
+        self,
+        broker: int,
+        cluster_id: str,
+        listeners: dict[str, Endpoint],
+        rack: str | None,
+        directories: Sequence[bytes],
+        previous_epoch: int = -1,
+        metadata_offset: int = -1,
+    ) -> None:
+        self.broker = broker
+        self.cluster_id = cluster_id
+        self.listeners = listeners
+        self.rack = rack
+        self.directories = tuple(directories)
+        self.previous_epoch = previous_epoch
+        self.metadata_offset = metadata_offset
+
+
+class Lifecycle:
+    """``interval`` and ``patience``: nanoseconds between heartbeats, and for how long a controlled shutdown may take.
+
+    ``unfenced()`` is called when the broker may serve, again after each time that it was fenced; ``failed(reason)`` when it must stop.
+    """
+
+    def __init__(
+        self,
+        env: Environment,
+        metadata: Metadata,
+        registration: Registration,
+        interval: int,
+        patience: int,
+        unfenced: Callable[[], None],
+        failed: Callable[[str], None],
+    ) -> None:
+        self.epoch = -1
+        """The broker's, -1 until it is registered. It goes into Fetch requests to other brokers, into AlterPartition, and into .kafka_cleanshutdown."""
+        self._env = env
+        self._metadata = metadata
+        self._registration = registration
+        self._incarnation = env.random.randbytes(16)
+        self._interval = interval
+        self._patience = patience
+        self._unfenced = unfenced
+        self._failed = failed
+        self._serving = False
+        self._asking = False
+        self._again = False
+        """Something has changed since the question that is under way."""
+        self._lost: list[bytes] = []
+        self._unconfirmed: list[Callable[[], None]] = []
+        """Callbacks of ``confirm`` that wait for the response to a heartbeat."""
+        self._covered = 0
+        """How many of them were there when the last heartbeat was sent."""
+        self._catching_up: list[tuple[int, Callable[[], None]]] = []
+        """Callbacks of ``confirm`` that wait until the image reaches an offset."""
+        self._pause = _PAUSE_MIN
+        self._timer: Timer | None = None
+        self._done: Callable[[], None] | None = None
+        self._patience_timer: Timer | None = None
+        self._stopped = False
+
+    def start(self) -> None:
+        """Once the broker's listeners are bound and its logs are recovered."""
+        self._metadata.listen(self)
+        self._metadata.controllers.moved = self._act
+        self._act()
+
+    def metadata_changed(self, image: Image, delta: Delta) -> None:
+        """The broker's own state is what the log says, not what an answer says: its partitions follow the log too."""
+        own = image.brokers.get(self._registration.broker)
+        if self.epoch < 0 or own is None or own.epoch != self.epoch:
+            return
+        if own.fenced:
+            self._serving = False
+            self._act()
+        elif not self._serving:
+            self._serving = True
+            self._unfenced()
+        if self._done is not None and delta.topics:
+            # it may lead nothing any more
+            self._act()
+        self._release()
+
+    def confirm(self, done: Callable[[], None]) -> None:
+        """Call ``done`` when the image has all metadata that was committed before this call (a read barrier).
+
+        The response to a heartbeat has the offset of the controller's metadata. The controller responds only after a
+        quorum has confirmed that it leads, and only to the process that is registered. So ``done`` is not called
+        while there is no quorum, while this broker cannot reach it, or after this broker was unregistered.
+        """
+        self._unconfirmed.append(done)
+        if len(self._unconfirmed) == 1 and self.epoch >= 0:
+            self._act()
+
+    def _release(self) -> None:
+        while self._catching_up and self._catching_up[0][0] <= self._metadata.image.offset:
+            # later, because the image's listeners may not have seen the last entries yet
+            self._env.call_soon(self._catching_up.pop(0)[1])
+
+    def directory_failed(self, directory: bytes) -> None:
+        """A log directory cannot be used any more: the controllers move the leaders of its partitions."""
+        self._lost.append(directory)
+        self._act()
+
+    def shut_down(self, done: Callable[[], None]) -> None:
+        """Controlled shutdown: ``done`` is called when this broker leads nothing any more, or when that takes too long."""
+        self._done = done
+        if self.epoch < 0:
+            self._gone()
+            return
+        self._patience_timer = self._env.call_at(self._env.now() + self._patience, self._gone)
+        self._act()
+
+    def _gone(self) -> None:
+        done, self._done = self._done, None
+        self.stop()
+        if done is not None:
+            done()
+
+    def stop(self) -> None:
+        self._stopped = True
+        for timer in (self._timer, self._patience_timer):
+            if timer is not None:
+                timer.cancel()
+
+    # ---- questions, one at a time
+
+    def _act(self) -> None:
+        if self._stopped:
+            return
+        if self._asking:
+            self._again = True
+            return
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        self._asking = True
+        self._again = False
+        if self.epoch < 0:
+            self._ask(Api.BROKER_REGISTRATION, self._register(), self._registered)
+        else:
+            self._covered = len(self._unconfirmed)
+            self._ask(Api.BROKER_HEARTBEAT, self._heartbeat(), self._beaten)
+
+    def _ask(self, api: Api, message: Message, answered: Callable[[Message], None]) -> None:
+        def told(answer: Message | KafkaError) -> None:
+            self._asking = False
+            if self._stopped:
+                return
+            code = answer.code if isinstance(answer, KafkaError) else ErrorCode(answer["error_code"])
+            if code == ErrorCode.NONE and not isinstance(answer, KafkaError):
+                self._pause = _PAUSE_MIN
+                answered(answer)
+            else:
+                self._refused(api, code, str(answer) if isinstance(answer, KafkaError) else code.name)
+
+        self._metadata.controllers.request(api, message, told, self._interval)
+
+    def _refused(self, api: Api, code: ErrorCode, why: str) -> None:
+        if api == Api.BROKER_REGISTRATION and code in _FOR_GOOD:
+            self._failed(f"the controllers refuse to register this broker: {why}")
+            return
+        if api == Api.BROKER_REGISTRATION and code == ErrorCode.OFFSET_OUT_OF_RANGE:
+            self._failed(
+                f"the logs of this broker have seen the metadata up to offset {self._registration.metadata_offset},"
+                " and the controllers have less: their metadata was lost, or restored from an older backup."
+                f" Restore the current metadata. To accept the older one, remove {METADATA_OFFSET} from every log"
+                " directory; its retention settings then apply, and topics that it lacks are set aside"
+            )
+            return
+        if code == ErrorCode.STALE_BROKER_EPOCH:
+            # by UnregisterBroker, or because another process took its number; as with Kafka, only a new start brings it back
+            log.warning("this broker is no longer part of the cluster: %s", why)
+        else:
+            log.info("%s: %s", api.name, why)
+        self._wait(self._pause)
+        self._pause = min(self._pause * 2, _PAUSE_MAX)
+
+    def _wait(self, pause: int) -> None:
+        self._timer = self._env.call_at(self._env.now() + pause, self._act)
+
+    def _register(self) -> Message:
+        own = self._registration
+        return {
+            "broker_id": own.broker,
+            "cluster_id": own.cluster_id,
+            "incarnation_id": self._incarnation,
+            "listeners": [
+                {
+                    "name": name,
+                    "host": endpoint.host,
+                    "port": endpoint.port,
+                    "security_protocol": PROTOCOLS.index(endpoint.protocol),
+                }
+                for name, endpoint in own.listeners.items()
+            ],
+            "features": [
+                {"name": name, "min_supported_version": least, "max_supported_version": most}
+                for name, (least, most) in SUPPORTED.items()
+            ],
+            "rack": own.rack,
+            "log_dirs": [directory for directory in own.directories if directory not in self._lost],
+            "previous_broker_epoch": own.previous_epoch,
+            "seen_metadata_offset": own.metadata_offset,
+        }
+
+    def _registered(self, answer: Message) -> None:
+        self.epoch = answer["broker_epoch"]
+        log.info("registered with broker epoch %d", self.epoch)
+        self._act()
+
+    def _heartbeat(self) -> Message:
+        return {
+            "broker_id": self._registration.broker,
+            "broker_epoch": self.epoch,
+            "current_metadata_offset": self._metadata.image.offset,
+            "want_fence": False,
+            "want_shut_down": self._done is not None,
+            "offline_log_dirs": self._lost,
+        }
+
+    def _beaten(self, answer: Message) -> None:
+        self._catching_up += [(answer["metadata_offset"], done) for done in self._unconfirmed[: self._covered]]
+        del self._unconfirmed[: self._covered]
+        self._release()
+        if answer["should_shut_down"] and self._done is not None:
+            self._gone()
+        elif self._again or self._unconfirmed:
+            self._wait(0)
+        else:
+            settled = answer["is_caught_up"] and self._done is None and not self._catching_up
+            self._wait(self._interval if settled else _PAUSE_MIN)

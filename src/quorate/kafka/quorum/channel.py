@@ -1,0 +1,195 @@
+"""The way to the leading controller: in this process, or over the network. Implements metadata.Controllers.
+
+A node that is a controller knows who leads. Any other one, and a controller that is to become a member, asks the controllers in turn, and stays with the one that did not refuse.
+"""
+
+from collections.abc import Callable, Mapping
+from logging import getLogger
+from typing import TYPE_CHECKING
+
+from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.kafka.controller.versions import VERSIONS
+from quorate.kafka.metadata.interfaces import Answered
+from quorate.kafka.network.client_connection import ServerConnection
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.protocol.messages import complete_request, complete_response
+
+if TYPE_CHECKING:
+    from quorate.kafka.controller.service import ControllerService
+
+log = getLogger(__name__)
+
+_PAUSE = 20 * MILLISECOND
+"""Before a request is tried again that nobody took. It goes sooner when somebody begins to lead."""
+
+_SILENCE = 5_000 * MILLISECOND
+"""A controller that answers nothing for so long is taken for dead, and the next one is asked."""
+
+_INTERNAL = frozenset((Api.BROKER_REGISTRATION, Api.BROKER_HEARTBEAT, Api.ALTER_PARTITION, Api.ALLOCATE_PRODUCER_IDS))
+"""Asked by brokers for themselves: they see in the metadata what has come of it."""
+
+
+class _Call:
+    """``sent``: it is on its way. ``done``: it was answered, or its time is up."""
+
+    __slots__ = ("answered", "api", "done", "message", "sent", "timer")
+
+    def __init__(self, api: Api, message: Message, answered: Answered) -> None:
+        self.api = api
+        self.message = message
+        self.answered = answered
+        self.sent = False
+        self.done = False
+        self.timer: Timer | None = None
+
+
+class Channel:
+    """``voters``: the controllers' addresses by their numbers. ``leader()``: who leads, as far as is known; NO_LEADER otherwise."""
+
+    def __init__(
+        self,
+        env: Environment,
+        node: int,
+        voters: Mapping[int, tuple[str, int]],
+        leader: Callable[[], int],
+        own: "ControllerService | None",
+    ) -> None:
+        self._env = env
+        self._node = node
+        self._voters = dict(voters)
+        self._leader = leader
+        self._own = own
+        self.moved: Callable[[], None] = lambda: None
+        self._links: dict[int, ServerConnection] = {}
+        self._calls: dict[_Call, None] = {}
+        """Those without an answer, in their order."""
+        self._turn = 0
+        """Which voter is asked while no leader is known."""
+        self._timer: Timer | None = None
+        self._scheduled = False
+        self._stopped = False
+
+    def request(self, api: Api, message: Message, answered: Answered, timeout: int) -> None:
+        call = _Call(api, message, answered)
+
+        def late() -> None:
+            self._end(call, KafkaError(ErrorCode.REQUEST_TIMED_OUT, "The controllers did not answer in time."))
+
+        call.timer = self._env.call_at(self._env.now() + timeout, late)
+        self._calls[call] = None
+        self.go_on()
+
+    def learn(self, voters: Mapping[int, tuple[str, int]]) -> None:
+        """The controllers' addresses, as one of them tells."""
+        if voters:
+            self._voters = dict(voters)
+
+    def go_on(self) -> None:
+        """Send what waits: somebody may lead now."""
+        if not self._scheduled and not self._stopped:
+            self._scheduled = True
+            self._env.call_soon(self._send)
+
+    def _send(self) -> None:
+        self._scheduled = False
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        for call in list(self._calls):
+            if not call.sent and not call.done:
+                self._send_one(call)
+
+    def _send_one(self, call: _Call) -> None:
+        own = self._own
+        if own is not None and own.leading:
+            call.sent = True
+            # what comes from this process must not differ from what comes over the network
+            message = complete_request(call.api, VERSIONS[call.api], call.message)
+            own.request(call.api, message, lambda answer: self._answered(call, _complete(call.api, answer)))
+            return
+        leader = self._leader()
+        # numbers below 0 stand for controllers whose numbers are not known
+        known = leader >= 0 and leader in self._voters
+        if not known and (own is None or self._node not in self._voters):
+            leader = sorted(self._voters)[self._turn % len(self._voters)]
+        if leader == self._node or leader not in self._voters:
+            self._pause()
+            return
+        call.sent = True
+        link = self._links.get(leader)
+        if link is None:
+            link = self._links[leader] = ServerConnection(
+                self._env, self._voters[leader], f"node-{self._node}", lambda link: self._lost(leader, link), _SILENCE
+            )
+
+        def told(answer: Message | None) -> None:
+            if answer is None:
+                self._answered(call, KafkaError(ErrorCode.NOT_CONTROLLER))
+            elif own is None or call.api in _INTERNAL:
+                self._answered(call, answer)
+            else:
+                # the client may ask this broker next for what it has just made
+                own.catch_up(lambda: self._answered(call, answer))
+
+        link.ask(call.api, VERSIONS[call.api], call.message, told)
+
+    def _lost(self, leader: int, link: ServerConnection) -> None:
+        if self._links.get(leader) is link:
+            del self._links[leader]
+            if not self._stopped:
+                self.moved()
+
+    def _answered(self, call: _Call, answer: Message | KafkaError) -> None:
+        if call.done:
+            return
+        if refused(answer):
+            call.sent = False
+            self._turn += 1
+            self._pause()
+        else:
+            self._end(call, answer)
+
+    def _end(self, call: _Call, answer: Message | KafkaError) -> None:
+        if call.done:
+            return
+        call.done = True
+        if call.timer is not None:
+            call.timer.cancel()
+        del self._calls[call]
+        call.answered(answer)
+
+    def _pause(self) -> None:
+        if self._timer is None and not self._stopped:
+            self._timer = self._env.call_at(self._env.now() + _PAUSE, self.go_on)
+
+    def stop(self) -> None:
+        """Calls that wait are not answered any more."""
+        self._stopped = True
+        if self._timer is not None:
+            self._timer.cancel()
+        for call in self._calls:
+            call.done = True
+            if call.timer is not None:
+                call.timer.cancel()
+        self._calls.clear()
+        for link in list(self._links.values()):
+            link.abort()
+
+
+def _complete(api: Api, answer: Message | KafkaError) -> Message | KafkaError:
+    return answer if isinstance(answer, KafkaError) else complete_response(api, VERSIONS[api], answer)
+
+
+def refused(answer: Message | KafkaError) -> bool:
+    """Whether the one that was asked does not lead. Some answers say so of each thing that was asked for, instead of once."""
+    if isinstance(answer, KafkaError):
+        return answer.code == ErrorCode.NOT_CONTROLLER
+    if answer.get("error_code", ErrorCode.NONE) == ErrorCode.NOT_CONTROLLER:
+        return True
+    return any(
+        isinstance(rows, list)
+        and bool(rows)
+        and isinstance(rows[0], dict)
+        and rows[0].get("error_code") == ErrorCode.NOT_CONTROLLER
+        for rows in answer.values()
+    )

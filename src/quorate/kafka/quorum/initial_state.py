@@ -1,0 +1,109 @@
+"""What a new group of controllers begins with: nothing, or the metadata that Apache Kafka left in their folders.
+
+The first leader asks the other controllers how far their copies of Kafka's log went, with FetchSnapshot for the snapshot LEGACY. When a majority has answered, the copy that went furthest contains everything that Kafka
+had committed, for that was on a majority too.
+"""
+
+from collections.abc import Callable, Mapping
+
+from quorate.common.environment import MILLISECOND, Environment
+from quorate.kafka.controller.metadata_fetch import LEGACY, TOPIC
+from quorate.kafka.controller.versions import VERSIONS
+from quorate.kafka.metadata.snapshot import snapshot
+from quorate.kafka.network.client_connection import ServerConnection
+from quorate.kafka.protocol import Api, ErrorCode, Message
+from quorate.kafka.quorum.kraft_import import Legacy
+
+_SILENCE = 2_000 * MILLISECOND
+_PAUSE = 50 * MILLISECOND
+
+Found = Callable[[bytes], None]
+"""Called with a snapshot of the metadata; empty if there is none."""
+
+
+class Origin:
+    """``own``: of this node's folder. ``voters``: the controllers' addresses, this one's among them."""
+
+    def __init__(self, env: Environment, node: int, voters: Mapping[int, tuple[str, int]], own: Legacy | None) -> None:
+        self.data = b"" if own is None else b"".join(snapshot(own.image))
+        """What this controller offers the others."""
+        self.reach = (-1, -1) if own is None else (own.epoch, own.end)
+        self._env = env
+        self._node = node
+        self._voters = voters
+        self._search: _Search | None = None
+
+    def find(self, found: Found) -> None:
+        """As the leader. Another call ends the search before."""
+        self.stop()
+        self._search = _Search(self._env, self._node, self._voters, self, found)
+
+    def stop(self) -> None:
+        if self._search is not None:
+            self._search.stop()
+            self._search = None
+
+
+class _Search:
+    def __init__(
+        self, env: Environment, node: int, voters: Mapping[int, tuple[str, int]], origin: Origin, found: Found
+    ) -> None:
+        self._env = env
+        self._node = node
+        self._found = found
+        self._missing = len(voters) // 2
+        """Answers that are still needed for a majority."""
+        self._reach, self._best = origin.reach, origin.data
+        self._links: dict[int, ServerConnection] = {}
+        self._stopped = False
+        if not self._missing:
+            self._end()
+        for other, address in voters.items():
+            if other != node and not self._stopped:
+                self._ask(other, address)
+
+    def _ask(self, other: int, address: tuple[str, int]) -> None:
+        if self._stopped:
+            return
+        parts: list[bytes] = []
+
+        def lost(_: ServerConnection) -> None:
+            if self._links.pop(other, None) is not None and not self._stopped:
+                self._env.call_at(self._env.now() + _PAUSE, lambda: self._ask(other, address))
+
+        def told(answer: Message | None) -> None:
+            if answer is None or self._stopped:
+                return
+            row = answer["topics"][0]["partitions"][0]
+            reach = row["snapshot_id"]["epoch"], row["snapshot_id"]["end_offset"]
+            if row["error_code"] == ErrorCode.NONE:
+                parts.append(row["unaligned_records"])
+                if reach > self._reach and sum(map(len, parts)) < row["size"]:
+                    ask()
+                    return
+            del self._links[other]
+            link.abort()
+            if reach > self._reach:
+                self._reach, self._best = reach, b"".join(parts)
+            self._missing -= 1
+            if not self._missing:
+                self._end()
+
+        def ask() -> None:
+            position = sum(map(len, parts))
+            partition = {"partition": 0, "snapshot_id": {"end_offset": LEGACY, "epoch": 0}, "position": position}
+            request = {"replica_id": self._node, "topics": [{"name": TOPIC, "partitions": [partition]}]}
+            link.ask(Api.FETCH_SNAPSHOT, VERSIONS[Api.FETCH_SNAPSHOT], request, told)
+
+        link = self._links[other] = ServerConnection(self._env, address, f"node-{self._node}", lost, _SILENCE)
+        ask()
+
+    def _end(self) -> None:
+        self.stop()
+        self._env.call_soon(lambda: self._found(self._best))
+
+    def stop(self) -> None:
+        self._stopped = True
+        links, self._links = self._links, {}
+        for link in links.values():
+            link.abort()

@@ -1,0 +1,148 @@
+"""The metadata that Apache Kafka left: its folder ``__cluster_metadata-0``, with snapshots (``*.checkpoint``) and segments, made into an image.
+
+A node of ours that starts on Kafka's folders begins with this. Kafka's files stay as they are.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Iterator
+from logging import getLogger
+
+from quorate.common.disk import Disk
+from quorate.errors import CorruptionError, RemoteProtocolError
+from quorate.kafka.controller.bootstrap import SUPPORTED
+from quorate.kafka.metadata.image import Delta, Image
+from quorate.kafka.metadata.replay import Record, is_known, replay
+from quorate.kafka.protocol import KafkaError, unpack
+from quorate.kafka.protocol.batches import Batch, batches, check_crc, records
+from quorate.kafka.protocol.messages import unpack_metadata
+
+log = getLogger(__name__)
+
+FOLDER = "__cluster_metadata-0"
+_CHECKPOINT = re.compile(r"(\d{20})-(\d{10})\.checkpoint")
+_SEGMENT = re.compile(r"(\d{20})\.log")
+_PIECE = 8 << 20
+"""Bytes that are read at once, if no batch is longer."""
+_OPENED_MAX = 1 << 30
+_VOTERS = 6
+"""The type of the control record that names the controllers."""
+
+
+class Legacy:
+    """``epoch`` and ``end``: how far this controller's copy of Kafka's log went. The one that went furthest has everything that was committed."""
+
+    __slots__ = ("end", "epoch", "image", "voters")
+
+    def __init__(self, image: Image) -> None:
+        self.image = image
+        self.epoch = 0
+        self.end = 0
+        self.voters: dict[int, tuple[str, int]] = {}
+        """The controllers' addresses, if the log has them: of clusters that were formatted with ``--standalone`` or ``--initial-controllers``."""
+
+
+def read(disk: Disk, cluster_id: str) -> Legacy | None:
+    """``disk``: of FOLDER. None if Kafka left nothing. Raises StorageError, CorruptionError."""
+    names = disk.list("")
+    checkpoints = [match for match in map(_CHECKPOINT.fullmatch, names) if match is not None]
+    segments = sorted(name for name in names if _SEGMENT.fullmatch(name))
+    if not checkpoints and not segments:
+        return None
+    reader = _Reader(Image(cluster_id))
+    if checkpoints:
+        newest = max(checkpoints, key=lambda match: (int(match[1]), int(match[2])))
+        reader.file(disk, newest[0], checkpoint=True)
+        end, epoch = int(newest[1]), int(newest[2])
+        reader.found.image.offset = end - 1
+        reader.found.end, reader.found.epoch = end, epoch
+    for name in segments:
+        reader.file(disk, name)
+    return reader.finish()
+
+
+class _Reader:
+    def __init__(self, image: Image) -> None:
+        self.found = Legacy(image)
+        self._dropped: Counter[str] = Counter()
+        self._transaction: list[tuple[int, Record]] | None = None
+        """Records that count only if their end comes."""
+
+    def file(self, disk: Disk, name: str, *, checkpoint: bool = False) -> None:
+        at, length, size = 0, _PIECE, disk.size(name)
+        try:
+            while at < size:
+                data = disk.read(name, at, length)
+                passed = 0
+                for start, batch in batches(data):
+                    check_crc(data, start, batch)
+                    self._batch(data, start, batch, checkpoint)
+                    passed = start + batch.size
+                if not passed:
+                    if at + len(data) >= size:
+                        # the rest of a batch that was not written whole
+                        return
+                    length *= 2
+                at += passed
+        except (KafkaError, RemoteProtocolError) as error:
+            raise CorruptionError(f"{FOLDER}/{name}", at, str(error)) from None
+
+    def _batch(self, data: bytes, at: int, batch: Batch, checkpoint: bool) -> None:
+        """Offsets in a checkpoint are its own."""
+        found = self.found
+        if not checkpoint:
+            if batch.next_offset <= found.end:
+                return
+            found.end, found.epoch = batch.next_offset, max(found.epoch, batch.leader_epoch)
+        for record in records(data, at, batch, _OPENED_MAX):
+            if batch.control:
+                if record.key is not None and int.from_bytes(record.key[2:4]) == _VOTERS:
+                    self._voters(record.value or b"")
+            else:
+                name, _, message = unpack_metadata(bytes(record.value or b""))
+                self._record(record.offset, (name, message))
+        if not checkpoint and self._transaction is None:
+            # control batches count too
+            found.image.offset = batch.last_offset
+
+    def _voters(self, value: bytes) -> None:
+        _, _, message = unpack(("VotersRecord",), bytes(2) + value)
+        self.found.voters = {
+            voter["voter_id"]: (voter["endpoints"][0]["host"], voter["endpoints"][0]["port"])
+            for voter in message["voters"]
+            if voter["endpoints"]
+        }
+
+    def _record(self, offset: int, record: Record) -> None:
+        name = record[0]
+        if name == "BeginTransactionRecord":
+            self._transaction = []
+        elif name == "AbortTransactionRecord":
+            self._transaction = None
+        elif name == "EndTransactionRecord":
+            whole, self._transaction = self._transaction or [], None
+            for place, inside in whole:
+                self._record(place, inside)
+        elif self._transaction is not None:
+            self._transaction.append((offset, record))
+        elif is_known(name):
+            self.found.image.offset = offset - 1
+            replay(self.found.image, [record], Delta())
+        else:
+            self._dropped[name] += 1
+
+    def finish(self) -> Legacy:
+        image = self.found.image
+        for name in _unsupported(image):
+            log.info("the cluster had finalized %s %d, which we do not have", name, image.features.pop(name))
+        for name, count in self._dropped.items():
+            log.warning("%d records of Kafka's metadata are not taken over: %s", count, name)
+        return self.found
+
+
+def _unsupported(image: Image) -> Iterator[str]:
+    yield from [
+        name
+        for name, level in image.features.items()
+        if not SUPPORTED.get(name, (0, -1))[0] <= level <= SUPPORTED.get(name, (0, -1))[1]
+    ]

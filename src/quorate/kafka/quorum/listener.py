@@ -1,0 +1,85 @@
+"""What a controller's listener answers: requests from brokers, and from tools that ask the controllers directly."""
+
+from typing import TYPE_CHECKING
+
+from quorate.common.environment import Environment
+from quorate.kafka.apis.admin.describe_configs import DescribingApis
+from quorate.kafka.apis.forwarding import failure
+from quorate.kafka.controller.bootstrap import SUPPORTED
+from quorate.kafka.controller.dispatch import HANDLERS
+from quorate.kafka.controller.node_ids import node_of
+from quorate.kafka.controller.service import ControllerService
+from quorate.kafka.network.connection import ClientConnection
+from quorate.kafka.network.connections import Connections
+from quorate.kafka.network.dispatch import Dispatcher
+from quorate.kafka.network.request import Request
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+
+if TYPE_CHECKING:
+    from quorate.kafka.config.server import ServerConfig
+
+
+_BROKERS, _CONTROLLERS = 1, 2
+"""Types of endpoints, in DescribeCluster."""
+
+
+class ControllerPort:
+    """``accept()``: a handler for one connection, as ``Environment.listen`` wants it."""
+
+    def __init__(self, env: Environment, config: "ServerConfig", service: ControllerService) -> None:
+        self._service = service
+        self.dispatcher = Dispatcher(config.node_id, service.image, SUPPORTED)
+        apis = {Api.BROKER_REGISTRATION, Api.BROKER_HEARTBEAT, *service.others, *HANDLERS}
+        self.dispatcher.add(dict.fromkeys(apis, self._run))
+        self.dispatcher.add(service.feed.handlers())
+        self.dispatcher.add({Api.DESCRIBE_CLUSTER: self._describe})
+        self.dispatcher.add(DescribingApis(config, service.image).handlers())
+        self._connections = Connections(env, config, self.dispatcher.run)
+        self._brokers: dict[ClientConnection, int] = {}
+        """Which broker speaks over which connection."""
+        self.accept = self._connections.accept(config.controller_listeners[0].name)
+
+    def _describe(self, request: Request) -> None:
+        """Tells tools with ``--bootstrap-controller`` where the controllers are. Any of them knows."""
+        if request.message.get("endpoint_type", _BROKERS) != _CONTROLLERS:
+            request.answer(
+                {
+                    "error_code": ErrorCode.MISMATCHED_ENDPOINT_TYPE,
+                    "error_message": "The request was sent to an endpoint of type CONTROLLER, but we wanted an endpoint of type BROKER",
+                }
+            )
+            return
+        request.answer(
+            {
+                "endpoint_type": _CONTROLLERS,
+                "cluster_id": self._service.image.cluster_id,
+                "controller_id": node_of(self._service.replica.leader),
+                "brokers": [
+                    {"broker_id": node, "host": host, "port": port}
+                    for node, (host, port) in self._service.voters().items()
+                ],
+            }
+        )
+
+    def _run(self, request: Request) -> None:
+        api, message = request.header.api, request.message
+        if api in (Api.BROKER_REGISTRATION, Api.BROKER_HEARTBEAT):
+            self._heard(request.connection, message["broker_id"])
+
+        def answered(answer: Message | KafkaError) -> None:
+            request.answer(failure(api, message, answer) if isinstance(answer, KafkaError) else answer)
+
+        self._service.request(api, message, answered)
+
+    def _heard(self, connection: ClientConnection, broker: int) -> None:
+        def left() -> None:
+            del self._brokers[connection]
+            if broker not in self._brokers.values():
+                self._service.dropped(broker)
+
+        if connection not in self._brokers:
+            self._brokers[connection] = broker
+            connection.leaving[left] = None
+
+    def close(self) -> None:
+        self._connections.close()

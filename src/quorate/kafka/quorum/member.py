@@ -1,0 +1,224 @@
+"""A node that is a controller: a member of the Paxos group that replicates the metadata. Implements metadata.Metadata.
+
+The first controller listener serves the other members and Kafka's requests alike; the first bytes of a connection tell which they are.
+"""
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from quorate.common.disk import Disk
+from quorate.common.environment import MILLISECOND, Environment
+from quorate.consensus.paxos.group import Limits
+from quorate.consensus.paxos.host import Host, HostSettings
+from quorate.consensus.paxos.members import PEER, PaxosMember
+from quorate.consensus.state_machine import LogReplica
+from quorate.errors import UsageError
+from quorate.kafka.controller.broker_heartbeats import SILENCE
+from quorate.kafka.controller.node_ids import node_of, sid_of
+from quorate.kafka.controller.service import ControllerService
+from quorate.kafka.metadata.image import MetadataListener
+from quorate.kafka.protocol import Message
+from quorate.kafka.quorum import kraft_import
+from quorate.kafka.quorum.authentication import Guard
+from quorate.kafka.quorum.auto_join import Joiner
+from quorate.kafka.quorum.channel import Channel
+from quorate.kafka.quorum.initial_state import Origin
+from quorate.kafka.quorum.listener import ControllerPort
+from quorate.kafka.quorum.voters import GROUP, Quorum, addresses
+
+if TYPE_CHECKING:
+    from quorate.kafka.config.server import ServerConfig
+
+FOLDER = f"{kraft_import.FOLDER}/quorate"
+"""Where the log of the metadata is, below ``metadata.log.dir``. Apache Kafka passes over it."""
+_SUSPICION = 1_000 * MILLISECOND
+_SEGMENT = 8 << 20
+_PREALLOCATE = 1 << 20
+_SNAPSHOT_BYTES = 8 << 20
+_SNAPSHOT_ENTRIES = 50_000
+
+
+class ControllerMember:
+    """``disks``: gives a disk on a folder, which is made if it is missing. ``failed(reason)`` is called when this node must stop.
+
+    Raises CorruptionError, StorageError, UsageError.
+    """
+
+    def __init__(
+        self,
+        env: Environment,
+        disks: Callable[[str], Disk],
+        config: "ServerConfig",
+        cluster_id: str,
+        directory: bytes,
+        failed: Callable[[str], None],
+        role_changed: Callable[[], None] = lambda: None,
+    ) -> None:
+        """``directory``: the id of the folder with the metadata. ``role_changed`` is called when another node leads, or none."""
+        self._config = config
+        self._cluster_id = cluster_id
+        self._tell_role = role_changed
+        self._services: list[ControllerService] = []
+        self._lost: dict[int, int] = {}
+        """Other controllers whose connection ended, and when (nanoseconds)."""
+        folder = f"{config.metadata_dir}/{FOLDER}"
+        # two, so that snapshots do not delay the log
+        journal, snapshots = disks(folder), disks(folder)
+        own = None
+        if not journal.list("") or config.node_id not in config.voters:
+            own = kraft_import.read(disks(f"{config.metadata_dir}/{kraft_import.FOLDER}"), cluster_id)
+            if own is not None and own.voters and not config.values.get("controller.quorum.voters"):
+                config.voters = own.voters
+        joins = config.node_id not in config.voters
+        if joins and not journal.list("") and not config.get("controller.quorum.auto.join.enable"):
+            raise UsageError(
+                f"{config.file}: the numbers of the controllers are not known: set controller.quorum.voters, or format {config.metadata_dir} with Kafka's tool;"
+                " a node that is to join a running cluster has controller.quorum.auto.join.enable=true"
+            )
+        self._origin = Origin(env, config.node_id, config.voters, own)
+        asks = config.controller_listeners[0].protocol.startswith("SASL")
+        self._guard = Guard(env, config) if asks or config.get("authorizer.class.name") else None
+        self._host = _Host(
+            self._guard or env,
+            journal,
+            snapshots,
+            _host_settings(config, cluster_id),
+            self._service,
+            failed,
+            link_up=self._link_up,
+            link_lost=self._link_lost,
+        )
+        (self.service,) = self._services
+        self.service.feed.legacy = (*self._origin.reach, self._origin.data)
+        self.image = self.service.image
+        self.quorum = Quorum(self._host, self.image, config.controller_listeners[0].name)
+        self.service.others = self.quorum.handlers()
+        self.controllers = Channel(env, config.node_id, config.voters, lambda: self.leader, self.service)
+        self.port = ControllerPort(env, config, self.service)
+        self._joiner = Joiner(env, self.controllers, _wish(config, cluster_id, directory), self._is_member)
+        self._host.links.guests = self.port.accept
+        if self._guard is not None:
+            self._guard.watch(self.image)
+            self.listen(self._guard.authorizer)
+
+    def _service(self, env: Environment, replica: LogReplica) -> ControllerService:
+        config = self._config
+        service = ControllerService(
+            env,
+            replica,
+            self._cluster_id,
+            config.get,
+            self._missing,
+            self.voters,
+            self._origin.find,
+            self._role_changed,
+        )
+        self._services.append(service)
+        return service
+
+    def voters(self) -> dict[int, tuple[str, int]]:
+        """The controllers' addresses by their numbers."""
+        return addresses(self._host) or self._config.voters
+
+    def _present(self, node: int) -> bool:
+        return node == self._config.node_id or self._host.linked(sid_of(node))
+
+    def _missing(self, broker: int) -> int | None:
+        """``ControllerService``'s ``missing``."""
+        if broker not in self.voters() or self._present(broker):
+            return None
+        return SILENCE if self._host.links.hung_up_on(sid_of(broker)) else 0
+
+    def suspects(self, broker: int) -> bool:
+        """Not for long: it may live, and only not reach this node."""
+        lost_at = self._lost.get(broker)
+        return lost_at is not None and self._host.env.now() - lost_at < _SUSPICION
+
+    def _link_up(self, sid: int) -> None:
+        self._lost.pop(node_of(sid), None)
+
+    def _link_lost(self, sid: int) -> None:
+        self._lost[node_of(sid)] = self._host.env.now()
+        self.service.dropped(node_of(sid), SILENCE)
+
+    def _role_changed(self) -> None:
+        self.controllers.learn(addresses(self._host))
+        self.controllers.go_on()
+        self._tell_role()
+
+    @property
+    def leader(self) -> int:
+        return node_of(self.service.replica.leader)
+
+    def listen(self, listener: MetadataListener) -> None:
+        self.service.listen(listener)
+
+    def start(self) -> None:
+        self._host.start()
+        if self._config.get("controller.quorum.auto.join.enable"):
+            self._joiner.start()
+
+    def _is_member(self) -> bool:
+        return self._config.node_id in addresses(self._host)
+
+    def stop(self) -> None:
+        self._joiner.stop()
+        self._origin.stop()
+        self.controllers.stop()
+        self.port.close()
+        if self._guard is not None:
+            self._guard.close()
+        self._host.stop()
+        self.service.stop()
+
+
+class _Host(Host):
+    """Tells also of members whose connection begins or ends."""
+
+    def __init__(self, *arguments: object, link_up: Callable[[int], None], link_lost: Callable[[int], None]) -> None:
+        super().__init__(*arguments)  # type: ignore[arg-type]
+        self._link_up = link_up
+        self._link_lost = link_lost
+
+    def link_up(self, sid: int) -> None:
+        super().link_up(sid)
+        self._link_up(sid)
+
+    def link_down(self, sid: int) -> None:
+        super().link_down(sid)
+        self._link_lost(sid)
+
+
+def _host_settings(config: "ServerConfig", cluster_id: str) -> HostSettings:
+    voters = config.voters if config.node_id in config.voters else {}
+    members = [PaxosMember(sid_of(node), {PEER: f"{host}:{port}"}) for node, (host, port) in voters.items()]
+    listener = config.controller_listeners[0]
+    get = config.values.get
+    segment = get("internal.metadata.log.segment.bytes") or get("metadata.log.segment.bytes", _SEGMENT)
+    snapshot_bytes = get("metadata.log.max.record.bytes.between.snapshots", _SNAPSHOT_BYTES)
+    return HostSettings(
+        sid_of(config.node_id),
+        members,
+        (listener.host, listener.port),
+        cluster=cluster_id,
+        groups=(GROUP,),
+        election_timeout=config.election_timeout_ms * MILLISECOND,
+        eager=True,
+        limits=Limits(snapshot_bytes=snapshot_bytes, snapshot_entries=_SNAPSHOT_ENTRIES),
+        segment=segment,
+        preallocate=min(segment, _PREALLOCATE),
+        folder=f"{config.metadata_dir}/{FOLDER}",
+    )
+
+
+def _wish(config: "ServerConfig", cluster_id: str, directory: bytes) -> Message:
+    """AddRaftVoter for this node."""
+    listener = config.controller_listeners[0]
+    host, port = listener.advertised or (listener.host, listener.port)
+    return {
+        "cluster_id": cluster_id,
+        "timeout_ms": 10_000,
+        "voter_id": config.node_id,
+        "voter_directory_id": directory,
+        "listeners": [{"name": listener.name, "host": host, "port": port}],
+    }

@@ -1,0 +1,178 @@
+"""The metadata of a node that is a broker only: it follows one of the controllers, and another one when that is gone. Implements metadata.Metadata."""
+
+from logging import getLogger
+from typing import TYPE_CHECKING
+
+from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.errors import CorruptionError, RemoteProtocolError
+from quorate.kafka.controller.metadata_fetch import ENTRY, TOPIC, TOPIC_ID
+from quorate.kafka.controller.versions import VERSIONS
+from quorate.kafka.metadata.image import NO_LEADER, Delta, Image, MetadataListener
+from quorate.kafka.metadata.records import unpack_entry
+from quorate.kafka.metadata.replay import replay
+from quorate.kafka.metadata.snapshot import Restorer
+from quorate.kafka.network.client_connection import ServerConnection
+from quorate.kafka.protocol import Api, ErrorCode, Message
+from quorate.kafka.quorum.channel import Channel
+
+if TYPE_CHECKING:
+    from quorate.kafka.config.server import ServerConfig
+
+log = getLogger(__name__)
+
+_WAIT_MS = 1_000
+_SILENCE = 3_000 * MILLISECOND
+_ALONE = 1_000 * MILLISECOND
+"""A controller that has known no leader for so long may be cut from the others, and another one be followed."""
+_PAUSE = 50 * MILLISECOND
+"""Before the next controller is tried."""
+
+
+class Observer:
+    def __init__(self, env: Environment, config: "ServerConfig", cluster_id: str) -> None:
+        self.image = Image(cluster_id)
+        self.controllers = Channel(env, config.node_id, config.voters, lambda: self.leader, None)
+        self.leader = NO_LEADER
+        self._env = env
+        self._node = config.node_id
+        self._servers = list(config.voters.values())
+        self._turn = config.node_id
+        """Brokers begin with different controllers."""
+        self._link: ServerConnection | None = None
+        self._listeners: list[MetadataListener] = []
+        self._restorer: Restorer | None = None
+        self._timer: Timer | None = None
+        self._led_at = 0
+        """When the controller that is followed last knew a leader."""
+        self._stopped = False
+
+    def suspects(self, broker: int) -> bool:
+        """This node is connected to one controller alone."""
+        return False
+
+    def listen(self, listener: MetadataListener) -> None:
+        def begin() -> None:
+            self._listeners.append(listener)
+            everything = Delta()
+            everything.everything = True
+            listener.metadata_changed(self.image, everything)
+
+        self._env.call_soon(begin)
+
+    def start(self) -> None:
+        self._connect()
+
+    def stop(self) -> None:
+        self._stopped = True
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._link is not None:
+            self._link.abort()
+        self.controllers.stop()
+
+    # ---- one controller at a time
+
+    def _connect(self) -> None:
+        self._timer = None
+        self._turn += 1
+        server = self._servers[self._turn % len(self._servers)]
+        self._link = ServerConnection(self._env, server, f"node-{self._node}", self._lost, _SILENCE)
+        self._led_at = self._env.now()
+        self._ask()
+
+    def _lost(self, link: ServerConnection) -> None:
+        if link is self._link and not self._stopped:
+            log.info("controller at %s:%d is gone", *link.address)
+            self._link = None
+            self._restorer = None
+            self._timer = self._env.call_at(self._env.now() + _PAUSE, self._connect)
+
+    def _ask(self) -> None:
+        assert self._link is not None
+        partition = {"partition": 0, "fetch_offset": self.image.offset + 1, "partition_max_bytes": 1 << 20}
+        request = {
+            "max_wait_ms": _WAIT_MS,
+            "min_bytes": 1,
+            "topics": [{"topic_id": TOPIC_ID, "partitions": [partition]}],
+        }
+        self._link.ask(Api.FETCH, VERSIONS[Api.FETCH], request, self._answered)
+
+    def _answered(self, answer: Message | None) -> None:
+        if answer is None or self._stopped:
+            return
+        partition = answer["responses"][0]["partitions"][0]
+        controllers = {row["node_id"]: (row["host"], row["port"]) for row in answer["node_endpoints"]}
+        if controllers:
+            self.controllers.learn(controllers)
+            self._servers = list(controllers.values())
+        leader = partition["current_leader"]["leader_id"]
+        now = self._env.now()
+        if leader != NO_LEADER:
+            self._led_at = now
+        elif now - self._led_at >= _ALONE and len(self._servers) > 1:
+            assert self._link is not None
+            self._link.abort()
+            return
+        if leader != self.leader:
+            self.leader = leader
+            self.controllers.go_on()
+        end = partition["snapshot_id"]["end_offset"]
+        if end >= 0:
+            self._restorer = Restorer(self.image.cluster_id)
+            self._ask_snapshot(end, 0)
+            return
+        self._apply(partition["records"] or b"")
+        self._ask()
+
+    def _apply(self, entries: bytes) -> None:
+        """Raises RemoteProtocolError."""
+        delta = Delta()
+        at = 0
+        while at < len(entries):
+            first, length = ENTRY.unpack_from(entries, at)
+            at += ENTRY.size
+            if first != self.image.offset + 1:
+                raise RemoteProtocolError(f"metadata from offset {first}, expected {self.image.offset + 1}")
+            replay(self.image, unpack_entry(entries[at : at + length]), delta)
+            at += length
+        self._tell(delta)
+
+    def _tell(self, delta: Delta) -> None:
+        if delta:
+            for listener in self._listeners:
+                listener.metadata_changed(self.image, delta)
+
+    # ---- snapshots
+
+    def _ask_snapshot(self, end: int, position: int) -> None:
+        assert self._link is not None
+        partition = {"partition": 0, "snapshot_id": {"end_offset": end, "epoch": 0}, "position": position}
+        request = {"replica_id": self._node, "topics": [{"name": TOPIC, "partitions": [partition]}]}
+        self._link.ask(Api.FETCH_SNAPSHOT, VERSIONS[Api.FETCH_SNAPSHOT], request, self._snapshot_answered)
+
+    def _snapshot_answered(self, answer: Message | None) -> None:
+        restorer = self._restorer
+        if answer is None or restorer is None or self._stopped:
+            return
+        partition = answer["topics"][0]["partitions"][0]
+        if partition["error_code"] != ErrorCode.NONE:
+            # there is a newer one
+            self._restorer = None
+            self._ask()
+            return
+        data = partition["unaligned_records"]
+        position = partition["position"] + len(data)
+        try:
+            restorer.feed(data)
+            if position < partition["size"]:
+                self._ask_snapshot(partition["snapshot_id"]["end_offset"], position)
+                return
+            restorer.finish()
+        except CorruptionError as error:
+            raise RemoteProtocolError(str(error)) from None
+        self._restorer = None
+        self.image.become(restorer.image)
+        delta = Delta()
+        delta.everything = True
+        self._tell(delta)
+        self._ask()

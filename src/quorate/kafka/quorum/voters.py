@@ -1,0 +1,186 @@
+"""The controllers as a group: DescribeQuorum, AddRaftVoter and RemoveRaftVoter. The requests speak of Raft; what they are about is our Paxos group."""
+
+from collections.abc import Callable
+
+from quorate.common.environment import MILLISECOND
+from quorate.consensus.paxos.host import Host
+from quorate.consensus.paxos.members import PEER, PaxosMember
+from quorate.errors import LocalProtocolError, QuorateError, UsageError
+from quorate.kafka.controller.metadata_fetch import TOPIC
+from quorate.kafka.controller.node_ids import node_of, sid_of
+from quorate.kafka.log.meta_properties import id_from, id_text
+from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.interfaces import Answered
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+
+GROUP = 1
+DIRECTORY = "directory"
+"""What a member that was added has beside its address: the id of its metadata's folder."""
+_UNKNOWN = bytes(16)
+_PATIENCE = 30_000 * MILLISECOND
+_ROUND = 16
+"""Of a ballot, the bits that name the member."""
+
+
+def addresses(host: Host) -> dict[int, tuple[str, int]]:
+    """Of all controllers, by node."""
+    found = {}
+    for member in host.groups[GROUP].peer.members:
+        name, _, port = member.addresses[PEER].rpartition(":")
+        found[node_of(member.sid)] = (name.strip("[]"), int(port))
+    return found
+
+
+class Quorum:
+    """``listener``: the name of the controllers' listener."""
+
+    def __init__(self, host: Host, image: Image, listener: str) -> None:
+        self._host = host
+        self._image = image
+        self._listener = listener
+
+    def handlers(self) -> dict[Api, Callable[[Message, Answered], None]]:
+        """For the leader."""
+        return {
+            Api.DESCRIBE_QUORUM: self._describe,
+            Api.ADD_RAFT_VOTER: self._add,
+            Api.REMOVE_RAFT_VOTER: self._remove,
+        }
+
+    @property
+    def epoch(self) -> int:
+        """Grows with every election, as far as this member knows."""
+        return self._host.groups[GROUP].peer.acceptor.promised >> _ROUND
+
+    # ---- members
+
+    def _member(self, node: int) -> PaxosMember | None:
+        members = self._host.groups[GROUP].peer.members
+        return next((member for member in members if member.sid == sid_of(node)), None)
+
+    def _add(self, request: Message, answered: Answered) -> None:
+        node, directory = request["voter_id"], id_text(request["voter_directory_id"])
+        found = [row for row in request["listeners"] if row["name"].upper() == self._listener]
+        if self._foreign(request, answered):
+            return
+        if not found:
+            text = f"Add voter request didn't include the endpoint for the default listener {self._listener}"
+            answered(_error(ErrorCode.INVALID_REQUEST, text))
+        elif self._member(node) is not None:
+            numbers = ", ".join(str(node_of(member.sid)) for member in self._host.groups[GROUP].peer.members)
+            text = f"The voter id for ReplicaKey(id={node}, directoryId={directory}) is already part of the set of voters [{numbers}]."
+            answered(_error(ErrorCode.DUPLICATE_VOTER, text))
+        else:
+            patience = request["timeout_ms"] * MILLISECOND or _PATIENCE
+            member = PaxosMember(sid_of(node), {PEER: f"{found[0]['host']}:{found[0]['port']}", DIRECTORY: directory})
+            self._host.add_member(GROUP, member, patience, _ended(answered))
+
+    def _remove(self, request: Message, answered: Answered) -> None:
+        node, directory = request["voter_id"], request["voter_directory_id"]
+        member, host = self._member(node), self._host
+        if self._foreign(request, answered):
+            return
+        if member is None or directory != _directory(member):
+            text = f"Cannot remove voter ReplicaKey(id={node}, directoryId={id_text(directory)}) from the set of voters"
+            answered(_error(ErrorCode.VOTER_NOT_FOUND, text))
+        elif member.sid == host.settings.sid:
+            self._leave(answered)
+        elif host.linked(member.sid) and node in self._image.brokers and not self._image.brokers[node].fenced:
+            text = f"Node {node} is a broker, too, and knows the metadata as a controller only: stop it first."
+            answered(_error(ErrorCode.INVALID_REQUEST, text))
+        else:
+            host.remove_member(GROUP, member.sid, _PATIENCE, _ended(answered))
+
+    def _leave(self, answered: Answered) -> None:
+        """Another controller has to lead first; it is asked again then."""
+        host = self._host
+        others = [member.sid for member in host.groups[GROUP].peer.members if host.linked(member.sid)]
+        if not others:
+            answered(_error(ErrorCode.INVALID_REQUEST, "The last controller cannot be removed."))
+            return
+        host.hand_over(GROUP, others[0], lambda error: answered(KafkaError(ErrorCode.NOT_CONTROLLER)))
+
+    def _foreign(self, request: Message, answered: Answered) -> bool:
+        foreign = request["cluster_id"] not in (None, self._image.cluster_id)
+        if foreign:
+            answered(_error(ErrorCode.INCONSISTENT_CLUSTER_ID, None))
+        return foreign
+
+    # ---- DescribeQuorum
+
+    def _describe(self, request: Message, answered: Answered) -> None:
+        wanted = [
+            (topic["topic_name"], row["partition_index"]) for topic in request["topics"] for row in topic["partitions"]
+        ]
+        if wanted != [(TOPIC, 0)]:
+            answered({"error_code": ErrorCode.NONE, "topics": [_unknown(topic) for topic in request["topics"]]})
+            return
+        nodes = [
+            {"node_id": node, "listeners": [{"name": self._listener, "host": host, "port": port}]}
+            for node, (host, port) in addresses(self._host).items()
+        ]
+        topics = [{"topic_name": TOPIC, "partitions": [self._partition()]}]
+        answered({"error_code": ErrorCode.NONE, "topics": topics, "nodes": nodes})
+
+    def _partition(self) -> Message:
+        """How far a voter lags is known in entries of our log, each of which has one record or more."""
+        host, peer = self._host, self._host.groups[GROUP].peer
+        end, last = self._image.offset + 1, peer.acceptor.log.last
+        now = host.env.wall_ms()
+        voters = []
+        for member in peer.members:
+            own = member.sid == host.settings.sid
+            lag = 0 if own or peer.leader is None else last - peer.leader.progress(member.sid)
+            heard = now if own or host.linked(member.sid) else -1
+            voters.append(
+                {
+                    "replica_id": node_of(member.sid),
+                    "replica_directory_id": _directory(member),
+                    "log_end_offset": max(end - lag, 0),
+                    "last_fetch_timestamp": heard,
+                    "last_caught_up_timestamp": heard if not lag else -1,
+                }
+            )
+        return {
+            "partition_index": 0,
+            "error_code": ErrorCode.NONE,
+            "leader_id": node_of(host.settings.sid),
+            "leader_epoch": self.epoch,
+            "high_watermark": end,
+            "current_voters": voters,
+            "observers": [],
+        }
+
+
+def _unknown(topic: Message) -> Message:
+    error = {
+        "error_code": ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+        "error_message": "This server does not host this topic-partition.",
+    }
+    rows = [{"partition_index": row["partition_index"], **error} for row in topic["partitions"]]
+    return {"topic_name": topic["topic_name"], "partitions": rows}
+
+
+def _directory(member: PaxosMember) -> bytes:
+    """Zeros for those that the cluster began with."""
+    text = member.addresses.get(DIRECTORY)
+    return id_from(text) if text else _UNKNOWN
+
+
+def _error(code: ErrorCode, text: str | None) -> Message:
+    return {"error_code": code, "error_message": text}
+
+
+def _ended(answered: Answered) -> Callable[[QuorateError | None], None]:
+    """Answers when a change of members is chosen, or has failed."""
+
+    def ended(error: QuorateError | None) -> None:
+        if isinstance(error, LocalProtocolError):
+            answered(KafkaError(ErrorCode.NOT_CONTROLLER))
+        elif error is None:
+            answered({"error_code": ErrorCode.NONE})
+        else:
+            code = ErrorCode.INVALID_REQUEST if isinstance(error, UsageError) else ErrorCode.REQUEST_TIMED_OUT
+            answered(_error(code, str(error)))
+
+    return ended

@@ -1,0 +1,385 @@
+"""In which of the broker's log directories each replica is: chosen when it is made, told to the controllers, changed by AlterReplicaLogDirs.
+
+The controllers must know it: when a directory fails, they move what was led from there, and nothing else. Of a new replica on a broker with one directory they know it by themselves; a disk that was replaced has
+another id.
+
+A replica moves as it would to another broker: a second log in the other directory follows the first one, by offsets and epochs. When it has all, the partition is not served (and producers wait) for as long as
+the last writes take, and then the second log is the replica's. A crash in between leaves two logs; the newer one is used,
+and the other one is set aside.
+"""
+
+from collections.abc import Callable, Sequence
+from logging import getLogger
+from typing import TYPE_CHECKING, Final
+
+from quorate.common.environment import MILLISECOND
+from quorate.errors import StorageError
+from quorate.kafka.log import LogDirectory, PartitionLog, Slice
+from quorate.kafka.log.file_names import METADATA
+from quorate.kafka.log.meta_properties import id_text
+from quorate.kafka.log.volume import Steps
+from quorate.kafka.metadata.interfaces import Controllers
+from quorate.kafka.metadata.partition_state import LOST, MIGRATING, UNASSIGNED, PartitionState
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.protocol.schema import ZERO_UUID
+from quorate.kafka.replication.replica import PartitionReplica
+
+if TYPE_CHECKING:
+    from quorate.kafka.replication.replica_manager import Replicas
+
+log = getLogger(__name__)
+
+Key = tuple[str, int]
+
+_TIMEOUT: Final = 30_000 * MILLISECOND
+_RETRY: Final = 1_000 * MILLISECOND
+_REPLACED: Final = "its log directory was replaced or removed"
+_PIECE: Final = 1 << 20
+_LOOK: Final = MILLISECOND
+"""How often a copy that has everything looks for more, until the last writes are in the file."""
+
+
+def _sort_copies(directories: list[LogDirectory], key: Key) -> None:
+    """Put the directory with the most recent log last. A longer log may end with records that the other one truncated."""
+    logs = {each: each.logs[key] for each in directories}
+    epochs = {each: found.epochs.epoch_of(found.end_offset - 1) for each, found in logs.items()}
+    known = -1 not in epochs.values()  # retention may have emptied a log
+    directories.sort(key=lambda each: (epochs[each] if known else 0, logs[each].end_offset, logs[each].high_watermark))
+
+
+class Directories:
+    def __init__(self, replicas: "Replicas", all: Sequence[LogDirectory], controllers: Controllers) -> None:
+        self._replicas = replicas
+        self._controllers = controllers
+        self.all = all
+        self.moves: dict[Key, Move] = {}
+        self.wanted: dict[Key, LogDirectory] = {}
+        """Where replicas shall be that this broker does not have yet: a reassignment names their directories before they are made."""
+        self.deleted_topics: set[bytes] = set()
+        """Ids of topics whose deletion this process has seen in the metadata, until their logs are deleted."""
+        self._untold: dict[Key, bytes] = {}
+        """Directory ids that the controllers do not know yet."""
+        self._telling = False
+
+    def of(self, found: PartitionLog) -> LogDirectory | None:
+        return next((each for each in self.all if each.logs.get((found.topic, found.partition)) is found), None)
+
+    def online(self) -> list[LogDirectory]:
+        """The directories that have not failed."""
+        return [each for each in self.all if not each.offline]
+
+    def is_offline(self, state: PartitionState) -> bool:
+        """Whether the metadata places this broker's replica in a directory that may be one of the failed ones.
+
+        The id of a directory that failed before its ``meta.properties`` was read is unknown, so any unknown id counts.
+        """
+        return any(each.offline for each in self.all) and not self._is_ours(state.directory_of(self._replicas.broker))
+
+    def _is_ours(self, directory: bytes) -> bool:
+        """Whether the id is that of a directory that is online, or stands for no directory."""
+        return directory in (MIGRATING, UNASSIGNED, LOST, *(each.identity.directory_id for each in self.online()))
+
+    def open(self, topic: str, partition: int, topic_id: bytes, state: PartitionState) -> PartitionLog:
+        """The partition's log, a new one if there is none. Other logs of that name are deleted or set aside.
+
+        Raises:
+            KafkaError: KAFKA_STORAGE_ERROR if the replica is in a failed directory. An empty log must not replace it.
+        """
+        key = (topic, partition)
+        self.discard(key, keep=topic_id)
+        found = [each for each in self.online() if key in each.logs]
+        failed = next((each for each in self.all if each.offline and key in each.logs), None)
+        if failed is not None and not found:
+            self._report(key, failed.identity.directory_id, state)
+        if self.is_offline(state) or not self.online() or (failed is not None and not found):
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "its log directory has failed")
+        _sort_copies(found, key)
+        expected = [each.logs[key].expected_end for each in found[:-1] if each.logs[key].incomplete]
+        for shorter in found[:-1]:
+            reason = "another log directory has a copy that is at least as recent, as after an interrupted move"
+            shorter.set_aside(shorter.logs[key], reason)
+        lost = [each.missing[key] for each in self.all if each.misses(key, topic_id)]
+        reached = max(lost, default=0)
+        replaced = not self._is_ours(state.directory_of(self._replicas.broker))
+        if found:
+            longest = found[-1].logs[key]
+            found[-1].confirm_topic_id(longest)
+            if expected or replaced or longest.end_offset < reached:
+                # it may be the unfinished copy of a move whose source is lost
+                cause = _REPLACED if replaced else "its copy in another log directory had more"
+                longest.report_incomplete(cause, max([reached, *expected]))
+                longest.save_manifest()
+            return longest
+        if lost and any(each.offline for each in self.all):
+            self._report(key, LOST, state)
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "it may have moved to a log directory that has failed")
+        self._forget_loss(key)
+        directory = self.wanted.pop(key, None)
+        if directory is None or directory.offline:
+            directory = min(self.online(), key=lambda each: len(each.logs))
+        made = directory.create(topic, partition, topic_id)
+        if reached or replaced:
+            # The controllers may still count on the lost records. The other replicas must not truncate to this log.
+            cause = "its folder is gone or set aside" if reached else _REPLACED
+            made.report_incomplete(cause, reached)
+            made.save_manifest()
+        return made
+
+    def _forget_loss(self, key: Key) -> None:
+        for each in self.all:
+            each.forget_missing(key)
+
+    def discard(self, key: Key, keep: bytes | None = None) -> None:
+        """Give up the logs of this name, except those whose topic id is ``keep``.
+
+        A log is deleted only if this process saw the metadata delete its topic. Any other log is set aside, because
+        the metadata may be what is wrong.
+        """
+        topic = self._replicas.image.topics.get(key[0])
+        for each in self.all:
+            found = each.logs.get(key)
+            if found is None or found.topic_id == keep:
+                continue
+            if found.topic_id in self.deleted_topics:
+                each.delete(found)
+            elif found.topic_id == ZERO_UUID:
+                each.set_aside(found, f"its {METADATA} is missing or damaged")
+            elif topic is None:
+                each.set_aside(found, "the cluster's metadata has no such topic")
+            elif topic.id != found.topic_id:
+                ids = f"{id_text(found.topic_id)}, expected {id_text(topic.id)}"
+                each.set_aside(found, f"its {METADATA} has the topic id {ids}")
+            else:
+                each.set_aside(found, "the cluster's metadata does not assign the partition to this broker")
+        if keep is None:
+            self._forget_loss(key)
+
+    def delete(self, found: PartitionLog) -> None:
+        """Delete a replica that this process served, and its copy if it moves: the metadata has taken it away."""
+        move = self.moves.get((found.topic, found.partition))
+        if move is not None:
+            move.end()
+        directory = self.of(found)
+        if directory is not None:
+            directory.delete(found)
+
+    # ---- what the controllers know
+
+    def placed(self, replica: PartitionReplica, state: PartitionState) -> None:
+        """A replica that this broker has, as the metadata has it."""
+        directory = self.of(replica.log)
+        if directory is not None:
+            key = (replica.log.topic, replica.log.partition)
+            self._report(key, directory.identity.directory_id, state)
+            if state.directory_of(self._replicas.broker) == directory.identity.directory_id:
+                self._forget_loss(key)
+
+    def _report(self, key: Key, directory: bytes, state: PartitionState) -> None:
+        if state.directory_of(self._replicas.broker) != directory:
+            self._untold[key] = directory
+            self._tell()
+
+    def _tell(self) -> None:
+        if not self._telling:
+            self._telling = True
+            self._replicas.env.call_soon(self._ask)
+
+    def _ask(self) -> None:
+        untold, self._untold = self._untold, {}
+        places: dict[bytes, dict[bytes, list[Message]]] = {}
+        for (topic, partition), directory in untold.items():
+            known = self._replicas.image.topics.get(topic)
+            if known is not None:
+                rows = places.setdefault(directory, {}).setdefault(known.id, [])
+                rows.append({"partition_index": partition})
+        message: Message = {
+            "broker_id": self._replicas.broker,
+            "broker_epoch": self._replicas.broker_epoch(),
+            "directories": [
+                {
+                    "id": directory,
+                    "topics": [{"topic_id": topic, "partitions": rows} for topic, rows in topics.items()],
+                }
+                for directory, topics in places.items()
+            ],
+        }
+
+        def answered(answer: Message | KafkaError) -> None:
+            self._telling = False
+            if isinstance(answer, KafkaError) or answer["error_code"]:
+                self._untold = {**untold, **self._untold}
+                env = self._replicas.env
+                env.call_at(env.now() + _RETRY, self._tell)
+            elif self._untold:
+                self._tell()
+
+        self._controllers.request(Api.ASSIGN_REPLICAS_TO_DIRS, message, answered, _TIMEOUT)
+
+    # ---- moves
+
+    def end_moves(self) -> None:
+        """Give up all moves, so that a clean stop leaves no partial copy."""
+        for move in [*self.moves.values()]:
+            move.end()
+
+    def move(self, replica: PartitionReplica, target: LogDirectory) -> None:
+        """Begin to move; a move to the directory where the replica is ends another one. Raises KafkaError."""
+        key = (replica.log.topic, replica.log.partition)
+        under_way = self.moves.get(key)
+        if under_way is not None:
+            if under_way.target is target:
+                return
+            under_way.end()
+        if self.of(replica.log) is not target:
+            if any(key in each.missing for each in self.all):
+                # the metadata may still name the target, where a restart would take the unfinished copy for the log
+                raise KafkaError(ErrorCode.REPLICA_NOT_AVAILABLE, "the controllers do not know its last move yet")
+            self.moves[key] = Move(self, replica, target, self._replicas)
+
+
+class Move:
+    """``source``: the replica's log; ``copy``: the one in the other directory."""
+
+    def __init__(
+        self, places: Directories, replica: PartitionReplica, target: LogDirectory, replicas: "Replicas"
+    ) -> None:
+        """Raises KafkaError."""
+        self.target = target
+        self._places = places
+        self._replicas = replicas
+        self._replica = replica
+        source = self.source = replica.log
+        self._key = (source.topic, source.partition)
+        self.copy = target.create(source.topic, source.partition, source.topic_id)
+        source.moving = True
+        self._detached = False
+        self._over = False
+        self._steps = iter((self._harden, self._detach, self._harden, self._switch))
+        """The remaining steps. The next one runs each time that the copy has caught up."""
+        self._goal: int | None = None
+        """Where the source ended at the last read. Producers may never pause, so reaching it counts as catching up."""
+        self._later(self._go_on, 0)
+
+    def end(self) -> None:
+        """Give it up."""
+        self._finish()
+        self.target.delete(self.copy)
+        if self._detached:
+            self._replicas.attach(*self._key)
+
+    def _finish(self) -> None:
+        self._over = True
+        self.source.moving = False
+        del self._places.moves[self._key]
+
+    def _later(self, work: Callable[[], None], delay: int) -> None:
+        env = self._replicas.env
+        env.call_at(env.now() + delay, work)
+
+    def _go_on(self) -> None:
+        if self._over:
+            return
+        source, copy = self.source, self.copy
+        if source.gone or copy.gone or (self._replica.gone and not self._detached):
+            self.end()
+            return
+        try:
+            for each in (source, copy):
+                if each.volume.error is not None:
+                    raise each.volume.failure()
+            self._cut()
+            if copy.end_offset < source.start_offset:
+                copy.truncate_fully(source.start_offset)  # retention or DeleteRecords has passed the copy
+        except KafkaError as error:
+            self._failed(error)
+            return
+        if source.damaged:
+            self._failed(KafkaError(ErrorCode.CORRUPT_MESSAGE, "its log is damaged"))
+        elif copy.truncating:
+            self._later(self._go_on, _LOOK)
+        elif self._goal is not None and self._goal <= copy.end_offset and not self._detached:
+            self._step()
+        elif copy.end_offset < source.written_offset:
+            self._goal = source.written_offset
+            source.read(copy.end_offset, _PIECE, source.written_offset, self._found)
+        elif copy.written_offset < (source.end_offset if self._detached else source.written_offset):
+            self._later(self._go_on, _LOOK)
+        else:
+            self._step()
+
+    def _step(self) -> None:
+        self._goal = None
+        next(self._steps)()
+
+    def _harden(self) -> None:
+        """What was safe from a loss of power must be so in its new place before the old one goes."""
+
+        def work() -> Steps:
+            try:
+                yield from self.copy.harden()
+            except StorageError as error:
+                self._failed(KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(error)))
+                raise
+            self._go_on()
+
+        self.copy.run(work())
+
+    def _detach(self) -> None:
+        """From here on nobody can append."""
+        self._detached = True
+        self._replicas.detach(self._replica)
+        self._go_on()
+
+    def _switch(self) -> None:
+        source, copy = self.source, self.copy
+        copy.high_watermark = source.high_watermark
+        try:
+            copy.delete_before(source.start_offset)
+        except KafkaError as error:
+            self._failed(error)
+            return
+        self._finish()
+        directory = self._places.of(source)
+        if directory is not None:
+            directory.delete(source)
+            # Until the metadata names the target, nothing else shows that there was a log if the target is lost.
+            directory.missing[self._key] = source.high_watermark
+        log.info("%s-%d has moved to another log directory", *self._key)
+        self._replicas.attach(*self._key)
+
+    def _cut(self) -> None:
+        """The source may have been cut, as a follower's log is, and have gone on otherwise. Raises KafkaError."""
+        source, copy = self.source, self.copy
+        latest = copy.epochs.latest
+        if latest < 0 or copy.truncating:
+            return
+        epoch, end = source.epochs.end_of(latest, source.end_offset)
+        if epoch != latest:
+            end = min(end, copy.epochs.end_of(epoch, copy.end_offset)[1])
+        if end < copy.end_offset:
+            copy.truncate(max(end, copy.start_offset))
+
+    def _found(self, found: Slice | KafkaError) -> None:
+        if isinstance(found, KafkaError) and found.code != ErrorCode.OFFSET_OUT_OF_RANGE:
+            self._failed(found)
+        elif isinstance(found, KafkaError) or not found.length:
+            self._later(self._go_on, _LOOK)
+        else:
+            found.file.read(found.position, found.length, self._read)
+
+    def _read(self, data: bytes | StorageError) -> None:
+        if self._over:
+            return
+        try:
+            if isinstance(data, StorageError):
+                raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(data))
+            self.copy.append_as_follower(data, self.source.epochs.latest)
+        except KafkaError as error:
+            self._failed(error)
+            return
+        self._go_on()
+
+    def _failed(self, error: KafkaError) -> None:
+        if not self._over:
+            log.error("%s-%d cannot move to another log directory: %s", *self._key, error)
+            self.end()

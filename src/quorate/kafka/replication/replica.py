@@ -1,0 +1,328 @@
+"""One partition on this broker: its log, its replication core, and the requests that wait for either.
+
+The log tells when the file has what was appended; the core then says how far it is committed; whoever waits for that is told at once. Nothing polls.
+"""
+
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from logging import getLogger
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+
+from quorate.common.environment import MILLISECOND
+from quorate.kafka.log import Appended, ClientBatch, PartitionLog
+from quorate.kafka.metadata.partition_state import PartitionState
+from quorate.kafka.network.counters import EXPECTED
+from quorate.kafka.protocol import ErrorCode, KafkaError
+from quorate.kafka.protocol.varints import Data
+from quorate.kafka.replication import Partition
+from quorate.kafka.replication.contract import HighWatermark, Poll, ProposeIsr
+
+if TYPE_CHECKING:
+    from quorate.kafka.replication.replica_manager import Replicas
+
+log = getLogger(__name__)
+
+_POLL = 100 * MILLISECOND
+
+Answered = Callable[[Appended | KafkaError], None]
+
+
+class Unreplicated(KafkaError):
+    """The time was up before all in-sync replicas had the batches. They stay in the log, at ``appended``."""
+
+    def __init__(self, appended: Appended) -> None:
+        super().__init__(ErrorCode.REQUEST_TIMED_OUT)
+        self.appended = appended
+
+
+class Reader(Protocol):
+    """Something that waits for more of a log."""
+
+    def woken(self) -> None:
+        """There is more to read, or the replica's role has changed. To be acted on later: the replica is in the middle of something."""
+
+    def noted(self) -> None:
+        """The high watermark has moved, or a broker that may be in sync has come or gone: to be told with the next answer."""
+
+
+class Deletion(Protocol):
+    """A request that waits until no live replica has the records before ``offset``."""
+
+    offset: int
+    over: bool
+
+    def end(self, outcome: int | KafkaError) -> None:
+        """``outcome``: where the live replica begins that has most."""
+
+
+class _Write:
+    """An append that waits. A deadlines.Waiting."""
+
+    __slots__ = ("answered", "appended", "client", "over")
+
+    def __init__(self, appended: Appended, answered: Answered, client: bool) -> None:
+        self.client = client
+        self.appended = appended
+        self.answered = answered
+        self.over = False
+
+    def end(self, result: Appended | KafkaError) -> None:
+        if not self.over:
+            self.over = True
+            try:
+                self.answered(result)
+            except Exception:
+                # others wait behind it
+                log.exception("an append is done, but its result could not be told")
+
+    def late(self) -> None:
+        self.end(Unreplicated(self.appended))
+
+
+class _Suspended(NamedTuple):
+    """The clients' writes that wait for the last step of a move: those in the log, and the arguments of later ones."""
+
+    storing: list[_Write]
+    committing: list[_Write]
+    appends: list[tuple[Data | ClientBatch, int, int, Answered]]
+
+
+class PartitionReplica:
+    """``consumers`` are woken when the high watermark moves, ``followers`` when the log grows; both when the role changes."""
+
+    __slots__ = (
+        "_committing",
+        "_hub",
+        "_polling",
+        "_storing",
+        "_suspended",
+        "consumers",
+        "deletions",
+        "followers",
+        "gone",
+        "log",
+        "partition",
+        "successor",
+        "traffic",
+    )
+
+    def __init__(self, hub: "Replicas", log: PartitionLog, partition: Partition) -> None:
+        self._hub = hub
+        self.log = log
+        self.partition = partition
+        self.traffic = hub.traffic.of(log.topic)
+        self.consumers: dict[Reader, None] = {}
+        self.followers: dict[Reader, None] = {}
+        self.deletions: list[Deletion] = []
+        self.gone = False
+        """This broker has no replica of the partition any more."""
+        self.successor: PartitionReplica | None = None
+        """The replica that took over ``partition`` at the end of a move between log directories."""
+        self._storing: deque[_Write] = deque()
+        """Appends with acks=1, until the file has them."""
+        self._committing: deque[_Write] = deque()
+        """Appends with acks=-1, until all in-sync replicas have them."""
+        self._polling = False
+        self._suspended: _Suspended | None = None
+        log.changed = self.stored
+        log.damage_found = self.tick
+
+    def current(self) -> "PartitionReplica":
+        """This replica, or its latest successor. Code that has waited for a response must continue there."""
+        replica = self
+        while replica.successor is not None:
+            replica = replica.successor
+        return replica
+
+    # ---- as the leader
+
+    def append(
+        self, data: Data | ClientBatch, acks: int, timeout: int, answered: Answered, *, client: bool = True
+    ) -> None:
+        """Append batches as the leader. ``answered`` is called once, maybe at once.
+
+        ``acks``: 0, 1 when the leader's file has them, -1 when all in-sync replicas have them. ``timeout`` is nanoseconds; when it is over, the answer is
+        :class:`Unreplicated`, and the batches stay. ``client`` False: batches of the broker's own, as in ``__consumer_offsets``.
+        """
+        if self._suspended is not None and client:
+            self._suspended.appends.append((data, acks, timeout, answered))
+            return
+        partition, traffic = self.partition, self.traffic
+        traffic.produces += 1
+        try:
+            if self.gone:
+                raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+            partition.check_append(acks)
+            appended = self.log.append_as_leader(data, partition.leader_epoch, self._hub.env.wall_ms(), client=client)
+        except KafkaError as error:
+            if error.code != ErrorCode.DUPLICATE_SEQUENCE_NUMBER:
+                if error.code not in EXPECTED:
+                    traffic.failed_produces += 1
+                answered(error)
+                return
+            # Clients take this error for success. The batch's offsets are forgotten, so the answer waits for the whole log.
+            appended = Appended(-1, self.log.end_offset - 1, -1, self.log.start_offset, duplicate=True)
+            answered = partial(_answer_duplicate, answered)
+        if not appended.duplicate:
+            traffic.bytes_in += len(data)
+            traffic.messages_in += appended.last_offset - appended.first_offset + 1
+        if acks == 0:
+            answered(appended)
+            return
+        required = appended.last_offset + 1
+        if appended.duplicate and required <= (partition.high_watermark if acks == -1 else self.log.durable_offset):
+            answered(appended)
+            return
+        write = _Write(appended, answered, client)
+        if acks == -1:
+            self._committing.append(write)
+            self._hub.deadlines.add(timeout, write)
+        else:
+            self._storing.append(write)
+
+    def stored(self) -> None:
+        """The file has more, or less, than before."""
+        log = self.log
+        self.partition.stored(self._hub.env.now())
+        storing = self._storing
+        while storing and storing[0].appended.last_offset < log.durable_offset:
+            write = storing.popleft()
+            write.end(write.appended)
+        self.drain()
+        if self.followers:
+            for reader in tuple(self.followers):
+                reader.woken()
+        if not self.partition.leading:
+            self._hub.stored(self)
+
+    def followed(self) -> None:
+        """The leader has told something, and the log has done what that means."""
+        self.partition.stored(self._hub.env.now())
+        self.drain()
+
+    def drain(self) -> None:
+        """Act on what the core has decided."""
+        moved = False
+        for event in self.partition.drain():
+            if isinstance(event, HighWatermark):
+                moved = True
+            elif isinstance(event, ProposeIsr):
+                self._hub.propose(self, event)
+            elif isinstance(event, Poll):
+                self._poll_later()
+            else:
+                self._hub.env.call_soon(self._hub.recovered)
+        if moved:
+            self._committed()
+        if self.deletions and self.partition.leading:
+            self._deleted()
+
+    def tick(self) -> None:
+        """Let the core act on the time, and on damage that the log has found."""
+        if not (self.gone or self._hub.stopped):
+            self.partition.tick(self._hub.env.now())
+            self.drain()
+            if not self.partition.leading:
+                self._hub.stored(self)  # it may have a position to fetch from now
+
+    def _poll_later(self) -> None:
+        def poll() -> None:
+            self._polling = False
+            self.tick()
+
+        if not self._polling:
+            self._polling = True
+            self._hub.env.call_at(self._hub.env.now() + _POLL, poll)
+
+    def _deleted(self) -> None:
+        low = self.partition.low_watermark()
+        deletions, self.deletions = self.deletions, []
+        for deletion in deletions:
+            if deletion.offset <= low:
+                deletion.end(low)
+            elif not deletion.over:
+                self.deletions.append(deletion)
+
+    def _committed(self) -> None:
+        committing = self._committing
+        while committing:
+            write = committing[0]
+            if not write.over:
+                outcome = self.partition.outcome(write.appended.last_offset + 1)
+                if outcome is None:
+                    break
+                committing.popleft()
+                write.end(write.appended if outcome == ErrorCode.NONE else KafkaError(outcome))
+            else:
+                committing.popleft()
+        for reader in tuple(self.consumers):
+            reader.woken()
+        for reader in self.followers:
+            reader.noted()
+
+    # ---- the metadata
+
+    def state_changed(self, state: PartitionState) -> None:
+        partition, own = self.partition, self.log
+        if state.leader_epoch > partition.leader_epoch:
+            own.cancel_truncation()  # the leader that asked for it is gone
+        if partition.state is None:
+            own.check_epochs(state.leader_epoch, replicated=len(state.replicas) > 1)
+        if partition.state_changed(self._hub.env.now(), state, self._hub.image.broker_epoch):
+            self.abandon(KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))
+            if partition.recovering:
+                log.warning("%s: this leader may have lost records; it compares logs with its followers", own.folder)
+        if own.set_aside and partition.broker in state.isr and not own.damaged:
+            own.discard_set_aside()
+        for reader in self.followers:
+            reader.noted()
+        self.drain()
+
+    def suspend(self) -> None:
+        """Hold the clients' writes until ``resume``, because the log is about to be replaced by its copy.
+
+        They must not fail. A later batch on the same connection would then get OUT_OF_ORDER_SEQUENCE_NUMBER, after which
+        librdkafka writes all of them again under a new producer epoch, also those that are in the log.
+        """
+        held = self._suspended = _Suspended([], [], [])
+        for waiting, kept in ((self._storing, held.storing), (self._committing, held.committing)):
+            kept += [write for write in waiting if write.client]
+            own = [write for write in waiting if not write.client]
+            waiting.clear()
+            waiting += own
+
+    def resume(self, successor: "PartitionReplica | None") -> None:
+        """Hand the held writes to the replica of the copy, which leads in the same epoch. With None, they fail."""
+        held, self._suspended = self._suspended, None
+        assert held is not None
+        if successor is None:
+            error = KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
+            for write in (*held.storing, *held.committing):
+                write.end(error)
+            for *_, answered in held.appends:
+                answered(error)
+            return
+        successor._storing += held.storing
+        successor._committing += held.committing
+        for arguments in held.appends:
+            successor.append(*arguments)
+        successor.stored()
+        successor._committed()
+
+    def abandon(self, error: KafkaError) -> None:
+        """Whoever waits has to look again, here or elsewhere."""
+        for waiting in (self._storing, self._committing):
+            writes = list(waiting)
+            waiting.clear()
+            for write in writes:
+                write.end(error)
+        deletions, self.deletions = self.deletions, []
+        for deletion in deletions:
+            deletion.end(error)
+        for reader in (*self.consumers, *self.followers):
+            reader.woken()
+
+
+def _answer_duplicate(answered: Answered, result: Appended | KafkaError) -> None:
+    answered(result if isinstance(result, KafkaError) else KafkaError(ErrorCode.DUPLICATE_SEQUENCE_NUMBER))

@@ -1,0 +1,433 @@
+"""How followers fetch from their leaders: one connection to each broker that leads partitions of ours, with a fetch session.
+
+A request says where each log goes on, and with that, what it has: so it leaves when everything that came with the last answer is stored. A second request may leave while one waits at
+the leader, which then answers the first at once: a partition that is new, or that has just got records, need not wait until the idle ones have something to tell.
+"""
+
+from functools import partial
+from itertools import islice
+from logging import getLogger
+from typing import TYPE_CHECKING, Final
+
+from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.kafka.network.client_connection import ServerConnection
+from quorate.kafka.protocol import ErrorCode, KafkaError
+from quorate.kafka.protocol.bounds import check_offset
+from quorate.kafka.protocol.fetch import (
+    Fetched,
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
+    read_fetched,
+    write_fetch,
+)
+from quorate.kafka.replication.contract import Action, Diverging, FetchPosition
+from quorate.kafka.replication.replica import PartitionReplica
+from quorate.kafka.replication.replica_manager import Replicas
+
+if TYPE_CHECKING:
+    from quorate.kafka.config.server import ServerConfig
+
+log = getLogger(__name__)
+
+_VERSION: Final = 17
+_UNDER_WAY_MAX: Final = 2
+_BACKOFF_MIN: Final = 20 * MILLISECOND
+_AT_ONCE: Final = 500
+"""Partitions in one request. The next request has the others."""
+_EPOCH_MAX: Final = (1 << 31) - 1
+
+Key = tuple[bytes, int]
+"""A topic's id and a partition's number."""
+
+
+class _Place:
+    """One partition that is followed. ``position``: as the leader's session has it; None if the session does not have the partition."""
+
+    __slots__ = ("backoff", "diverged", "moved_in", "position", "replica", "resting")
+
+    def __init__(self, replica: PartitionReplica) -> None:
+        self.replica = replica
+        self.position: FetchPosition | None = None
+        self.moved_in = 0
+        """The number of the first request with the offset of ``position``."""
+        self.backoff = 0
+        """Nanoseconds to wait after the next error."""
+        self.diverged: tuple[int, tuple[int, int]] | None = None
+        """The leader epoch of the last truncation, and the leader's diverging epoch with its end offset."""
+        self.resting = False
+        """It had an error, and is asked for again later."""
+
+
+class Fetchers:
+    """Told by ``replicas`` of every replica that changes its role."""
+
+    def __init__(self, env: Environment, config: "ServerConfig", replicas: Replicas) -> None:
+        self.env = env
+        self.replicas = replicas
+        self.listener = config.inter_broker_listener
+        self.client_id = f"broker-{config.node_id}-fetcher-0"
+        self.wait_ms: int = config.get("replica.fetch.wait.max.ms")
+        self.min_bytes: int = config.get("replica.fetch.min.bytes")
+        self.max_bytes: int = config.get("replica.fetch.response.max.bytes")
+        self.partition_bytes: int = config.get("replica.fetch.max.bytes")
+        self.backoff: int = config.get("replica.fetch.backoff.ms") * MILLISECOND
+        self.timeout: int = config.get("replica.socket.timeout.ms") * MILLISECOND
+        self._by_leader: dict[int, Fetcher] = {}
+        self._leaders: dict[PartitionReplica, Fetcher] = {}
+        self._stopped = False
+        replicas.follow = self.follow
+        replicas.stored = self.stored
+
+    def follow(self, replica: PartitionReplica) -> None:
+        """The replica has another role, another leader, or is gone."""
+        state = replica.partition.state
+        leader = -1 if replica.gone or state is None or replica.partition.leading else state.leader
+        before = self._leaders.get(replica)
+        if before is not None and before.leader != leader:
+            del self._leaders[replica]
+            before.leave(replica)
+        if leader < 0 or leader == self.replicas.broker or self._stopped:
+            return
+        fetcher = self._by_leader.get(leader)
+        if fetcher is None:
+            fetcher = self._by_leader[leader] = Fetcher(self, leader)
+        self._leaders[replica] = fetcher
+        fetcher.join(replica)
+
+    def stored(self, replica: PartitionReplica) -> None:
+        """The file of a follower has all that it got."""
+        fetcher = self._leaders.get(replica)
+        if fetcher is not None:
+            fetcher.stored(replica)
+
+    def idle(self, fetcher: "Fetcher") -> None:
+        """It has no partitions any more."""
+        if self._by_leader.get(fetcher.leader) is fetcher:
+            del self._by_leader[fetcher.leader]
+
+    def stop(self) -> None:
+        self._stopped = True
+        for fetcher in list(self._by_leader.values()):
+            fetcher.stop()
+        self._leaders.clear()
+
+
+class Fetcher:
+    """Fetches from one broker."""
+
+    __slots__ = (
+        "_backoff",
+        "_changed",
+        "_forgotten",
+        "_hub",
+        "_places",
+        "_scheduled",
+        "_sent",
+        "_server",
+        "_session",
+        "_session_epoch",
+        "_stopped",
+        "_timer",
+        "_under_way",
+        "leader",
+    )
+
+    def __init__(self, hub: Fetchers, leader: int) -> None:
+        self._hub = hub
+        self.leader = leader
+        self._places: dict[Key, _Place] = {}
+        self._changed: dict[Key, None] = {}
+        """Partitions of which the leader does not know where we are."""
+        self._forgotten: dict[Key, None] = {}
+        """Partitions that the leader's session has and should not have."""
+        self._server: ServerConnection | None = None
+        self._under_way = 0
+        """Requests without an answer."""
+        self._sent = 0
+        """The number of the last request."""
+        self._session = 0
+        self._session_epoch = 0
+        self._backoff = 0
+        """Nanoseconds to wait before the next connection, if the present one ends."""
+        self._timer: Timer | None = None
+        self._scheduled = False
+        self._stopped = False
+
+    # ---- partitions
+
+    def join(self, replica: PartitionReplica) -> None:
+        key = (replica.log.topic_id, replica.log.partition)
+        place = self._places.get(key)
+        if place is None or place.replica is not replica:
+            self._places[key] = place = _Place(replica)
+        elif place.position is not None:
+            if place.position.leader_epoch == replica.partition.leader_epoch:
+                return
+            self._forgotten[key] = None
+        place.backoff = 0
+        place.resting = False
+        self._changed[key] = None
+        self._schedule()
+
+    def leave(self, replica: PartitionReplica) -> None:
+        key = (replica.log.topic_id, replica.log.partition)
+        place = self._places.get(key)
+        if place is None or place.replica is not replica:
+            return
+        del self._places[key]
+        self._changed.pop(key, None)
+        if place.position is not None:
+            self._forgotten[key] = None
+        if not self._places:
+            self.stop()
+            self._hub.idle(self)
+        else:
+            # the next request may have waited for this partition's records to be stored
+            self._schedule()
+
+    def stored(self, replica: PartitionReplica) -> None:
+        key = (replica.log.topic_id, replica.log.partition)
+        place = self._places.get(key)
+        if place is not None and not place.resting:
+            self._changed[key] = None
+            self._schedule()
+
+    def _rest(self, key: Key, place: _Place) -> None:
+        """Ask for it later: the leader would say the same at once."""
+        place.resting = True
+        place.backoff = min(max(2 * place.backoff, _BACKOFF_MIN), self._hub.backoff)
+        if place.position is not None:
+            place.position = None
+            self._forgotten[key] = None
+        self._changed.pop(key, None)
+
+        def again() -> None:
+            if place.resting and self._places.get(key) is place:
+                place.resting = False
+                self._changed[key] = None
+                self._schedule()
+
+        self._hub.env.call_at(self._hub.env.now() + place.backoff, again)
+
+    # ---- requests
+
+    def _schedule(self) -> None:
+        if not self._scheduled:
+            self._scheduled = True
+            self._hub.env.call_soon(self._send)
+
+    def _send(self) -> None:
+        """Ask for more, if everything that came is stored."""
+        self._scheduled = False
+        if self._stopped or not self._places:
+            return
+        server = self._server or self._connect()
+        if server is None:
+            return
+        # without a session yet, a second request would make a second one
+        if self._under_way >= (_UNDER_WAY_MAX if self._session else 1):
+            return
+        if self._under_way and not (self._changed or self._forgotten):
+            return
+        if not self._session:
+            self._changed.update(dict.fromkeys(key for key, place in self._places.items() if not place.resting))
+            self._forgotten.clear()
+        hub = self._hub
+        wanted: list[FetchPartition] = []
+        asked = [*islice(self._changed, _AT_ONCE)]
+        for key in asked:
+            place = self._places[key]
+            position = place.replica.partition.fetch_position()
+            own = place.replica.log
+            if position is None:
+                if own.durable_offset < own.end_offset:
+                    return  # it will be told when that is stored
+                continue
+            if place.position is None or place.position.offset != position.offset:
+                place.moved_in = self._sent + 1
+            place.position = position
+            wanted.append(
+                FetchPartition(
+                    key[0],
+                    key[1],
+                    position.offset,
+                    hub.partition_bytes,
+                    position.leader_epoch,
+                    position.last_fetched_epoch,
+                    -1 if position.repair else own.start_offset,
+                )
+            )
+        for key in asked:
+            del self._changed[key]
+        if not (wanted or self._session):
+            return
+        if not (wanted or self._forgotten) and all(place.resting for place in self._places.values()):
+            return  # the leader would answer an empty session at once
+        # one that is wanted, too, begins anew: the leader tells again how far it is committed, which we may not have heeded
+        forgotten = sorted(self._forgotten)
+        self._forgotten.clear()
+        wanted.sort(key=lambda partition: partition.topic)
+        request = FetchRequest(
+            wanted,
+            0 if self._changed else hub.wait_ms,
+            hub.min_bytes,
+            hub.max_bytes,
+            hub.replicas.broker,
+            hub.replicas.broker_epoch(),
+            session_id=self._session,
+            session_epoch=self._session_epoch,
+            forgotten=forgotten,
+        )
+        if self._session:
+            self._session_epoch = 1 if self._session_epoch == _EPOCH_MAX else self._session_epoch + 1
+        self._under_way += 1
+        self._sent += 1
+        correlation = server.next_correlation_id()
+        frame = write_fetch(_VERSION, correlation, server.client_id, request)
+        server.exchange(correlation, frame, partial(self._answered, server))
+
+    def _answered(self, server: ServerConnection, frame: bytes | None) -> None:
+        """Raises RemoteProtocolError."""
+        if frame is None or server is not self._server:
+            return  # the connection has ended
+        self._under_way -= 1
+        self._backoff = 0
+        _, response = read_fetched(_VERSION, frame)
+        if response.error_code:
+            # the leader has dropped the session, to make room for others
+            self._new_session()
+        else:
+            if not self._session and response.session_id:
+                self._session, self._session_epoch = response.session_id, 1
+            self._take(response)
+        self._schedule()
+
+    def _take(self, response: FetchResponse) -> None:
+        for row in response.partitions:
+            assert isinstance(row.topic, bytes)
+            key = (row.topic, row.partition)
+            place = self._places.get(key)
+            if place is None or place.position is None:
+                continue  # not followed here any more
+            if place.position.offset != place.replica.log.end_offset and not place.replica.log.damaged:
+                # a second answer with the same records
+                self._changed[key] = self._forgotten[key] = None
+                continue
+            if row.records and self._sent - self._under_way < place.moved_in:
+                # the same, after the next request has left: its response has the records that follow
+                continue
+            start = place.replica.log.start_offset
+            try:
+                _check(row, self._hub.env)
+                acted = _act(place.replica, place.position, row)
+            except KafkaError as error:
+                log.warning("%s-%d: records from broker %d: %s", *_name(place.replica), self.leader, error)
+                acted = False
+            if acted and row.diverging is not None:
+                before, place.diverged = place.diverged, (place.position.leader_epoch, row.diverging)
+                if before == place.diverged:
+                    log.warning(
+                        "%s-%d: broker %d reports the same divergence again; a batch there may have a damaged "
+                        "leader epoch, at or after offset %d",
+                        *(*_name(place.replica), self.leader, place.replica.log.end_offset),
+                    )
+                    place.backoff, acted = self._hub.backoff, False
+            if not acted:
+                self._rest(key, place)
+                continue
+            place.backoff = 0
+            own = place.replica.log
+            moved = place.position.offset != own.end_offset or start != own.start_offset
+            if moved or row.diverging is not None or row.error_code:
+                self._changed[key] = None
+
+    def _new_session(self) -> None:
+        self._session = self._session_epoch = 0
+        for place in self._places.values():
+            place.position = None
+
+    # ---- the connection
+
+    def _connect(self) -> ServerConnection | None:
+        """None if it is too early, or if the broker has no address."""
+        hub = self._hub
+        if self._timer is not None:
+            return None
+        broker = hub.replicas.image.brokers.get(self.leader)
+        endpoint = None if broker is None else broker.listeners.get(hub.listener)
+        if endpoint is None:
+            self._retry()
+            return None
+        address = (endpoint.host, endpoint.port)
+        self._server = ServerConnection(hub.env, address, hub.client_id, self._ended, hub.timeout)
+        return self._server
+
+    def _ended(self, server: ServerConnection) -> None:
+        if server is self._server:
+            self._server = None
+            self._under_way = 0
+            self._new_session()
+            self._retry()
+
+    def _retry(self) -> None:
+        if not self._stopped:
+            self._backoff = min(max(2 * self._backoff, _BACKOFF_MIN), self._hub.backoff)
+            self._timer = self._hub.env.call_at(self._hub.env.now() + self._backoff, self._due)
+
+    def _due(self) -> None:
+        self._timer = None
+        self._schedule()
+
+    def stop(self) -> None:
+        self._stopped = True
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if self._server is not None:
+            self._server.abort()
+
+
+def _check(row: Fetched, env: Environment) -> None:
+    """Raises KafkaError for an offset that no leader can have."""
+    check_offset("high watermark", row.high_watermark, -1, env.wall_ms)
+    check_offset("log start offset", row.log_start_offset, -1, env.wall_ms)
+    if row.diverging is not None:
+        check_offset("end of the diverging epoch", row.diverging[1], 0, env.wall_ms)
+
+
+def _act(replica: PartitionReplica, position: FetchPosition, row: Fetched) -> bool:
+    """Do what the leader's answer means for our log; whether to go on at once. Raises KafkaError."""
+    own = replica.log
+    diverging = None if row.diverging is None else Diverging(*row.diverging)
+    action, offset = replica.partition.answered(
+        position, ErrorCode(row.error_code), row.high_watermark, row.log_start_offset, diverging
+    )
+    if action == Action.WAIT:
+        if row.error_code == ErrorCode.CORRUPT_MESSAGE and position.leader_epoch == replica.partition.leader_epoch:
+            own.refill(position.leader_epoch)
+        replica.drain()
+        return False
+    if action == Action.REPAIR:
+        own.repair()
+        return False
+    if action == Action.APPEND:
+        assert not isinstance(row.records, int)
+        # first, because the leader's first batch may begin before its log start, where we have diverged records
+        own.delete_before(min(offset, own.high_watermark))
+        if row.records:
+            end = own.end_offset
+            own.append_as_follower(row.records, position.leader_epoch)
+            replica.traffic.replicated_in += len(row.records)
+            if own.end_offset == end:
+                return False  # they are of a leader that was deposed, or too new: the metadata will tell
+    elif action == Action.TRUNCATE:
+        own.truncate(offset)
+    else:
+        own.truncate_fully(offset)
+    replica.followed()
+    return not own.truncating
+
+
+def _name(replica: PartitionReplica) -> tuple[str, int]:
+    return replica.log.topic, replica.log.partition

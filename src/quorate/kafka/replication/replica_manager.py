@@ -1,0 +1,357 @@
+"""All replicas of this broker. They follow the cluster's metadata: logs are made and deleted, and each replica leads or follows, as the image says."""
+
+from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
+from logging import getLogger
+
+from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.kafka.config.topic_configs import TopicSettings
+from quorate.kafka.log import LogDirectory
+from quorate.kafka.metadata.image import BROKER, TOPIC, Delta, Image, Topic
+from quorate.kafka.metadata.interfaces import Metadata
+from quorate.kafka.metadata.partition_state import DAMAGED, PartitionState
+from quorate.kafka.network.counters import TrafficByTopic
+from quorate.kafka.network.purgatory import Deadlines
+from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
+from quorate.kafka.replication import Partition
+from quorate.kafka.replication.contract import ProposeIsr
+from quorate.kafka.replication.log_dirs import Directories
+from quorate.kafka.replication.replica import PartitionReplica
+
+log = getLogger(__name__)
+
+_ALTER_TIMEOUT = 30_000 * MILLISECOND
+_SETTLE_POLL = 50 * MILLISECOND
+_AT_ONCE = 32
+"""Partitions that are brought up to the metadata in one turn of the loop: some milliseconds of work."""
+
+
+class Replicas:
+    """A controller.MetadataListener. ``settings(topic)`` reads the configs as they are now; ``broker_epoch()`` is of this process's registration, -1 before.
+
+    The fetchers set ``follow``, which is told of each replica whose role may have changed, and ``stored``, of each follower whose file has what it got.
+    """
+
+    def __init__(
+        self,
+        env: Environment,
+        broker: int,
+        metadata: Metadata,
+        directories: Sequence[LogDirectory],
+        settings: Callable[[str], TopicSettings],
+        lag_time: int,
+    ) -> None:
+        self.env = env
+        self.broker = broker
+        self.image: Image = metadata.image
+        self.places = Directories(self, directories, metadata.controllers)
+        self.deadlines = Deadlines(env)
+        self.broker_epoch: Callable[[], int] = lambda: -1
+        self.follow: Callable[[PartitionReplica], None] = lambda replica: None
+        self.stored: Callable[[PartitionReplica], None] = lambda replica: None
+        self.recovered: Callable[[], None] = lambda: None
+        """Called when a replica begins to serve as the leader later than the metadata said so."""
+        self.all: dict[tuple[str, int], PartitionReplica] = {}
+        self.traffic = TrafficByTopic()
+        self.isr_shrinks = 0
+        """Changes of in-sync replicas that this broker asked for as a leader, and that were carried out; likewise ``isr_expands``."""
+        self.isr_expands = 0
+        self.isr_failures = 0
+        """Those that were refused."""
+        self._controllers = metadata.controllers
+        self._settings = settings
+        self._lag_time = lag_time
+        self._proposals: list[tuple[PartitionReplica, ProposeIsr, bool]] = []
+        """The last one: whether it adds a replica."""
+        self._registered = False
+        self._due: dict[tuple[str, int], None] = {}
+        """Partitions that may not be as the image says."""
+        self._scheduled = False
+        self.stopped = False
+        self._detached: dict[tuple[str, int], PartitionReplica] = {}
+        """Partitions that are not served for a moment. What their leader knows of its followers, and has asked the controllers for, outlasts that."""
+        self._timer: Timer | None = env.call_at(env.now() + lag_time // 2, self._tick)
+
+    # ---- for handlers
+
+    def get(self, topic: str, partition: int, *, suspended: bool = False) -> PartitionReplica:
+        """A replica that this broker leads. With ``suspended``, also one in the last step of a move, for appends.
+
+        Raises KafkaError: UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER, KAFKA_STORAGE_ERROR.
+        """
+        replica = self.find(topic, partition)
+        if replica is None and suspended:
+            replica = self._detached.get((topic, partition))
+        if replica is not None and replica.partition.leading:
+            return replica
+        return self._missing(topic, partition, replica)
+
+    def any(self, topic: str, partition: int) -> PartitionReplica:
+        """A replica that this broker has, leader or not. Raises KafkaError: as ``get``."""
+        replica = self.find(topic, partition)
+        return replica if replica is not None else self._missing(topic, partition, None)
+
+    def find(self, topic: str, partition: int) -> PartitionReplica | None:
+        """As ``any``; None if this broker has none. It is as the image says: one whose turn has not come is brought up to it first."""
+        key = (topic, partition)
+        if key in self._due:
+            self._update(key)
+        return self.all.get(key)
+
+    def _missing(self, topic: str, partition: int, replica: PartitionReplica | None) -> PartitionReplica:
+        """Raises KafkaError: why there is none."""
+        state = self.image.partition(topic, partition)
+        if replica is None and state is None:
+            raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+        if replica is None and state is not None and self.places.is_offline(state):
+            raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR)
+        raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
+
+    # ---- the metadata
+
+    def metadata_changed(self, image: Image, delta: Delta) -> None:
+        """Nothing is done before this process is in the image: until then the controller may take it for the one that ran here before, and think that it still has
+        all that one had."""
+        self.places.deleted_topics.update(delta.deleted)
+        if self.stopped or not (self._registered or self._is_registered()):
+            return
+        for directory in self.places.all:
+            directory.metadata_offset = max(directory.metadata_offset, image.offset)
+        if delta.everything or not self._registered:
+            self._registered = True
+            self._replace(image)
+            return
+        due = self._due
+        if delta.deleted:
+            self.traffic.keep(image.topics)
+        for gone in delta.deleted.values():
+            due.update(dict.fromkeys((gone.name, number) for number in range(len(gone.partitions))))
+        for name, numbers in delta.topics.items():
+            due.update(dict.fromkeys((name, number) for number in sorted(numbers)))
+        if delta.brokers:
+            due.update(dict.fromkeys(key for key, replica in self.all.items() if replica.partition.leading))
+        for type_, name in delta.configs:
+            if type_ == BROKER:
+                due.update(dict.fromkeys(self.all))
+            elif type_ == TOPIC and name in image.topics:
+                due.update(dict.fromkeys((name, number) for number in range(len(image.topics[name].partitions))))
+        self._go_on()
+
+    def _is_registered(self) -> bool:
+        own = self.image.brokers.get(self.broker)
+        return own is not None and own.epoch == self.broker_epoch()
+
+    def when_settled(self, done: Callable[[], None]) -> None:
+        """Call ``done`` when every log belongs to a replica and has the image's settings; never after ``stop``."""
+        if self.stopped:
+            return
+        if self._registered and not self._due and not self._detached:
+            done()
+        else:
+            self.env.call_at(self.env.now() + _SETTLE_POLL, lambda: self.when_settled(done))
+
+    def drop_offline(self) -> None:
+        """Stop serving and fetching the replicas in failed log directories. Their files stay."""
+        for replica in [each for each in self.all.values() if each.log.volume.error is not None]:
+            self._drop(replica, KafkaError(ErrorCode.KAFKA_STORAGE_ERROR))
+
+    def _replace(self, image: Image) -> None:
+        """The image is another one: compare everything."""
+        self.traffic.keep(image.topics)
+        for directory in self.places.all:
+            self._due.update(dict.fromkeys((*directory.logs, *directory.missing)))
+        for topic in image.topics.values():
+            self._due.update(dict.fromkeys((topic.name, number) for number in range(len(topic.partitions))))
+        self._go_on()
+
+    def _go_on(self) -> None:
+        """Bring some partitions up to the image. The loop serves requests and heartbeats before the next ones."""
+        due = self._due
+        if len(due) > _AT_ONCE and not self._scheduled:
+            self._scheduled = True
+            self.env.call_soon(self._later)
+        for key in [*islice(due, _AT_ONCE)]:
+            if key in due:
+                self._update(key)
+        if not due and not self._detached:
+            self.places.deleted_topics.clear()
+
+    def _later(self) -> None:
+        self._scheduled = False
+        if not self.stopped:
+            self._go_on()
+
+    def _update(self, key: tuple[str, int]) -> None:
+        """Make the partition's replica what the image says."""
+        del self._due[key]
+        if key in self._detached:
+            return  # ``attach`` will
+        topic = self.image.topics.get(key[0])
+        if topic is not None and key[1] < len(topic.partitions):
+            self._partition_changed(topic, key[1])
+        else:
+            self._remove(key)
+
+    def _remove(self, key: tuple[str, int]) -> None:
+        """This broker has no replica of the partition any more."""
+        replica = self.all.get(key)
+        if replica is not None:
+            self._drop(replica, KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
+            topic = self.image.topic_ids.get(replica.log.topic_id)
+            if self._is_registered() and (topic is None or self.broker not in topic.partitions[key[1]].replicas):
+                # the metadata that gave the replica to this process has taken it away
+                self.places.delete(replica.log)
+        self.places.discard(key)
+
+    def detach(self, replica: PartitionReplica) -> None:
+        """Serve the partition no more, until ``attach``: its log is about to be another one."""
+        self._detached[replica.log.topic, replica.log.partition] = replica
+        replica.suspend()
+        self._drop(replica, KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))
+
+    def attach(self, name: str, number: int) -> None:
+        old = self._detached.pop((name, number))
+        leader_epoch = old.partition.leader_epoch
+        state = self.image.partition(name, number)
+        if state is None or self.broker not in state.replicas:
+            self.places.discard((name, number))
+            old.resume(None)
+            return
+        topic = self.image.topics[name]
+        same_topic = topic.id == old.log.topic_id
+        self._partition_changed(topic, number, old.partition if same_topic else None)
+        old.successor = self.all.get((name, number)) if same_topic else None
+        leads_on = old.partition.leading and old.partition.leader_epoch == leader_epoch
+        old.resume(old.successor if leads_on else None)
+        self.recovered()
+
+    def _drop(self, replica: PartitionReplica, error: KafkaError) -> None:
+        del self.all[replica.log.topic, replica.log.partition]
+        replica.gone = True
+        replica.abandon(error)
+        self.follow(replica)
+
+    def _partition_changed(self, topic: Topic, number: int, attached: Partition | None = None) -> None:
+        state = topic.partitions[number]
+        replica = self.all.get((topic.name, number))
+        if self.broker not in state.replicas:
+            self._remove((topic.name, number))
+            return
+        if replica is not None and replica.log.topic_id != topic.id:
+            self._remove((topic.name, number))
+            replica = None
+        if replica is None:
+            try:
+                replica = self._open(topic, number, attached)
+            except KafkaError as error:
+                # the failure of the directory was logged once, and this repeats at each change of the partition
+                log.info("%s-%d has no replica here: %s", topic.name, number, error)
+                return
+        self._become(replica, state)
+
+    def _become(self, replica: PartitionReplica, state: PartitionState) -> None:
+        # Settings and state change together: the min.insync.replicas of one image is unsafe with the ISR of another.
+        settings = self._settings(replica.log.topic)
+        replica.log.settings, replica.partition.settings = settings.log, settings.replication
+        replica.state_changed(state)
+        self.follow(replica)
+        self.places.placed(replica, state)
+
+    def _open(self, topic: Topic, number: int, partition: Partition | None) -> PartitionReplica:
+        """Raises KafkaError."""
+        found = self.places.open(topic.name, number, topic.id, topic.partitions[number])
+        if partition is None:
+            partition = Partition(self.broker, self._settings(topic.name).replication, found)
+        else:
+            partition.moved(found)
+        replica = self.all[topic.name, number] = PartitionReplica(self, found, partition)
+        return replica
+
+    # ---- in-sync replicas
+
+    def propose(self, replica: PartitionReplica, proposal: ProposeIsr) -> None:
+        """Ask the controllers, once for all partitions that ask in this turn."""
+        if not self._proposals:
+            self.env.call_soon(self._propose)
+        state = replica.partition.state
+        self._proposals.append((replica, proposal, state is not None and len(proposal.isr) > len(state.isr)))
+
+    def _propose(self) -> None:
+        proposals, self._proposals = self._proposals, []
+        own_epoch = self.broker_epoch()
+        by_topic: dict[bytes, list[Message]] = {}
+        for replica, proposal, _ in proposals:
+            by_topic.setdefault(replica.log.topic_id, []).append(
+                {
+                    "partition_index": replica.log.partition,
+                    "leader_epoch": proposal.leader_epoch,
+                    "new_isr_with_epochs": [
+                        {"broker_id": broker, "broker_epoch": own_epoch if broker == self.broker else epoch}
+                        for broker, epoch in proposal.isr
+                    ],
+                    "leader_recovery_state": DAMAGED if proposal.damaged else 0,
+                    "partition_epoch": proposal.partition_epoch,
+                }
+            )
+        message: Message = {
+            "broker_id": self.broker,
+            "broker_epoch": own_epoch,
+            "topics": [{"topic_id": topic_id, "partitions": rows} for topic_id, rows in by_topic.items()],
+        }
+
+        def answered(answer: Message | KafkaError) -> None:
+            self._altered(proposals, answer)
+
+        self._controllers.request(Api.ALTER_PARTITION, message, answered, _ALTER_TIMEOUT)
+
+    def _altered(
+        self, proposals: Iterable[tuple[PartitionReplica, ProposeIsr, bool]], answer: Message | KafkaError
+    ) -> None:
+        error = answer.code if isinstance(answer, KafkaError) else ErrorCode(answer["error_code"])
+        rows: dict[tuple[bytes, int], Message] = {}
+        if not isinstance(answer, KafkaError):
+            for topic in answer["topics"]:
+                for row in topic["partitions"]:
+                    rows[topic["topic_id"], row["partition_index"]] = row
+        now = self.env.now()
+        for replica, proposal, expands in proposals:
+            outcome = _outcome(rows.get((replica.log.topic_id, replica.log.partition)), error)
+            if not isinstance(outcome, PartitionState):
+                self.isr_failures += 1
+            elif expands:
+                self.isr_expands += 1
+            else:
+                self.isr_shrinks += 1
+            replica.partition.altered(now, proposal, outcome)
+            replica.current().drain()
+
+    def _tick(self) -> None:
+        now = self.env.now()
+        for replica in list(self.all.values()):
+            if replica.partition.leading:
+                replica.tick()
+        self._timer = self.env.call_at(now + self._lag_time // 2, self._tick)
+
+    def stop(self) -> None:
+        """Nothing waits any more."""
+        self.stopped = True
+        if self._timer is not None:
+            self._timer.cancel()
+        for replica in self.all.values():
+            replica.abandon(KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))
+        self.deadlines.close()
+
+
+def _outcome(row: Message | None, error: ErrorCode) -> PartitionState | ErrorCode:
+    if row is None:
+        return error or ErrorCode.UNKNOWN_SERVER_ERROR
+    if row["error_code"]:
+        return ErrorCode(row["error_code"])
+    return PartitionState(
+        row["leader_id"],
+        row["leader_epoch"],
+        row["partition_epoch"],
+        tuple(row["isr"]),
+        (),
+        recovering=bool(row["leader_recovery_state"]),
+    )
