@@ -12,8 +12,8 @@ import pytest
 from tests.support import soaking
 from tests.support.registrynodes import RegistryNodes
 
-from quorate.registry.consul.nameserver import NameServer
-from quorate.registry.consul.questions import question
+from quorate.consul.dns.names import question
+from quorate.consul.dns.server import NameServer
 
 SEED = soaking.seed("QUORATE_FUZZ_SEED")
 ODD: list[Any] = [None, True, 0, -1, 1 << 70, 1.5, "", "x", "10s", "\x00\ud800é", "a/b c", [], ["x"], [None], {}, {"a": "b"}, {"a": {}}, [{}], "127.0.0.1", "::1", "passing"]  # fmt: skip

@@ -20,8 +20,8 @@ from tests.support import soaking
 from tests.support.kvcluster import KEY, PATIENCE, KvCluster, prove
 from tests.support.processes import wait_until
 
+from quorate.consul.kv.json import items_answer, session_shape, sessions_of
 from quorate.errors import RemoteProtocolError
-from quorate.kv.consul.shapes import items_answer, session_shape, sessions_of
 from quorate.kv.protocol import commands, validation, wire
 from quorate.kv.protocol.results import Result, unpack_result
 from quorate.kv.store.snapshot import Restorer, snapshot

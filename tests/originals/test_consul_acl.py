@@ -18,10 +18,10 @@ from tests.support.consul import Consul, why_no_consul
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import ServerProcess, free_ports, wait_until
 
-from quorate.kv.consul.endpoints import endpoints as store_endpoints
-from quorate.kv.consul.settings import ConsulSettings
-from quorate.registry.consul.endpoints import endpoints as registry_endpoints
-from quorate.registry.consul.queries import QueryFamily
+from quorate.consul.kv.settings import ConsulSettings
+from quorate.consul.query.prepared_queries import QueryFamily
+from quorate.consul.registry_endpoints import endpoints as registry_endpoints
+from quorate.consul.store_endpoints import endpoints as store_endpoints
 
 ROOT = "30a5b1f0-0000-4000-8000-000000000001"
 RULES = {

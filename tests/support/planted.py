@@ -50,7 +50,7 @@ def plant(command: str) -> None:
 
         patch(dispatch, "run", lambda _, request: request, responses.Later)
     else:
-        from quorate.consul.router import Router
+        from quorate.consul.http.router import Router
         from quorate.kv.server import server
         from quorate.net.http.message import Pending
 

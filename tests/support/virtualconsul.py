@@ -7,10 +7,10 @@ from typing import Any
 from urllib.parse import parse_qsl
 
 from quorate.common.environment import Environment
-from quorate.consul.router import Endpoint, Router
-from quorate.kv.consul.backend import Backend
-from quorate.kv.consul.endpoints import endpoints
-from quorate.kv.consul.settings import ConsulSettings
+from quorate.consul.http.router import Endpoint, Router
+from quorate.consul.kv.backend import Backend
+from quorate.consul.kv.settings import ConsulSettings
+from quorate.consul.store_endpoints import endpoints
 from quorate.kv.server.forward import Forwarder
 from quorate.kv.server.server import Front
 from quorate.kv.server.service import KvService

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.consul import rules
+from quorate.consul.acl import rules
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import decisions
 from quorate.kv.protocol.items import StoredItem

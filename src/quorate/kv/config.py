@@ -19,7 +19,7 @@
     [kv.listen]                     # where this member listens, if elsewhere than where the others reach it
     client = "0.0.0.0:7002"
 
-    [kv.consul]                     # what Consul's clients notice (``consul.settings``)
+    [kv.consul]                     # what Consul's clients notice (``consul.kv.settings``)
     session_ttl_min = "10s"
 
     [tls]                           # of all three ports; without it they are open to everybody who reaches them
@@ -38,8 +38,8 @@ from typing import NamedTuple
 from quorate.common import toml
 from quorate.common.toml import Table
 from quorate.consensus.paxos.members import Members, PaxosMember
+from quorate.consul.kv import settings as consul_settings
 from quorate.errors import ConfigError
-from quorate.kv.consul import settings as consul_settings
 from quorate.kv.protocol.commands import RESERVED
 
 CLIENT_CERTIFICATES = ("none", "optional", "required")

@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 from quorate.common import toml
 from quorate.common.toml import Table
-from quorate.consul.access import OPEN, Access
-from quorate.consul.access import load as load_access
+from quorate.consul.acl.access import OPEN, Access
+from quorate.consul.acl.access import load as load_access
 from quorate.errors import ConfigError
 from quorate.kv import config as kv_config
 from quorate.kv.config import KvConfig, TlsConfig

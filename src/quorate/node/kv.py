@@ -10,13 +10,14 @@ from quorate.consensus.paxos.group import Limits
 from quorate.consensus.paxos.handshake import Keys, no_key
 from quorate.consensus.paxos.host import Host, HostSettings
 from quorate.consensus.state_machine import LogReplica
-from quorate.consul import acl
-from quorate.consul.access import OPEN, Access
-from quorate.consul.router import Router
+from quorate.consul.acl import static_endpoints
+from quorate.consul.acl.access import OPEN, Access
+from quorate.consul.http.router import Router
+from quorate.consul.kv.backend import Backend
+from quorate.consul.registry_endpoints import beside
+from quorate.consul.store_endpoints import endpoints
 from quorate.errors import UsageError
 from quorate.kv.config import KvConfig, split
-from quorate.kv.consul.backend import Backend
-from quorate.kv.consul.endpoints import endpoints
 from quorate.kv.server.admin import SOCKET, STATUS, Administration
 from quorate.kv.server.forward import Forwarder
 from quorate.kv.server.metrics import PATH, Metrics
@@ -33,7 +34,6 @@ from quorate.node.sessionchecks import SessionChecks
 from quorate.node.sessionqueries import SessionQueries
 from quorate.node.tls import NodeTls
 from quorate.registry.config import RegistryConfig
-from quorate.registry.consul.endpoints import beside
 from quorate.registry.records import OWN_NODE
 from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk
@@ -124,7 +124,7 @@ class KvProcess:
             self._session_queries = SessionQueries(env, backend, registry.registry, registry.queries)
         store = endpoints(backend, config.consul)
         served = store if registry is None else beside(store, registry.endpoints)
-        tokens = acl.endpoints(self._access) if registry is None else registry.acl
+        tokens = static_endpoints.endpoints(self._access) if registry is None else registry.acl
         consul = Router({**served, **tokens}, self._access)
 
         def route(request: Request) -> Response | Pending:

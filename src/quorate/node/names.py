@@ -1,10 +1,10 @@
 """The registry's DNS port, UDP and TCP."""
 
-from quorate.consul.access import Rights
+from quorate.consul.acl.access import Rights
+from quorate.consul.catalog.backend import Backend
+from quorate.consul.dns.tcp import NameConnections
+from quorate.consul.query.prepared_queries import QueryFamily
 from quorate.errors import UsageError
-from quorate.registry.consul.backend import Backend
-from quorate.registry.consul.nameconnection import NameConnections
-from quorate.registry.consul.queries import QueryFamily
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.net.udp import DatagramListener
 
@@ -17,7 +17,7 @@ class Names:
     ) -> None:
         try:
             # a library that only this needs
-            from quorate.registry.consul.nameserver import NameServer
+            from quorate.consul.dns.server import NameServer
         except ImportError:
             raise UsageError("registry.dns needs dnspython: pip install dnspython") from None
         server = NameServer(backend, queries, rights)

@@ -5,9 +5,13 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
 from quorate.common.environment import Listener
-from quorate.consul import acl
-from quorate.consul.access import OPEN, Access, Rights
-from quorate.consul.router import Endpoint, Router
+from quorate.consul.acl import managed_endpoints as registry_acl
+from quorate.consul.acl import static_endpoints
+from quorate.consul.acl.access import OPEN, Access, Rights
+from quorate.consul.catalog.backend import Backend
+from quorate.consul.http.router import Endpoint, Router
+from quorate.consul.query.prepared_queries import QueryFamily
+from quorate.consul.registry_endpoints import endpoints
 from quorate.errors import UsageError
 from quorate.kv.config import TlsConfig
 from quorate.net.backlog import Backlog
@@ -20,10 +24,6 @@ from quorate.node.names import Names
 from quorate.node.page.front import Page
 from quorate.node.tls import NodeTls, checking
 from quorate.registry.config import RegistryConfig, split
-from quorate.registry.consul import acl as registry_acl
-from quorate.registry.consul.backend import Backend
-from quorate.registry.consul.endpoints import endpoints
-from quorate.registry.consul.queries import QueryFamily
 from quorate.registry.eureka.bodies import BODY_MAX
 from quorate.registry.eureka.service import PREFIX as EUREKA
 from quorate.registry.eureka.service import Eureka
@@ -73,7 +73,7 @@ class RegistryPart:
         backend = self.consul = Backend(env, self.registry, config.address, backlog)
         queries = self.queries = QueryFamily(backend, access)
         self.endpoints: dict[str, Endpoint] = endpoints(backend, queries)
-        self.acl = acl.endpoints(access)
+        self.acl = static_endpoints.endpoints(access)
         if access.enabled and config.credentials:
             self.acl.update(registry_acl.endpoints(backend, access))
         page = Page(env, backend, config.page)

@@ -8,11 +8,11 @@ import logging
 from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
-from quorate.kv.consul.backend import Backend as Store
-from quorate.kv.consul.sessions import CRITICAL, checks_of
-from quorate.kv.consul.shapes import session_meta
+from quorate.consul.catalog.backend import Backend as Services
+from quorate.consul.kv.backend import Backend as Store
+from quorate.consul.kv.json import session_meta
+from quorate.consul.session.sessions import CRITICAL, checks_of
 from quorate.kv.protocol import commands
-from quorate.registry.consul.backend import Backend as Services
 from quorate.registry.records import Instance, Key
 
 log = logging.getLogger(__name__)

@@ -9,10 +9,10 @@ from functools import partial
 from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
-from quorate.consul.answers import NO_LEADER, Refusal
-from quorate.kv.consul.backend import Backend as Store
-from quorate.kv.consul.shapes import known_lease_of, session_meta
-from quorate.registry.consul.queries import QueryFamily, Told
+from quorate.consul.http.responses import NO_LEADER, Refusal
+from quorate.consul.kv.backend import Backend as Store
+from quorate.consul.kv.json import known_lease_of, session_meta
+from quorate.consul.query.prepared_queries import QueryFamily, Told
 from quorate.registry.registry import Registry
 
 _EVERY: Final = 2_000 * MILLISECOND

@@ -7,7 +7,7 @@ from typing import Any, Final, Protocol
 from urllib.parse import urljoin, urlsplit
 
 from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
-from quorate.consul.parameters import go_duration
+from quorate.consul.http.parameters import go_duration
 from quorate.net.http.client import Exchange
 from quorate.registry.grpc import ALPN, GrpcCheck
 from quorate.registry.records import CRITICAL, GRPC, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key

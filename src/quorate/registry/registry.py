@@ -128,7 +128,7 @@ class Registry:
     # ---- reading
 
     def freshen(self, told: Callable[[bool], None], staleness: int = 0, certain: bool = False) -> None:
-        """Call ``told`` once the catalogue is at most ``staleness`` nanoseconds old (as ``consul.blocking.BlockingRead`` wants it); with False if the ensemble cannot be asked.
+        """Call ``told`` once the catalogue is at most ``staleness`` nanoseconds old (as ``consul.http.blocking_query.BlockingRead`` wants it); with False if the ensemble cannot be asked.
 
         ``certain``: also if the ensemble's leader was replaced without knowing it yet.
         """

@@ -7,9 +7,9 @@ import pytest
 from tests.support.virtualconsul import Asked, VirtualConsul
 
 from quorate.common.environment import Environment
-from quorate.consul.answers import Refusal, answer
-from quorate.consul.blocking import HOLD, Answer, BlockingRead
-from quorate.consul.router import Endpoint
+from quorate.consul.http.blocking_query import HOLD, Answer, BlockingRead
+from quorate.consul.http.responses import Refusal, answer
+from quorate.consul.http.router import Endpoint
 from quorate.net.http.message import Pending, Request, Response
 
 

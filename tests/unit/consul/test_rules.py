@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from quorate.consul.rules import Rules, parse
+from quorate.consul.acl.rules import Rules, parse
 
 TEXT = """
 // from the narrowest to the widest

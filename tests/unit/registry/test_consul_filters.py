@@ -6,10 +6,10 @@ import re
 import pytest
 from tests.support import soaking
 
-from quorate.consul.answers import Refusal
-from quorate.registry.consul.filters import DEPTH_MAX, LENGTH_MAX, compiled
-from quorate.registry.consul.patterns import Pattern, PatternError
-from quorate.registry.consul.selectors import INSTANCE
+from quorate.consul.catalog.filters import DEPTH_MAX, LENGTH_MAX, compiled
+from quorate.consul.catalog.regex import Pattern, PatternError
+from quorate.consul.catalog.selectors import INSTANCE
+from quorate.consul.http.responses import Refusal
 
 WEB = {
     "Node": {"Node": "n1", "Meta": None},

@@ -9,12 +9,12 @@ import pytest
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.registry import fresh, run
 
-from quorate.consul.router import Router
+from quorate.consul.catalog.backend import Backend
+from quorate.consul.http.router import Router
+from quorate.consul.query.prepared_queries import QueryFamily
+from quorate.consul.registry_endpoints import endpoints
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Request, Response
-from quorate.registry.consul.backend import Backend
-from quorate.registry.consul.endpoints import endpoints
-from quorate.registry.consul.queries import QueryFamily
 from quorate.registry.registry import Registry
 
 WEB = {"Name": "web", "Port": 80, "Check": {"TTL": "600s"}}

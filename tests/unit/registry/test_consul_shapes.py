@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from quorate.consul.answers import Refusal
-from quorate.registry.consul.definitions import agent_check, fields, instance
-from quorate.registry.consul.questions import Question, question
-from quorate.registry.consul.shapes import health_shape, id_on_host
+from quorate.consul.catalog.definitions import agent_check, fields, instance
+from quorate.consul.catalog.json import health_shape, id_on_host
+from quorate.consul.dns.names import Question, question
+from quorate.consul.http.responses import Refusal
 from quorate.registry.records import OWN_NODE, Check, Instance, Node, pack, unpack_instance
 
 

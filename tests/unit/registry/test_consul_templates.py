@@ -6,11 +6,11 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from quorate.consul.access import EVERYTHING
-from quorate.consul.answers import Refusal
+from quorate.consul.acl.access import EVERYTHING
+from quorate.consul.http.responses import Refusal
+from quorate.consul.query.prepared_queries import QueryFamily
+from quorate.consul.query.templates import BadTemplate, rendered
 from quorate.net.http.message import Request
-from quorate.registry.consul.queries import QueryFamily
-from quorate.registry.consul.templates import BadTemplate, rendered
 
 
 def template(service: str, pattern: str = "") -> dict[str, Any]:

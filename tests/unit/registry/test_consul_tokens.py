@@ -6,11 +6,11 @@ from pathlib import Path
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.registry import call, run
 
-from quorate.consul.access import Access, Rights
+from quorate.consul.acl.access import Access, Rights
+from quorate.consul.acl.tokens import Shapes, Tokens, digest
+from quorate.consul.catalog import acl_filter
+from quorate.consul.catalog.backend import Backend
 from quorate.net.backlog import Backlog
-from quorate.registry.consul import visible
-from quorate.registry.consul.backend import Backend
-from quorate.registry.consul.tokens import Shapes, Tokens, digest
 from quorate.registry.registry import Registry
 
 SERVICES = b'{"db":[],"web":[]}'
@@ -31,7 +31,7 @@ def test_the_rights_of_a_request_follow_every_change_of_its_token(tmp_path: Path
             assert await call(made.change, edit) == ""
 
         def seen(rights: Rights) -> list[str]:
-            return list(json.loads(backend.visible.part(rights, visible.services, SERVICES)))
+            return list(json.loads(backend.visible.part(rights, acl_filter.services, SERVICES)))
 
         await allow("first", "web")
         first = access.of("first")

@@ -7,12 +7,12 @@ from pathlib import Path
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.registry import run
 
-from quorate.consul.router import Router
+from quorate.consul.catalog.backend import Backend
+from quorate.consul.http.router import Router
+from quorate.consul.query.prepared_queries import QueryFamily
+from quorate.consul.registry_endpoints import endpoints
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.consul.backend import Backend
-from quorate.registry.consul.endpoints import endpoints
-from quorate.registry.consul.queries import QueryFamily
 from quorate.registry.registry import Registry
 
 MANY = 100

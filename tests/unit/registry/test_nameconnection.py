@@ -4,7 +4,7 @@ from tests.support.clock import Clock
 from tests.support.line import Line
 
 from quorate.common.environment import MILLISECOND
-from quorate.registry.consul.nameconnection import CONNECTIONS_MAX, IDLE, TURN, NameConnections
+from quorate.consul.dns.tcp import CONNECTIONS_MAX, IDLE, TURN, NameConnections
 from quorate.runtime.net.stream import WRITE_HIGH_WATER
 
 LONG = 60_000

@@ -3,7 +3,7 @@
 A command is sent once. If the connection breaks before the answer, or the leader loses its lead, the command may be
 done or not, and the client is told so.
 
-Without a leader, requests are held as ``consul.blocking`` holds reads.
+Without a leader, requests are held as ``consul.http.blocking_query`` holds reads.
 """
 
 import json
@@ -13,7 +13,7 @@ from typing import Any
 from quorate.common.callbacks import recursive
 from quorate.common.environment import MILLISECOND, Connection, Environment
 from quorate.consensus.paxos.handshake import Keys, no_key
-from quorate.consul.blocking import HOLD, PAUSE
+from quorate.consul.http.blocking_query import HOLD, PAUSE
 from quorate.kv.config import split
 from quorate.kv.protocol import coordinator_auth, wire
 from quorate.kv.server.service import KvService

@@ -6,12 +6,12 @@ from importlib import resources
 from typing import Final
 
 from quorate.common.environment import Environment
-from quorate.consul.answers import Refusal
+from quorate.consul.catalog.backend import Backend
+from quorate.consul.http.responses import Refusal
 from quorate.net.http.message import Pending, Request, Response, method_not_allowed
 from quorate.node.page.members import Members
 from quorate.node.page.services import Services
 from quorate.node.services.table import Address
-from quorate.registry.consul.backend import Backend
 
 _PAGES: Final = ("/", "/ui", "/ui/")
 """Consul's users look at the latter."""

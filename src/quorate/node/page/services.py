@@ -6,9 +6,9 @@ Both are blocking reads like Consul's: with ``?index=`` they are answered when s
 from collections import Counter
 from typing import Any
 
+from quorate.consul.catalog.backend import Backend, packed
 from quorate.net.http.message import Pending, Request
 from quorate.registry.catalogue import Service
-from quorate.registry.consul.backend import Backend, packed
 from quorate.registry.records import CRITICAL, PASSING, WARNING, Instance
 
 

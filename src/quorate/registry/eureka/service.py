@@ -12,7 +12,7 @@ from http import HTTPStatus
 from typing import Any, Final, NamedTuple, TypeVar
 
 from quorate.common.environment import Environment
-from quorate.consul.access import unauthorized
+from quorate.consul.acl.access import unauthorized
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, error_response
 from quorate.registry.eureka.applications import JSON, XML, Applications, Shape

@@ -1,0 +1,1 @@
+"""Consul's ACL system: rules, tokens and ``/v1/acl``."""

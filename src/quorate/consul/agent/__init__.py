@@ -1,0 +1,1 @@
+"""Consul's ``/v1/agent``, ``/v1/event`` and ``/v1/status`` endpoints."""

@@ -1,0 +1,72 @@
+"""``/v1/event``: messages to all who listen. The last of them are kept in the ensemble, so that each member tells the same ones."""
+
+from base64 import b64encode
+from collections.abc import Callable
+from typing import Any, Final
+from uuid import UUID
+
+from quorate.consul.catalog import acl_filter
+from quorate.consul.catalog.backend import PLACE, Backend, packed
+from quorate.consul.http.responses import Refusal, answer
+from quorate.net.http.message import Pending, Request
+from quorate.registry.records import Node
+
+EVENTS: Final = f"{PLACE}events"
+KEPT_MAX: Final = 256
+KEPT_BYTES_MAX: Final = 128 << 10
+PAYLOAD_MAX: Final = 8 << 10
+
+
+class EventFamily:
+    """Its methods are endpoints."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+
+    def fire(self, request: Request, rest: str) -> Pending:
+        """Raises Refusal."""
+        if not rest:
+            raise Refusal(400, "Missing name")
+        request.rights.need("event", rest, write=True)
+        if len(request.body) > PAYLOAD_MAX:
+            raise Refusal(500, f"user event of {len(request.body)} bytes exceeds limit of {PAYLOAD_MAX} bytes")
+        event: dict[str, Any] = {
+            "ID": str(UUID(int=self._backend.env.random.getrandbits(128), version=4)),
+            "Name": rest,
+            "Payload": b64encode(request.body).decode() if request.body else None,
+            "NodeFilter": request.argument("node") or "",
+            "ServiceFilter": request.argument("service") or "",
+            "TagFilter": request.argument("tag") or "",
+            "Version": 1,
+            "LTime": 0,
+        }
+
+        def edit(before: Node | None) -> Node:
+            place = before or Node(EVENTS)
+            events = _events(place)
+            later = max((number for one in events if isinstance(number := one.get("LTime"), int)), default=1) + 1
+            events = [*events, {**event, "LTime": later}][-KEPT_MAX:]
+            while len(events) > 1 and len(packed(events)) > KEPT_BYTES_MAX:
+                del events[: len(events) // 4 + 1]
+            return place._replace(extra={"events": events})
+
+        return self._backend.write(
+            lambda done: self._backend.registry.change_node(EVENTS, edit, done), lambda: answer(event)
+        )
+
+    def list(self, request: Request, rest: str) -> Pending:
+        """An event that comes wakes all who wait."""
+        name = request.argument("name")
+
+        def look() -> tuple[int, Callable[[], bytes]]:
+            place = self._backend.catalogue.nodes().get(EVENTS)
+            found = [] if place is None else _events(place)
+            index = self._backend.catalogue.index_of_node(EVENTS)
+            return index, lambda: packed([event for event in found if not name or event.get("Name") == name])
+
+        return self._backend.read(request, None, look, acl_filter.events)
+
+
+def _events(place: Node) -> list[dict[str, Any]]:
+    found = place.extra.get("events")
+    return [event for event in found if isinstance(event, dict)] if isinstance(found, list) else []

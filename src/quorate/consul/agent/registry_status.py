@@ -1,0 +1,99 @@
+"""What clients ask of an agent about itself and its cluster. There is no gossip and no mesh here: what is empty is empty in Consul's shape."""
+
+from quorate.consul.catalog.backend import VERSION, Backend
+from quorate.consul.catalog.json import NODE_ID
+from quorate.consul.http.responses import DATACENTER, Refusal, answer
+from quorate.net.http.message import Request, Response
+from quorate.registry.records import OWN_NODE
+
+
+class StatusFamily:
+    """Its methods are endpoints."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+
+    def leader(self, request: Request, rest: str) -> Response:
+        """Every member takes writes. All name the same one, for some clients do on the leader's host what is to be done once."""
+        members = self._members()
+        return answer(members[0] if members and self._backend.registry.loaded else "")
+
+    def peers(self, request: Request, rest: str) -> Response:
+        return answer(self._members())
+
+    def _members(self) -> list[str]:
+        """The addresses of those that live."""
+        return [address for _, address in sorted(self._backend.registry.members.alive.items())]
+
+    def self(self, request: Request, rest: str) -> Response:
+        """Raises Refusal."""
+        request.rights.need("agent", OWN_NODE)
+        return answer(
+            {
+                "Config": {
+                    "Datacenter": DATACENTER,
+                    "NodeName": OWN_NODE,
+                    "NodeID": NODE_ID,
+                    "Revision": "",
+                    "Server": True,
+                    "Version": VERSION,
+                },
+                "DebugConfig": {},
+                "Coord": None,
+                "Member": _member(self._backend.address),
+                "Stats": {
+                    "agent": {"services": str(len(self._backend.agent_instances()))},
+                    "build": {"prerelease": "", "revision": "", "version": VERSION},
+                    "consul": {"acl": "disabled", "leader_addr": next(iter(self._members()), ""), "server": "true"},
+                },
+                "Meta": {"consul-network-segment": ""},
+                "xDS": {"SupportedProxies": {}},
+            }
+        )
+
+    def members(self, request: Request, rest: str) -> Response:
+        shown = not request.argument("wan") and request.rights.may("node", OWN_NODE)
+        return answer([_member(address) for address in self._members()] if shown else [])
+
+    def empty(self, request: Request, rest: str) -> Response:
+        return answer([], 1)
+
+    def done(self, request: Request, rest: str) -> Response:
+        """The members find one another by themselves: joining is done. Raises Refusal."""
+        request.rights.need("agent", OWN_NODE, write=True)
+        return Response(200)
+
+    def missing(self, request: Request, rest: str) -> Response:
+        return Response(404)
+
+    def no_node(self, request: Request, rest: str) -> Response:
+        request.rights.need("operator", write=True)
+        raise Refusal(500, f"agent: No node found with name '{rest}'")
+
+
+def _member(address: str) -> dict[str, object]:
+    """All have one name, as they are one agent."""
+    host, _, port = address.rpartition(":")
+    return {
+        "Name": OWN_NODE,
+        "Addr": host.strip("[]"),
+        "Port": int(port or 0),
+        "Tags": {
+            "acls": "0",
+            "build": f"{VERSION}:",
+            "dc": DATACENTER,
+            "id": NODE_ID,
+            "role": "consul",
+            "segment": "",
+            "vsn": "2",
+            "vsn_max": "3",
+            "vsn_min": "2",
+        },
+        "Status": 1,
+        "ProtocolMin": 1,
+        "ProtocolMax": 5,
+        "ProtocolCur": 2,
+        "DelegateMin": 2,
+        "DelegateMax": 5,
+        "DelegateCur": 4,
+    }

@@ -1,0 +1,279 @@
+"""``/v1/agent`` for services: what a service asks of the agent on its host. All members together are that agent."""
+
+import json
+from hashlib import blake2b
+from typing import Any
+
+from quorate.common.callbacks import recursive
+from quorate.consul.acl.access import Rights, denied
+from quorate.consul.catalog import selectors
+from quorate.consul.catalog.backend import Backend
+from quorate.consul.catalog.catalog import node_without_check
+from quorate.consul.catalog.definitions import SOURCE, fields, instance, only_with_scripts
+from quorate.consul.catalog.json import (
+    NODE_MAINTENANCE,
+    NODE_NO_REASON,
+    SERF,
+    SERVICE_MAINTENANCE,
+    SERVICE_NO_REASON,
+    Shape,
+    agent_service_shape,
+    check_shape,
+    checks_of,
+    host_of,
+    id_on_host,
+    node_checks,
+)
+from quorate.consul.catalog.query_params import filter_of
+from quorate.consul.catalog.read_barrier import NOTHING_TO_DO, Missing
+from quorate.consul.catalog.reads import CatalogueRead
+from quorate.consul.http.blocking_query import Answer
+from quorate.consul.http.parameters import has
+from quorate.consul.http.responses import JSON, Refusal, answer
+from quorate.net.http.message import Pending, Request, Response
+from quorate.registry.records import CRITICAL, OWN_NODE, PASSING, WARNING, Check, Instance, Node
+from quorate.registry.registry import UNKNOWN, Done
+
+_TRUE, _FALSE = ("1", "t", "T", "TRUE", "true", "True"), ("0", "f", "F", "FALSE", "false", "False")
+_DURATIONS = {"Interval": "0s", "Timeout": "0s", "DeregisterCriticalServiceAfter": "0s"}
+_OLD_DEFINITION = {
+    **_DURATIONS,
+    "HTTP": "",
+    "Header": None,
+    "Method": "",
+    "Body": "",
+    "TLSSkipVerify": False,
+    "TCP": "",
+}
+"""``agent/health`` shows the definitions of checks in an older form, always empty."""
+
+
+_TAKEN = "another host has a service of that id"
+
+
+def _named(new: Instance, id_: str) -> Instance:
+    """Under another id in the catalogue."""
+    if id_ == new.id:
+        return new
+    return new._replace(id=id_, extra={**new.extra, SOURCE: {**new.extra[SOURCE], "ID": new.id}})
+
+
+def _is_agents(found: Instance, host: str) -> bool:
+    return found.source == SOURCE and host_of(found) == host
+
+
+class AgentFamily:
+    """Its methods are endpoints."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+
+    # ---- changes
+
+    def register(self, request: Request, rest: str) -> Pending:
+        """Raises Refusal."""
+        backend, host = self._backend, self._backend.host_of(request)
+        new = instance(fields(request.body), host)
+        only_with_scripts(new.checks, backend.registry.runs_scripts)
+        id_ = new.id
+        replace = has(request, "replace-existing-checks")
+        request.rights.need_to_write("service", new.service)
+        known = backend.agent_instance(id_, host)
+        if (
+            known is not None
+            and host_of(known) == host
+            and not request.rights.may("service", known.service, write=True)
+        ):
+            raise denied(f": Missing service:write on {new.service}")
+        if known is not None and known.service == new.service and host_of(known) == host:
+            # a check that is there keeps its status, whatever is given now
+            checks = [check._replace(status="") if known.check(check.id) else check for check in new.checks]
+            new = _named(new, known.id)._replace(checks=tuple(checks))
+
+        def ask(done: Done) -> None:
+            @recursive
+            def registered(itself: Done, problem: str) -> None:
+                if problem == _TAKEN:
+                    other = _named(new, id_on_host(id_, host))
+                    backend.registry.register(other, itself, keep_checks=not replace)
+                    return
+                # an id belongs to one service of a host: the old one of another name ends
+                old = [
+                    one.key
+                    for one in backend.with_given_id(id_)
+                    if _is_agents(one, host)
+                    and one.service != new.service
+                    and request.rights.may("service", one.service, write=True)
+                ]
+                if problem or not old:
+                    done(problem)
+                else:
+                    backend.registry.deregister(old[0], lambda wrong: itself("" if wrong == UNKNOWN else wrong))
+
+            def refuse(before: Instance) -> str:
+                return "" if _is_agents(before, host) or before.source != SOURCE else _TAKEN
+
+            backend.registry.register(new, registered, keep_checks=not replace, refuse=refuse)
+
+        return backend.write_replacing(backend.claim_checks(request.rights, new.checks, host), ask)
+
+    def deregister(self, request: Request, rest: str) -> Pending:
+        """One that is not there is gone already. Raises Refusal."""
+        if not rest:
+            raise Refusal(500, "ServiceID missing")
+        found = self._backend.agent_instance(rest, self._backend.host_of(request))
+        if found is None:
+            raise Missing(*NOTHING_TO_DO)
+        request.rights.need_to_write("service", found.service)
+        key = found.key
+        return self._backend.write(
+            lambda done: self._backend.registry.deregister(key, lambda wrong: done("" if wrong == UNKNOWN else wrong))
+        )
+
+    def maintenance(self, request: Request, rest: str) -> Pending:
+        """Raises Refusal."""
+        if not rest:
+            raise Refusal(400, "Missing service ID")
+        enable = _enable(request)
+        found = self._backend.agent_instance(rest, self._backend.host_of(request))
+        if found is None:
+            raise Missing(404, f'No service registered with ID "{rest}"')
+        request.rights.need_to_write("service", found.service)
+        key, reason = found.key, request.argument("reason") or SERVICE_NO_REASON
+        return self._backend.write(lambda done: self._backend.registry.maintenance(key, enable, reason, done))
+
+    def host_maintenance(self, request: Request, rest: str) -> Pending:
+        """Of the services on the client's host, and not of everybody's. Raises Refusal."""
+        enable, host = _enable(request), self._backend.host_of(request)
+        request.rights.need("node", OWN_NODE, write=True)
+        id_ = id_on_host(NODE_MAINTENANCE, host)
+        definition = {"id": NODE_MAINTENANCE, "host": host, "type": "maintenance"}
+        notes = request.argument("reason") or NODE_NO_REASON
+        check = Check(id_, "Node Maintenance Mode", CRITICAL, notes=notes, definition=definition)
+
+        def edit(before: Node | None) -> Node | None:
+            return (before or Node(OWN_NODE)).with_check(check) if enable else node_without_check(before, id_)
+
+        return self._backend.write(lambda done: self._backend.registry.change_node(OWN_NODE, edit, done))
+
+    # ---- reads
+
+    def services(self, request: Request, rest: str) -> Response:
+        """Raises Refusal."""
+        test = filter_of(request, selectors.SERVICE)
+        found: dict[str, Shape] = {}
+        for one in self._backend.agent_instances():
+            shape = agent_service_shape(one)
+            if request.rights.may("service", one.service) and (test is None or test(shape)):
+                # ids of Eureka's instances are unique only within their service
+                found[shape["ID"] if shape["ID"] not in found else f"{one.service}:{one.id}"] = shape
+        return answer(found)
+
+    def service(self, request: Request, rest: str) -> Pending:
+        """It can be waited for by the hash of its content. Raises Refusal."""
+        return _ServiceRead(self._backend, request, rest).start()
+
+    def health_by_id(self, request: Request, rest: str) -> Response:
+        """Raises Refusal."""
+        if not rest:
+            raise Refusal(500, "Bad request: Missing serviceID")
+        found = self._backend.agent_instance(rest, self._backend.host_of(request))
+        if found is None:
+            missing = {"AggregatedStatus": CRITICAL, "Service": None, "Checks": None}
+            return _health_answer(request, 404, missing, f"ServiceId {rest} not found")
+        request.rights.need("service", found.service)
+        shape = self._health(found, request.rights)
+        status = shape["AggregatedStatus"]
+        return _health_answer(request, _STATUSES[status], shape, status)
+
+    def health_by_name(self, request: Request, rest: str) -> Response:
+        """Raises Refusal."""
+        if not rest:
+            raise Refusal(500, "Bad request: Missing service Name")
+        name = self._backend.service_name(rest)
+        request.rights.need("service", name)
+        found = [self._health(one, request.rights) for one in self._backend.agent_instances() if one.service == name]
+        if not found:
+            return _health_answer(request, 404, [], f"ServiceName {rest} Not Found")
+        status = max((shape["AggregatedStatus"] for shape in found), key=list(_STATUSES).index)
+        return _health_answer(request, _STATUSES[status], found, status)
+
+    def _health(self, found: Instance, rights: Rights) -> Shape:
+        checks = checks_of(found)
+        of_host: list[Check] = []
+        if rights.may("node", OWN_NODE):
+            of_host = [one for one in node_checks(self._backend.catalogue.nodes()[OWN_NODE], found) if one != SERF]
+        return {
+            "AggregatedStatus": _aggregated([*checks, *of_host]),
+            "Service": agent_service_shape(found),
+            "Checks": [
+                *[_old_check_shape(check, found) for check in checks],
+                *[_old_check_shape(check) for check in of_host],
+            ],
+        }
+
+
+_STATUSES = {PASSING: 200, WARNING: 429, CRITICAL: 503, "maintenance": 503}
+"""The answer's status, from the best to the worst."""
+
+
+def _aggregated(checks: list[Check]) -> str:
+    if any(check.id.startswith((SERVICE_MAINTENANCE, NODE_MAINTENANCE)) for check in checks):
+        return "maintenance"
+    statuses = {check.status for check in checks}
+    return CRITICAL if CRITICAL in statuses else WARNING if WARNING in statuses else PASSING
+
+
+def _old_check_shape(check: Check, found: Instance | None = None) -> Shape:
+    shape = check_shape(check, OWN_NODE, found, 0, 0)
+    return {**shape, "ServiceTags": shape["ServiceTags"] or None, "Type": "", "Definition": _OLD_DEFINITION}
+
+
+def _health_answer(request: Request, code: int, shape: Any, reason: str) -> Response:
+    """Load balancers look at the code alone."""
+    header = (("X-Consul-Reason", reason.encode("ascii", "replace").decode()),)
+    if request.argument("format") == "text":
+        return Response(code, reason.encode(), "text/plain", header)
+    response = answer(shape, status=code)
+    response.headers = header
+    return response
+
+
+def _enable(request: Request) -> bool:
+    value = request.argument("enable")
+    if not value:
+        raise Refusal(400, "Missing value for enable")
+    if value not in _TRUE and value not in _FALSE:
+        raise Refusal(400, f'Invalid value for enable: "{value}"')
+    return value in _TRUE
+
+
+class _ServiceRead(CatalogueRead):
+    def __init__(self, backend: Backend, request: Request, id_: str) -> None:
+        """Raises Refusal."""
+        known = request.argument("hash") or ""
+        query = [pair for pair in request.query if pair[0] != "index"]
+        if known:
+            # to wait at all, it takes an index
+            query.append(("index", "1"))
+        super().__init__(backend, request.asking(query), self._find)
+        self._rights: Rights = request.rights
+        self._id = id_
+        self._host = backend.host_of(request)
+        self._known = known
+
+    def _find(self) -> Answer:
+        """With an index that lets the read wait while the content is the same."""
+        found = self._backend.agent_instance(self._id, self._host)
+        if found is None:
+            return 2, lambda: Refusal(404, f"unknown service ID: {self._id}").response()
+        if not self._rights.may("service", found.service):
+            return 2, lambda: denied().response()
+        shape = agent_service_shape(found)
+        digest = blake2b(json.dumps(shape, sort_keys=True).encode(), digest_size=8).hexdigest()
+        # Consul has the hash before what belongs to its proxies
+        tail = {name: shape.pop(name) for name in ("Proxy", "Connect") if name in shape}
+        body = json.dumps({**shape, "ContentHash": digest, **tail}, separators=(",", ":")).encode()
+        return (1 if digest == self._known else 2), lambda: Response(
+            200, body, JSON, (("X-Consul-ContentHash", digest),)
+        )

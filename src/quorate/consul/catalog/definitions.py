@@ -1,0 +1,333 @@
+"""Services and checks as clients define them to an agent, made into records. What is wrong is refused in Consul's words.
+
+Fields that only newer versions of Consul know are kept and given back; unknown ones are refused.
+"""
+
+import re
+from collections.abc import Iterable
+from ipaddress import ip_address
+from typing import Any, Final
+
+from quorate.consul.http.go_json import Fields, decode
+from quorate.consul.http.responses import Refusal
+from quorate.registry.probes import OUTPUT_MAX
+from quorate.registry.records import CRITICAL, GRPC, HTTP, NEVER, PASSING, SCRIPT, TCP, TTL, WARNING, Check, Instance
+
+SOURCE: Final = "consul"
+STATUSES: Final = (PASSING, WARNING, CRITICAL)
+WRONG: Final = "Request decode failed"
+INTERVAL_MIN_MS: Final = 1_000
+REMOVE_AFTER_MIN_MS: Final = 60_000
+TIMEOUT_MS: Final = 10_000
+"""Of a check that gives none."""
+_TIMEOUTS_MS: Final = {SCRIPT: 30_000}
+META_MAX, META_KEY_MAX, META_VALUE_MAX = 64, 128, 512
+_META_KEY = re.compile(r"[A-Za-z0-9_-]*")
+_SPELT = {
+    "enable_tag_override": "EnableTagOverride",
+    "tagged_addresses": "TaggedAddresses",
+    "deregister_critical_service_after": "DeregisterCriticalServiceAfter",
+    "docker_container_id": "DockerContainerID",
+    "tls_skip_verify": "TLSSkipVerify",
+    "service_id": "ServiceID",
+    "script_args": "ScriptArgs",
+}
+"""Second spellings that Consul takes."""
+KEPT: Final[dict[str, type]] = {
+    "Kind": str,
+    "Proxy": dict,
+    "Connect": dict,
+    "Ports": list,
+    "SocketPath": str,
+    "Locality": dict,
+    "AI": dict,
+}
+"""Fields of a service that are stored as they came, and given back."""
+_SERVICE = frozenset(
+    [
+        "id",
+        "name",
+        "tags",
+        "address",
+        "port",
+        "meta",
+        "check",
+        "checks",
+        "weights",
+        "enabletagoverride",
+        "taggedaddresses",
+        "token",
+        "namespace",
+        "partition",
+        "datacenter",
+    ]
+) | {name.lower() for name in KEPT}
+_CHECK = frozenset(
+    [
+        "name",
+        "status",
+        "notes",
+        "serviceid",
+        "ttl",
+        "interval",
+        "timeout",
+        "http",
+        "header",
+        "method",
+        "body",
+        "tcp",
+        "grpc",
+        "grpcusetls",
+        "tlsskipverify",
+        "tlsservername",
+        "dockercontainerid",
+        "shell",
+        "args",
+        "scriptargs",
+        "aliasnode",
+        "aliasservice",
+        "deregistercriticalserviceafter",
+        "successbeforepassing",
+        "failuresbeforecritical",
+        "failuresbeforewarning",
+        "outputmaxsize",
+        "proxyhttp",
+        "proxygrpc",
+        "disableredirects",
+        "h2ping",
+        "h2pingusetls",
+        "udp",
+        "osservice",
+        "namespace",
+        "partition",
+    ]
+)
+_SERVICE_CHECK = _CHECK | {"checkid"}
+_SCRIPTS = "Scripts are disabled on this agent from remote calls; to enable, configure 'enable_script_checks' to true"
+
+
+def only_with_scripts(checks: Iterable[Check], allowed: bool) -> None:
+    """Refuse checks that run programs, unless that is allowed. Raises Refusal."""
+    if not allowed and any(check.kind == SCRIPT for check in checks):
+        raise Refusal(500, _SCRIPTS)
+
+
+def fields(body: bytes) -> Fields:
+    """Of a definition. Raises Refusal."""
+    return _respelt(decode(body, WRONG, dict))
+
+
+def _respelt(values: dict[str, Any]) -> Fields:
+    found = {_SPELT.get(name.lower(), name): value for name, value in values.items()}
+    for name in ("Check", "Checks"):
+        given = next((key for key in found if key.lower() == name.lower()), None)
+        if given is not None:
+            inner = found[given]
+            items = inner if isinstance(inner, list) else [inner]
+            renamed = [
+                {_SPELT.get(key.lower(), key): value for key, value in item.items()} if isinstance(item, dict) else item
+                for item in items
+            ]
+            found[given] = renamed if isinstance(inner, list) else renamed[0]
+    return Fields(found, WRONG)
+
+
+# ---- services
+
+
+def instance(given: Fields, host: str) -> Instance:
+    """``host``: where the client is, for a service without an address. Raises Refusal."""
+    given.only(_SERVICE)
+    name = given.text("Name")
+    if not name:
+        raise Refusal(400, "Missing service name")
+    id_ = given.text("ID") or name
+    address = given.text("Address")
+    if _is_any(address):
+        raise Refusal(400, "Invalid service address")
+    meta = given.mapping("Meta", str)
+    _check_meta(meta)
+    checks = _checks(given, name, id_)
+    consul: dict[str, Any] = {"host": host}
+    if given.flag("EnableTagOverride"):
+        consul["EnableTagOverride"] = True
+    tagged = tagged_addresses(given)
+    if tagged:
+        consul["TaggedAddresses"] = tagged
+    if not address:
+        consul["Address"] = ""
+    consul |= kept(given)
+    _check_proxy(given)
+    return Instance(
+        name,
+        id_,
+        address=address or host,
+        port=given.integer("Port"),
+        tags=tuple(given.texts("Tags")),
+        meta=meta,
+        weights=weights(given),
+        checks=checks,
+        source=SOURCE,
+        extra={SOURCE: consul},
+    )
+
+
+def kept(given: Fields) -> dict[str, Any]:
+    """Raises Refusal."""
+    found = {name: value for name in KEPT if (value := given.value(name))}
+    for name, value in found.items():
+        if not isinstance(value, KEPT[name]):
+            raise given.mistyped(name, KEPT[name].__name__)
+    return found
+
+
+def weights(given: Fields) -> tuple[int, int]:
+    """Raises Refusal."""
+    found = given.object("Weights")
+    if found is None:
+        return 1, 1
+    passing, warning = found.integer("Passing"), found.integer("Warning")
+    if passing < 1:
+        raise Refusal(400, "Invalid Weights: Passing must be greater than 0")
+    if warning < 0:
+        raise Refusal(400, "Invalid Weights: Warning must be greater or equal than 0")
+    return passing, warning
+
+
+def _is_any(address: str) -> bool:
+    """0.0.0.0 and ::, where nobody can connect to."""
+    try:
+        return ip_address(address).is_unspecified
+    except ValueError:
+        return False
+
+
+def tagged_addresses(given: Fields) -> dict[str, dict[str, Any]]:
+    """Raises Refusal."""
+    found = {}
+    for tag, place in given.mapping("TaggedAddresses", dict).items():
+        inner = Fields(place, WRONG)
+        found[tag] = {"Address": inner.text("Address"), "Port": inner.integer("Port")}
+    return found
+
+
+def _check_meta(meta: dict[str, str]) -> None:
+    wrong = "Invalid Service Meta: "
+    if len(meta) > META_MAX:
+        raise Refusal(400, f"{wrong}Node metadata cannot contain more than {META_MAX} key/value pairs")
+    for key, value in meta.items():
+        pair = f"{wrong}Couldn't load metadata pair ('{key}', '{value}'): "
+        if not key:
+            raise Refusal(400, f"{pair}Key cannot be blank")
+        if not _META_KEY.fullmatch(key):
+            raise Refusal(400, f"{pair}Key contains invalid characters")
+        if len(key) > META_KEY_MAX:
+            raise Refusal(400, f"{pair}Key is too long (limit: {META_KEY_MAX} characters)")
+        if key.startswith("consul-"):
+            raise Refusal(400, f"{pair}Key prefix 'consul-' is reserved for internal use")
+        if len(value) > META_VALUE_MAX:
+            raise Refusal(400, f"{pair}Value is too long (limit: {META_VALUE_MAX} characters)")
+
+
+def _check_proxy(given: Fields) -> None:
+    if given.text("Kind") != "connect-proxy":
+        return
+    proxy = given.object("Proxy")
+    wrong = []
+    if proxy is None or not proxy.text("DestinationServiceName"):
+        wrong.append("Proxy.DestinationServiceName must be non-empty for Connect proxy services")
+    if not given.integer("Port"):
+        wrong.append("Port must be set for a Connect proxy")
+    if wrong:
+        errors = f"{len(wrong)} error{'s' if len(wrong) > 1 else ''} occurred:"
+        raise Refusal(400, "\n\t* ".join([errors, *wrong]) + "\n\n")
+
+
+def _checks(given: Fields, service: str, id_: str) -> tuple[Check, ...]:
+    single = given.object("Check")
+    definitions = given.objects("Checks")
+    if single is not None:
+        single.only(_SERVICE_CHECK)
+    if single is not None and any(single.value(name) for name in _SERVICE_CHECK):
+        definitions.insert(0, single)
+    found = []
+    for number, definition in enumerate(definitions, 1):
+        definition.only(_SERVICE_CHECK)
+        check_id = definition.text("CheckID") or f"service:{id_}" + (f":{number}" if len(definitions) > 1 else "")
+        name = definition.text("Name") or f"Service '{service}' check"
+        found.append(check(definition, check_id, name, "Status for checks must 'passing', 'warning', 'critical'"))
+    return tuple(found)
+
+
+# ---- checks
+
+
+def agent_check(given: Fields) -> tuple[Check, str]:
+    """The check, and the id of its service, "" for one of the whole host. Raises Refusal."""
+    given.only(_CHECK | {"id", "token"})
+    name = given.text("Name")
+    if not name:
+        raise Refusal(400, "Missing check name")
+    return check(given, given.text("ID") or name, name, "Bad check status"), given.text("ServiceID")
+
+
+def check(given: Fields, id_: str, name: str, bad_status: str) -> Check:
+    """``definition`` of the record has, where given: ``method``, ``header`` (lists of values by name), ``body``, ``tls``, ``skip_verify``, ``server_name``.
+
+    Raises Refusal.
+    """
+    ttl, interval, timeout = given.duration("TTL"), given.duration("Interval"), given.duration("Timeout")
+    status = given.text("Status") or CRITICAL
+    if status not in STATUSES:
+        raise Refusal(400, bad_status)
+    args = given.texts("Args") or given.texts("ScriptArgs")
+    targets = {SCRIPT: " ".join(args), **{kind: given.text(kind) for kind in (GRPC, HTTP, TCP)}}
+    kind = next((kind for kind, target in targets.items() if target), TTL)
+    if kind != TTL and interval <= 0:
+        raise Refusal(400, "Invalid check: Interval must be > 0 for Script, HTTP, or TCP checks")
+    if interval > 0 and ttl > 0:
+        raise Refusal(400, "Invalid check: Interval and TTL cannot both be specified")
+    for other in ("DockerContainerID", "AliasNode", "AliasService", "H2PING", "UDP", "OSService"):
+        if given.text(other):
+            raise Refusal(400, f"Invalid check: {other} is not supported, expected TTL, HTTP, TCP, GRPC or Args")
+    if kind == TTL and ttl <= 0:
+        raise Refusal(400, "Invalid check: TTL must be > 0 for TTL checks")
+    remove_after = given.duration("DeregisterCriticalServiceAfter") // 1_000_000
+    return Check(
+        id_,
+        name,
+        status,
+        notes=given.text("Notes"),
+        kind=kind,
+        target=targets.get(kind, ""),
+        ttl_ms=-(-ttl // 1_000_000) if kind == TTL else 0,
+        interval_ms=max(interval // 1_000_000, INTERVAL_MIN_MS) if kind != TTL else 0,
+        timeout_ms=(max(timeout // 1_000_000, 1) if timeout > 0 else _TIMEOUTS_MS.get(kind, TIMEOUT_MS))
+        if kind != TTL
+        else 0,
+        remove_after_ms=max(remove_after, REMOVE_AFTER_MIN_MS) if remove_after > 0 else NEVER,
+        passing_after=max(given.integer("SuccessBeforePassing"), 0),
+        critical_after=max(given.integer("FailuresBeforeCritical"), 0),
+        definition=_how(given, kind, args),
+    )
+
+
+def _how(given: Fields, kind: str, args: list[str]) -> dict[str, Any]:
+    """Raises Refusal."""
+    if kind == SCRIPT:
+        most = given.integer("OutputMaxSize")
+        return {"args": args, **({"output_max": min(most, OUTPUT_MAX)} if most > 0 else {})}
+    if kind not in (HTTP, GRPC):
+        return {}
+    header = given.mapping("Header", list)
+    if not all(isinstance(value, str) for values in header.values() for value in values):
+        raise given.mistyped("Header", "map[string][]string")
+    how = {
+        "method": given.text("Method"),
+        "header": header,
+        "body": given.text("Body"),
+        "tls": given.flag("GRPCUseTLS"),
+        "skip_verify": given.flag("TLSSkipVerify"),
+        "server_name": given.text("TLSServerName"),
+    }
+    return {name: value for name, value in how.items() if value}

@@ -1,0 +1,214 @@
+"""Bodies of ``catalog/register`` and ``catalog/deregister``: a node, a service on it, and checks whose status others report."""
+
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from quorate.consul.catalog.definitions import KEPT, SOURCE, WRONG, kept, tagged_addresses, weights
+from quorate.consul.http.go_json import Fields, decode
+from quorate.consul.http.responses import DATACENTER, Refusal
+from quorate.registry.records import CRITICAL, OWN_NODE, Check, Instance, Key, Node
+
+_BODY = frozenset(
+    [
+        "id",
+        "node",
+        "address",
+        "taggedaddresses",
+        "nodemeta",
+        "datacenter",
+        "service",
+        "check",
+        "checks",
+        "partition",
+        "locality",
+        "skipnodeupdate",
+        "token",
+    ]
+)
+_SERVICE = frozenset(
+    [
+        "id",
+        "service",
+        "tags",
+        "address",
+        "port",
+        "meta",
+        "weights",
+        "enabletagoverride",
+        "taggedaddresses",
+        "contenthash",
+        "peername",
+        "createindex",
+        "modifyindex",
+        "namespace",
+        "partition",
+        "datacenter",
+    ]
+) | {name.lower() for name in KEPT}
+_CHECK = frozenset(
+    [
+        "node",
+        "checkid",
+        "name",
+        "status",
+        "notes",
+        "output",
+        "serviceid",
+        "servicename",
+        "servicetags",
+        "type",
+        "definition",
+        "exposedport",
+        "peername",
+        "createindex",
+        "modifyindex",
+        "namespace",
+        "partition",
+    ]
+)
+_TYPES = {"http": "http", "tcp": "tcp", "grpc": "grpc"}
+
+
+class ServiceEntry(NamedTuple):
+    node: Node
+    skip_node: bool
+    """The node stays as it is, if there is one."""
+    instance: Instance | None
+    node_checks: tuple[Check, ...]
+    service_checks: Mapping[str, tuple[Check, ...]]
+    """By the id of their service."""
+
+    def node_edit(self, before: Node | None) -> Node:
+        after = self.node if before is None else before
+        if before is not None and not self.skip_node and before.name != OWN_NODE:
+            new = self.node
+            after = before._replace(
+                id=new.id or before.id, address=new.address, tagged_addresses=new.tagged_addresses, meta=new.meta
+            )
+        for check in self.node_checks:
+            after = after.with_check(check)
+        return after if before is None or after != before else before
+
+    def instance_edit(self, key: Key, before: Instance | None) -> Instance | None:
+        after = before
+        if self.instance is not None and self.instance.key == key:
+            after = self.instance
+            if before is not None:
+                new = after
+                after = before._replace(
+                    address=new.address, port=new.port, tags=new.tags, meta=new.meta, weights=new.weights,
+                    source=new.source, extra={**before.extra, **new.extra},
+                )  # fmt: skip
+        if after is None:
+            return None
+        for check in self.service_checks.get(key.id, ()):
+            after = after.with_check(check)
+        return after if before is None or after != before else before
+
+
+def entry(body: bytes) -> ServiceEntry:
+    """Raises Refusal."""
+    given = Fields(decode(body, WRONG, dict), WRONG)
+    given.only(_BODY)
+    _check_datacenter(given)
+    name, address, skip = given.text("Node"), given.text("Address"), given.flag("SkipNodeUpdate")
+    if not name:
+        raise Refusal(500, "Must provide node")
+    if not address and not skip:
+        raise Refusal(500, "Must provide address if SkipNodeUpdate is not set")
+    node = Node(
+        name,
+        _node_id(given.text("ID")),
+        address,
+        given.mapping("TaggedAddresses", str),
+        given.mapping("NodeMeta", str),
+    )
+    service = given.object("Service")
+    instance = None if service is None else _instance(service, node)
+    checks = given.objects("Checks")
+    single = given.object("Check")
+    node_checks: list[Check] = []
+    service_checks: dict[str, tuple[Check, ...]] = {}
+    for definition in [*checks, *([] if single is None else [single])]:
+        check, of_service = _check(definition)
+        if of_service:
+            service_checks[of_service] = (*service_checks.get(of_service, ()), check)
+        else:
+            node_checks.append(check)
+    return ServiceEntry(node, skip, instance, tuple(node_checks), service_checks)
+
+
+def _check_datacenter(given: Fields) -> None:
+    if given.text("Datacenter") not in ("", DATACENTER):
+        raise Refusal(500, "No path to datacenter")
+
+
+def _node_id(text: str) -> str:
+    if not text:
+        return ""
+    if len(text) != 36:
+        raise Refusal(500, "Bad node ID: uuid string is wrong length")
+    try:
+        return str(UUID(text))
+    except ValueError:
+        raise Refusal(500, "Bad node ID: uuid is improperly formatted") from None
+
+
+def _instance(given: Fields, node: Node) -> Instance:
+    given.only(_SERVICE)
+    name, id_ = given.text("Service"), given.text("ID")
+    if not name:
+        raise Refusal(500, "Must provide service name with ID" if id_ else "Must provide service name")
+    address = given.text("Address")
+    extra = kept(given)
+    if given.flag("EnableTagOverride"):
+        extra["EnableTagOverride"] = True
+    if tagged := tagged_addresses(given):
+        extra["TaggedAddresses"] = tagged
+    chosen = given.object("Weights")
+    return Instance(
+        name,
+        id_ or name,
+        node.name,
+        address,
+        given.integer("Port"),
+        tuple(given.texts("Tags")),
+        given.mapping("Meta", str),
+        weights(given) if chosen is not None and chosen.integer("Passing") else (1, 1),
+        source=SOURCE,
+        extra={SOURCE: extra} if extra else {},
+    )
+
+
+def _check(given: Fields) -> tuple[Check, str]:
+    """The check and the id of its service, "" for one of the node."""
+    given.only(_CHECK)
+    name = given.text("Name")
+    id_ = given.text("CheckID") or name
+    if not id_:
+        raise Refusal(500, "failed inserting check: Must provide a name or an ID of the check")
+    definition = given.mapping("Definition", object)
+    stored: dict[str, Any] = {"shown": definition} if definition else {}
+    kind = given.text("Type") or next((_TYPES[key.lower()] for key in definition if key.lower() in _TYPES), "")
+    if kind:
+        stored["type"] = kind
+    check = Check(
+        id_,
+        name,
+        given.text("Status") or CRITICAL,
+        given.text("Output"),
+        given.text("Notes"),
+        definition=stored,
+    )
+    return check, given.text("ServiceID")
+
+
+def deregistration(body: bytes) -> tuple[str, str, str]:
+    """(node, service, check). Raises Refusal."""
+    given = Fields(decode(body, WRONG, dict), WRONG)
+    given.only(("node", "serviceid", "checkid", "datacenter", "address", "namespace", "partition", "token"))
+    _check_datacenter(given)
+    if not given.text("Node"):
+        raise Refusal(500, "Must provide node")
+    return given.text("Node"), given.text("ServiceID"), given.text("CheckID")

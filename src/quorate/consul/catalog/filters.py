@@ -1,0 +1,257 @@
+"""``?filter=``: expressions such as ``Service.Meta.env == prod and "v2" in Service.Tags``, which choose entries of an answer.
+
+An expression is checked against the fields that the entries may have before any entry is looked at, so that a misspelt name is refused also
+when there is nothing to choose from. Where Consul is odd it is followed: a list of objects fits if one of them does, also for ``!=``, and
+``matches`` is true for a missing key of a map.
+
+Source: the behaviour of Consul 1.8.7 (go-bexpr's language).
+"""
+
+import re
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+from quorate.consul.catalog.regex import Pattern, PatternError
+from quorate.consul.http.responses import Refusal
+
+TEXT, NUMBER, FLAG = "text", "number", "flag"
+
+
+class ListOf(NamedTuple):
+    """``item``: a kind of field."""
+
+    item: Any
+
+
+class MapOf(NamedTuple):
+    """Any key, each with a value of the kind ``item``."""
+
+    item: Any
+
+
+Kind = str | ListOf | MapOf | Mapping[str, Any]
+"""Of a field. An object is a mapping from its fields' names to their kinds."""
+Test = Callable[[Any], bool]
+
+DEPTH_MAX = 50
+"""Expressions inside one another."""
+LENGTH_MAX = 8 << 10
+_WRONG = "Failed to create boolean expression evaluator"
+_NAMES = {"==": "Equal", "!=": "Not Equal", "in": "In", "not in": "Not In", "empty": "Is Empty", "not empty": "Is Not Empty", "matches": "Matches", "not matches": "Not Matches"}  # fmt: skip
+_FLAGS = dict.fromkeys(("1", "t", "T", "TRUE", "true", "True"), True) | dict.fromkeys(
+    ("0", "f", "F", "FALSE", "false", "False"), False
+)
+_SPACE = re.compile(r"[ \t\r\n]*")
+_SELECTOR = re.compile(r"""[a-zA-Z][a-zA-Z0-9_]*(?:\.[a-zA-Z][a-zA-Z0-9_]*|\["[^"]*"\]|\[`[^`]*`\])*""")
+_PART = re.compile(r"""\.?([a-zA-Z][a-zA-Z0-9_]*)|\["([^"]*)"\]|\[`([^`]*)`\]""")
+_VALUE = re.compile(r'"(?P<quoted>[^"]*)"|`(?P<raw>[^`]*)`|(?P<number>-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?)')
+_OPERATOR = re.compile(
+    r"[ \t\r\n]*(==|!=)[ \t\r\n]*|[ \t\r\n]+(contains|matches|not[ \t\r\n]+(?:contains|matches))[ \t\r\n]+"
+    r"|[ \t\r\n]+is[ \t\r\n]+((?:not[ \t\r\n]+)?empty)"
+)
+_IN = re.compile(r"[ \t\r\n]+((?:not[ \t\r\n]+)?in)[ \t\r\n]+")
+_NOT = re.compile(r"not[ \t\r\n]+")
+_JOINT = re.compile(r"[ \t\r\n]+(and|or)[ \t\r\n]+")
+_END = re.compile(r"[ \t\r\n)]|$")
+
+
+def compiled(expression: str, kind: Kind) -> Test:
+    """What tells whether an entry of that kind is wanted. Raises Refusal."""
+    if len(expression) > LENGTH_MAX:
+        raise _refusal(f"{len(expression)} characters are too many, expected at most {LENGTH_MAX}")
+    return _Parser(expression, kind).whole()
+
+
+def _refusal(text: str) -> Refusal:
+    return Refusal(500, f"{_WRONG}: {text}")
+
+
+class _Parser:
+    def __init__(self, text: str, kind: Kind) -> None:
+        self._text = text
+        self._kind = kind
+        self._at = 0
+
+    def whole(self) -> Test:
+        self._skip()
+        test = self._any(0)
+        self._skip()
+        if self._at < len(self._text):
+            raise self._expected('"and", "or" or the end')
+        return test
+
+    def _skip(self) -> None:
+        self._take(_SPACE)
+
+    def _take(self, pattern: re.Pattern[str]) -> re.Match[str] | None:
+        found = pattern.match(self._text, self._at)
+        if found is not None:
+            self._at = found.end()
+        return found
+
+    def _expected(self, what: str) -> Refusal:
+        line = self._text.count("\n", 0, self._at) + 1
+        column = self._at - self._text.rfind("\n", 0, self._at)
+        return _refusal(f"{line}:{column} ({self._at}): no match found, expected: {what}")
+
+    # ---- "or" binds less than "and", and that less than "not"
+
+    def _any(self, depth: int) -> Test:
+        if depth > DEPTH_MAX:
+            raise _refusal(f"expected at most {DEPTH_MAX} expressions inside one another")
+        choices = [self._all(depth)]
+        while self._joint("or"):
+            choices.append(self._all(depth))
+        return choices[0] if len(choices) == 1 else lambda entry: any(test(entry) for test in choices)
+
+    def _all(self, depth: int) -> Test:
+        tests = [self._not(depth)]
+        while self._joint("and"):
+            tests.append(self._not(depth))
+        return tests[0] if len(tests) == 1 else lambda entry: all(test(entry) for test in tests)
+
+    def _joint(self, word: str) -> bool:
+        found = _JOINT.match(self._text, self._at)
+        if found is None or found[1] != word:
+            return False
+        self._at = found.end()
+        return True
+
+    def _not(self, depth: int) -> Test:
+        negative = False
+        while self._take(_NOT):
+            negative = not negative
+        test = self._one(depth)
+        return (lambda entry: not test(entry)) if negative else test
+
+    def _one(self, depth: int) -> Test:
+        if self._text.startswith("(", self._at):
+            self._at += 1
+            self._skip()
+            test = self._any(depth + 1)
+            self._skip()
+            if not self._text.startswith(")", self._at):
+                raise self._expected('")", "and" or "or"')
+            self._at += 1
+            return test
+        return self._match()
+
+    # ---- one comparison
+
+    def _match(self) -> Test:
+        first = _SELECTOR.match(self._text, self._at) or _VALUE.match(self._text, self._at)
+        if first is not None and _IN.match(self._text, first.end()):
+            value = self._value()
+            found = self._take(_IN)
+            assert found is not None, "it was there"
+            return self._test(self._selector(), " ".join(found[1].split()), value)
+        selector = self._selector()
+        found = self._take(_OPERATOR)
+        if found is None:
+            raise self._expected('"!=", "==", "contains", "in", "is", "matches" or "not"')
+        if found[3]:
+            return self._test(selector, " ".join(found[3].split()), "")
+        operator = " ".join((found[1] or found[2]).split()).replace("contains", "in")
+        return self._test(selector, operator, self._value())
+
+    def _selector(self) -> list[str]:
+        found = self._take(_SELECTOR)
+        if found is None:
+            raise self._expected('"(", "not", a selector or a value')
+        return [part[1] or part[2] or part[3] or "" for part in _PART.finditer(found[0])]
+
+    def _value(self) -> str:
+        """A value may do without quotation marks if it looks like a selector."""
+        found = self._take(_SELECTOR)
+        if found is None:
+            found = self._take(_VALUE)
+            if found is None:
+                raise self._expected('"(", "not", a selector or a value')
+        if not _END.match(self._text, self._at):
+            raise self._expected("a space or the end")
+        return found[0] if found.re is _SELECTOR else found["quoted"] or found["raw"] or found["number"] or ""
+
+    def _test(self, selector: list[str], operator: str, value: str) -> Test:
+        name = ".".join(selector)
+        kind = self._kind
+        steps: list[tuple[str, Kind]] = []
+        for part in selector:
+            holder = kind.item if isinstance(kind, ListOf) else kind
+            if isinstance(holder, MapOf):
+                steps.append((part, kind))
+                kind = holder.item
+            elif isinstance(holder, Mapping) and part in holder:
+                steps.append((part, kind))
+                kind = holder[part]
+            else:
+                shown = ".".join(selector[: len(steps) + 1])
+                raise _refusal(f'Selector "{shown}" is not valid')
+        return _along(steps, _last(kind, name, operator, value), operator in ("!=", "not in", "matches", "not matches"))
+
+
+def _along(steps: list[tuple[str, Kind]], test: Test, missing: bool) -> Test:
+    """Apply ``test`` to the field that the steps lead to. ``missing``: the result for a key that a map does not have."""
+    for part, holder in reversed(steps):
+        test = _step(part, holder, test, missing)
+    return test
+
+
+def _step(part: str, holder: Kind, test: Test, missing: bool) -> Test:
+    if isinstance(holder, ListOf):
+        one = _step(part, holder.item, test, missing)
+        return lambda items: any(one(item) for item in items or ())
+    if isinstance(holder, MapOf):
+        return lambda found: test(found[part]) if found and part in found else missing
+    return lambda found: test((found or {}).get(part))
+
+
+def _last(kind: Kind, name: str, operator: str, value: str) -> Test:
+    """The comparison itself. An absent value is the empty one of its kind."""
+    test = _positive(kind, name, operator.removeprefix("not ").replace("!=", "=="), value)
+    if test is None:
+        raise _refusal(f'Invalid match operator "{_NAMES[operator]}" for selector "{name}"')
+    return (lambda found: not test(found)) if operator.startswith(("not ", "!=")) else test
+
+
+def _positive(kind: Kind, name: str, operator: str, value: str) -> Test | None:
+    """None if there is no such comparison for that kind."""
+    if operator == "empty":
+        return (lambda found: not found) if isinstance(kind, (ListOf, MapOf)) else None
+    if isinstance(kind, MapOf) or (isinstance(kind, ListOf) and kind.item == TEXT):
+        return (lambda found: value in (found or ())) if operator == "in" else None
+    if kind == TEXT:
+        if operator == "==":
+            return lambda found: (found or "") == value
+        if operator == "in":
+            return lambda found: value in (found or "")
+        try:
+            return Pattern(value).search
+        except PatternError as error:
+            raise _refusal(f'Failed to compile regular expression "{value}": {error}') from None
+    if operator != "==" or not isinstance(kind, str):
+        return None
+    wanted = _number(value, name) if kind == NUMBER else _flag(value, name)
+    return lambda found: (found or 0) == wanted
+
+
+def _number(value: str, name: str) -> int:
+    """As Go reads a number whose base is told by its beginning."""
+    digits = value.removeprefix("-").removeprefix("+")
+    old = re.fullmatch(r"0[0-7]+", digits)
+    why = "invalid syntax"
+    if old or re.fullmatch(r"0|[1-9][0-9]*|0[xX][0-9a-fA-F]+|0[bB][01]+|0[oO][0-7]+", digits):
+        if len(digits) < 70:
+            number = int(digits, 8 if old else 0) * (-1 if value.startswith("-") else 1)
+            if -(1 << 63) <= number < 1 << 63:
+                return number
+        why = "value out of range"
+    raise _refusal(
+        f'Failed to coerce value "{value}" for selector "{name}": strconv.ParseInt: parsing "{value}": {why}'
+    )
+
+
+def _flag(value: str, name: str) -> bool:
+    if value not in _FLAGS:
+        why = f'strconv.ParseBool: parsing "{value}": invalid syntax'
+        raise _refusal(f'Failed to coerce value "{value}" for selector "{name}": {why}')
+    return _FLAGS[value]

@@ -1,0 +1,269 @@
+"""Records as Consul's JSON.
+
+All instances that an agent registered are on one node, ``OWN_NODE``. Its address is a different one in each entry: that of the host which the
+instance runs on. A client takes it where a service has no address of its own, and reaches the right host.
+"""
+
+from collections.abc import Iterable
+from ipaddress import ip_address
+from typing import Any, Final
+
+from quorate.consul.catalog.definitions import KEPT, SOURCE
+from quorate.consul.http.responses import DATACENTER
+from quorate.registry.records import CRITICAL, OWN_NODE, PASSING, UP, Check, Instance, Node
+
+Shape = dict[str, Any]
+NODE_ID: Final = "71756f72-6174-4500-8000-000000000000"
+"""Of OWN_NODE; the same on all members."""
+NODE_MAINTENANCE: Final = "_node_maintenance"
+SERVICE_MAINTENANCE: Final = "_service_maintenance:"
+_NO_REASON: Final = "Maintenance mode is enabled for this {}, but no reason was provided. This is a default message."
+NODE_NO_REASON, SERVICE_NO_REASON = _NO_REASON.format("node"), _NO_REASON.format("service")
+SERF: Final = Check("serfHealth", "Serf Health Status", PASSING, "Agent alive and reachable")
+"""Every agent has that check. Ours passes while anybody can ask."""
+_PROXY: Final[Shape] = {"MeshGateway": {}, "Expose": {}}
+_EXTRA: Final[dict[str, type]] = {
+    **KEPT,
+    "ID": str,
+    "Address": str,
+    "host": str,
+    "EnableTagOverride": bool,
+    "TaggedAddresses": dict,
+}
+_KEPT_LATER: Final = tuple(name for name in KEPT if name not in ("Kind", "Proxy", "Connect"))
+
+
+# ---- nodes
+
+
+def node_shape(node: Node, host: str) -> Shape:
+    """``host``: the address of OWN_NODE here."""
+    own = node.name == OWN_NODE
+    address = (host or node.address) if own else node.address
+    tagged = _own_addresses(address) if own else dict(node.tagged_addresses) or None
+    return {
+        "ID": NODE_ID if own else node.id,
+        "Node": node.name,
+        "Address": address,
+        "Datacenter": DATACENTER,
+        "TaggedAddresses": tagged,
+        "Meta": {"consul-network-segment": "", **node.meta} if own else dict(node.meta) or None,
+        "CreateIndex": max(node.created, 1),
+        "ModifyIndex": max(node.modified, 1),
+    }
+
+
+def _own_addresses(address: str) -> dict[str, str]:
+    family = _family(address)
+    kinds = ("lan", f"lan_{family}", "wan", f"wan_{family}") if family else ("lan", "wan")
+    return dict.fromkeys(kinds, address)
+
+
+def _family(address: str) -> str:
+    """ "" for a host name."""
+    try:
+        return f"ipv{ip_address(address).version}"
+    except ValueError:
+        return ""
+
+
+# ---- services
+
+
+def given_address(instance: Instance) -> str:
+    """ "" if the instance was registered without one, and has that of its host."""
+    found: str = _extra(instance).get("Address", instance.address)
+    return found
+
+
+def given_id(instance: Instance) -> str:
+    """The one that the agent's client knows. Agents of two hosts may have services of one id; the record of the second has its host behind it."""
+    return _extra(instance).get("ID") or instance.id
+
+
+def host_of(instance: Instance) -> str:
+    """Where the instance runs."""
+    return _extra(instance).get("host") or instance.address
+
+
+def _extra(instance: Instance) -> Shape:
+    """Without what is of another type than it should be: others may have written to the ensemble."""
+    found = instance.extra.get(SOURCE)
+    if not isinstance(found, dict):
+        return {}
+    return {name: value for name, value in found.items() if isinstance(value, _EXTRA.get(name, object))}
+
+
+def _tagged(instance: Instance) -> Shape:
+    """With those that an agent adds."""
+    found: Shape = dict(_extra(instance).get("TaggedAddresses") or {})
+    address = given_address(instance)
+    family = _family(address) if instance.node == OWN_NODE else ""
+    if family:
+        for kind in (f"lan_{family}", f"wan_{family}"):
+            found.setdefault(kind, {"Address": address, "Port": instance.port})
+    return dict(sorted(found.items()))
+
+
+def _weights(instance: Instance) -> Shape:
+    return {"Passing": instance.weights[0], "Warning": instance.weights[1]}
+
+
+def _proxy(extra: Shape) -> Shape:
+    given: Shape = extra.get("Proxy") or {}
+    return given | {name: value for name, value in _PROXY.items() if name not in given}
+
+
+def agent_service_shape(instance: Instance) -> Shape:
+    """As ``agent/services`` has it."""
+    extra, tagged = _extra(instance), _tagged(instance)
+    shape: Shape = {"Kind": extra["Kind"]} if extra.get("Kind") else {}
+    shape |= {
+        "ID": given_id(instance),
+        "Service": instance.service,
+        "Tags": list(instance.tags),
+        "Meta": dict(instance.meta),
+        "Port": instance.port,
+        "Address": given_address(instance),
+    }
+    if tagged:
+        shape["TaggedAddresses"] = tagged
+    shape |= {"Weights": _weights(instance), "EnableTagOverride": bool(extra.get("EnableTagOverride"))}
+    if extra.get("Proxy"):
+        shape["Proxy"] = _proxy(extra)
+    if extra.get("Connect"):
+        shape["Connect"] = extra["Connect"]
+    return shape | {name: extra[name] for name in _KEPT_LATER if name in extra}
+
+
+def service_shape(instance: Instance) -> Shape:
+    """As ``health/service`` has it."""
+    extra, tagged = _extra(instance), _tagged(instance)
+    shape: Shape = {"Kind": extra["Kind"]} if extra.get("Kind") else {}
+    shape |= {
+        "ID": given_id(instance),
+        "Service": instance.service,
+        "Tags": list(instance.tags),
+        "Address": given_address(instance),
+    }
+    if tagged:
+        shape["TaggedAddresses"] = tagged
+    return shape | {
+        "Meta": dict(instance.meta) or None,
+        "Port": instance.port,
+        "Weights": _weights(instance),
+        "EnableTagOverride": bool(extra.get("EnableTagOverride")),
+        "Proxy": _proxy(extra),
+        "Connect": extra.get("Connect") or {},
+        **{name: extra[name] for name in _KEPT_LATER if name in extra},
+        "CreateIndex": max(instance.created, 1),
+        "ModifyIndex": max(instance.modified, 1),
+    }
+
+
+def catalog_service_shape(instance: Instance, node: Node) -> Shape:
+    """As ``catalog/service`` has it: the node's fields and the service's in one."""
+    of_node, of_service = node_shape(node, host_of(instance)), service_shape(instance)
+    shape = {
+        "ID": of_node["ID"],
+        "Node": of_node["Node"],
+        "Address": of_node["Address"],
+        "Datacenter": of_node["Datacenter"],
+        "TaggedAddresses": of_node["TaggedAddresses"],
+        "NodeMeta": of_node["Meta"],
+        "ServiceKind": of_service.get("Kind", ""),
+        "ServiceID": of_service["ID"],
+        "ServiceName": of_service["Service"],
+        "ServiceTags": of_service["Tags"],
+        "ServiceAddress": of_service["Address"],
+    }
+    if "TaggedAddresses" in of_service:
+        shape["ServiceTaggedAddresses"] = of_service["TaggedAddresses"]
+    shape |= {
+        "ServiceWeights": of_service["Weights"],
+        "ServiceMeta": dict(instance.meta),
+        "ServicePort": of_service["Port"],
+        "ServiceEnableTagOverride": of_service["EnableTagOverride"],
+        "ServiceProxy": of_service["Proxy"],
+        "ServiceConnect": of_service["Connect"],
+    }
+    if "Ports" in of_service:
+        shape["ServicePorts"] = of_service["Ports"]
+    return shape | {"CreateIndex": of_service["CreateIndex"], "ModifyIndex": of_service["ModifyIndex"]}
+
+
+# ---- checks
+
+
+def checks_of(instance: Instance) -> list[Check]:
+    """Those that Consul's clients see, by id: an override is a check that fails, as maintenance is there."""
+    found = list(instance.checks)
+    if instance.override not in ("", UP):
+        name, reason = "Service Maintenance Mode", instance.reason or SERVICE_NO_REASON
+        kind = {"type": "maintenance"}
+        found.append(Check(SERVICE_MAINTENANCE + given_id(instance), name, CRITICAL, notes=reason, definition=kind))
+    return sorted(found, key=lambda check: check.id)
+
+
+def node_checks(node: Node, instance: Instance | None = None) -> list[Check]:
+    """By id. ``instance``: only those that say something of it. The checks of OWN_NODE are each of one host."""
+    found = list(node.checks)
+    if node.name == OWN_NODE:
+        if instance is not None:
+            host = host_of(instance)
+            found = [check for check in found if check.definition.get("host") == host]
+        found = [SERF, *[check._replace(id=shown_node_id(check)) for check in found]]
+    return sorted(found, key=lambda check: check.id)
+
+
+def id_on_host(id_: str, host: str) -> str:
+    """For records of what has the same id on several hosts."""
+    return f"{id_}@{host}"
+
+
+def shown_node_id(check: Check) -> str:
+    found = check.definition.get("id")
+    return found if isinstance(found, str) else check.id
+
+
+def check_shape(check: Check, node: str, instance: Instance | None, created: int, modified: int) -> Shape:
+    """As all but ``agent/checks`` have it."""
+    shown = check.definition.get("shown")
+    return {
+        "Node": node,
+        "CheckID": check.id,
+        "Name": check.name,
+        "Status": check.status,
+        "Notes": check.notes,
+        "Output": check.output,
+        "ServiceID": "" if instance is None else given_id(instance),
+        "ServiceName": "" if instance is None else instance.service,
+        "ServiceTags": [] if instance is None else list(instance.tags),
+        "Type": check.kind or check.definition.get("type", ""),
+        "Definition": shown if isinstance(shown, dict) else {},
+        "CreateIndex": created,
+        "ModifyIndex": modified,
+    }
+
+
+def instance_check_shapes(instance: Instance) -> list[Shape]:
+    created, modified = max(instance.created, 1), max(instance.modified, 1)
+    return [check_shape(check, instance.node, instance, created, modified) for check in checks_of(instance)]
+
+
+def node_check_shapes(node: Node, instance: Instance | None = None) -> list[Shape]:
+    created, modified = max(node.created, 1), max(node.modified, 1)
+    return [check_shape(check, node.name, None, created, modified) for check in node_checks(node, instance)]
+
+
+def health_shape(instance: Instance, node: Node) -> Shape:
+    """An entry of ``health/service``."""
+    return {
+        "Node": node_shape(node, host_of(instance)),
+        "Service": service_shape(instance),
+        "Checks": [*node_check_shapes(node, instance), *instance_check_shapes(instance)],
+    }
+
+
+def is_passing(checks: Iterable[Shape]) -> bool:
+    return all(check["Status"] == PASSING for check in checks)

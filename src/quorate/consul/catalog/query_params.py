@@ -1,0 +1,42 @@
+"""Parameters that choose entries of an answer: ``tag``, ``node-meta``, ``filter``. Each can be given several times, and then all must fit."""
+
+from collections.abc import Iterable, Sequence
+
+from quorate.consul.catalog.filters import Kind, Test, compiled
+from quorate.consul.http.responses import Refusal
+from quorate.net.http.message import Request
+from quorate.registry.records import Instance, Node
+
+
+def tags(request: Request) -> list[str]:
+    return [value.lower() for name, value in request.query if name == "tag"]
+
+
+def has_tags(instance: Instance, wanted: Sequence[str]) -> bool:
+    """In any case of letters, as Consul compares them."""
+    if not wanted:
+        return True
+    found = {tag.lower() for tag in instance.tags}
+    return all(tag in found for tag in wanted)
+
+
+def node_meta(request: Request) -> list[tuple[str, str]]:
+    pairs = [value.partition(":") for name, value in request.query if name == "node-meta"]
+    return [(key, value) for key, _, value in pairs]
+
+
+def has_meta(node: Node | None, wanted: Iterable[tuple[str, str]]) -> bool:
+    return all(node is not None and node.meta.get(key) == value for key, value in wanted)
+
+
+def filter_of(request: Request, kind: Kind) -> Test | None:
+    """None if there is none. Raises Refusal."""
+    expression = request.argument("filter")
+    return compiled(expression, kind) if expression else None
+
+
+def named(rest: str, what: str) -> str:
+    """The end of a path, which must not be missing. Raises Refusal."""
+    if not rest:
+        raise Refusal(400, f"Missing {what}")
+    return rest

@@ -1,0 +1,72 @@
+"""Entries of answers that list a service's instances. Each is written once while its instance and its node stay the same: so a change of one instance among
+thousands costs no more than that one, however many clients wait for it."""
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from quorate.consul.catalog.json import Shape, is_passing
+from quorate.registry.catalogue import Catalogue
+from quorate.registry.records import Instance, Key, Node
+
+_AT_ONCE: Final = 50
+"""A part of the work that keeps nobody waiting."""
+
+
+class _Entry(NamedTuple):
+    instance: Instance
+    node: Node
+    text: bytes
+    passing: bool
+
+
+class Written:
+    """``shape`` gives an entry, and ``packed`` its JSON."""
+
+    def __init__(
+        self, catalogue: Catalogue, shape: Callable[[Instance, Node], Shape], packed: Callable[[object], bytes]
+    ) -> None:
+        self._catalogue = catalogue
+        self._shape = shape
+        self._packed = packed
+        self._entries: dict[Key, _Entry] = {}
+        catalogue.listeners.append(self._changed)
+
+    def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
+        self._entries.pop(key, None)
+
+    def body(self, instances: Sequence[Instance], passing: bool = False) -> bytes:
+        """The whole list; ``passing``: of those without a failed check."""
+        entries = [self._entry(instance) for instance in instances]
+        return b"[%s]" % b",".join([entry.text for entry in entries if entry.passing or not passing])
+
+    def parts(self, instances: Sequence[Instance]) -> Iterator[None] | None:
+        """Work to be done before ``body``, if it is much."""
+        if len(instances) <= _AT_ONCE:
+            return None
+        missing = [instance for instance in instances if not self._known(instance)]
+        return self._write(missing) if len(missing) > _AT_ONCE else None
+
+    def _write(self, instances: Sequence[Instance]) -> Iterator[None]:
+        for start in range(0, len(instances), _AT_ONCE):
+            for instance in instances[start : start + _AT_ONCE]:
+                if self._catalogue.instance(instance.key) is instance:
+                    self._entry(instance)
+            yield
+
+    def _node(self, instance: Instance) -> Node:
+        return self._catalogue.nodes().get(instance.node) or Node(instance.node)
+
+    def _known(self, instance: Instance) -> _Entry | None:
+        found = self._entries.get(instance.key)
+        # nodes that are not in the catalogue have no state
+        good = found is not None and found.instance is instance and found.node == self._node(instance)
+        return found if good else None
+
+    def _entry(self, instance: Instance) -> _Entry:
+        found = self._known(instance)
+        if found is None:
+            node = self._node(instance)
+            shape = self._shape(instance, node)
+            found = _Entry(instance, node, self._packed(shape), is_passing(shape.get("Checks", ())))
+            self._entries[instance.key] = found
+        return found

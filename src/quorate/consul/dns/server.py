@@ -1,0 +1,309 @@
+"""Answers to DNS questions from the catalogue, as Consul gives them.
+
+Instances whose checks fail are left out. An answer that must be short shows each client a choice of its own that stays the same: a load balancer that asks
+every second does not get other servers every time.
+
+It differs from Consul where that is wrong: an address of one kind is no answer to a question for the other kind.
+"""
+
+from collections.abc import Iterable, Sequence
+from functools import partial
+from hashlib import blake2b
+from ipaddress import IPv4Address, IPv6Address, ip_address
+from typing import Final
+
+import dns.exception
+import dns.flags
+import dns.message
+import dns.name
+import dns.opcode
+import dns.rcode
+import dns.rdata
+import dns.rdataclass
+import dns.rdatatype
+import dns.rrset
+
+from quorate.consul.acl.access import EVERYTHING, Rights
+from quorate.consul.catalog.backend import Backend
+from quorate.consul.catalog.json import given_address, host_of, node_checks
+from quorate.consul.dns.names import (
+    DOMAIN,
+    NODE,
+    QUERY,
+    SERVICE,
+    Question,
+    address_name,
+    named_address,
+    question,
+)
+from quorate.consul.http.responses import DATACENTER, Refusal
+from quorate.consul.query.prepared_queries import QueryFamily
+from quorate.registry.records import CRITICAL, OWN_NODE, WARNING, Instance, Node
+
+SHORT: Final = 512
+"""Bytes of an answer for clients that announce no more."""
+SHORT_COUNT: Final = 3
+"""Instances in such an answer."""
+LONG: Final = 65_535
+_SOA: Final = "ns.{0}. hostmaster.{0}. {1} 3600 600 86400 0"
+_TTL: Final = 0
+
+Address = IPv4Address | IPv6Address
+Record = tuple[dns.name.Name, dns.rdatatype.RdataType, str]
+
+
+class NameServer:
+    """``rights``: those of a client without a token, as a question has none."""
+
+    def __init__(self, backend: Backend, queries: QueryFamily, rights: Rights = EVERYTHING) -> None:
+        self._backend = backend
+        self._queries = queries
+        self._rights = rights
+
+    def datagram(self, query: bytes, client: str) -> bytes | None:
+        """None for what is no question."""
+        return self.answer(query, client, 0)
+
+    def answer(self, query: bytes, client: str, size: int = LONG) -> bytes | None:
+        """``size``: the most bytes; 0 for as many as the question allows."""
+        try:
+            asked = dns.message.from_wire(query)
+        except dns.exception.DNSException:
+            return None
+        if asked.flags & dns.flags.QR:
+            return None
+        response = dns.message.make_response(asked)
+        limit = size or max(SHORT, asked.payload if asked.edns >= 0 else SHORT)
+        if asked.opcode() != dns.opcode.QUERY:
+            response.set_rcode(dns.rcode.NOTIMP)
+        elif len(asked.question) != 1:
+            response.set_rcode(dns.rcode.FORMERR)
+        elif not self._backend.registry.loaded:
+            response.set_rcode(dns.rcode.SERVFAIL)
+        else:
+            return self._fill(response, client, limit)
+        return response.to_wire()
+
+    def _fill(self, response: dns.message.Message, client: str, limit: int) -> bytes:
+        name, kind = response.question[0].name, response.question[0].rdtype
+        labels = [label.decode("ascii", "replace").lower() for label in name.labels[:-1]]
+        if not labels or labels[-1] != DOMAIN:
+            response.set_rcode(dns.rcode.REFUSED)
+            return response.to_wire()
+        response.flags |= dns.flags.AA
+        if kind in (dns.rdatatype.SOA, dns.rdatatype.NS):
+            self._authority(response, kind)
+            return response.to_wire()
+        asked = question(labels[:-1])
+        found = None if asked is None else self._records(asked, name, kind, client)
+        if found is None:
+            response.set_rcode(dns.rcode.NXDOMAIN)
+        if not found:
+            _add(response.authority, [self._soa()])
+            return response.to_wire()
+        return _fitted(response, found, limit)
+
+    # ---- what there is
+
+    def _records(
+        self, asked: Question, name: dns.name.Name, kind: dns.rdatatype.RdataType, client: str
+    ) -> "list[_Entry] | None":
+        """Nothing for a name that has no such records; None for one that does not exist."""
+        if asked.kind == SERVICE:
+            return self._service(asked, name, kind, client)
+        if asked.kind == QUERY:
+            try:
+                instances, ttl = self._queries.find(asked.name, self._rights)
+            except Refusal:
+                return None
+            return self._of(instances, name, kind, client, ttl)
+        if asked.kind == NODE:
+            node = self._backend.node(asked.name)
+            return None if node is None or not self._rights.may("node", node.name) else self._node(node, name, kind)
+        address = named_address(asked.name)
+        return None if address is None else _addresses(name, kind, str(address))
+
+    def _service(
+        self, asked: Question, name: dns.name.Name, kind: dns.rdatatype.RdataType, client: str
+    ) -> "list[_Entry] | None":
+        backend = self._backend
+        service = backend.service_name(asked.name)
+        if not self._rights.may("service", service):
+            return None
+        instances = [
+            instance
+            for instance in backend.instances(service)
+            if self._rights.may("node", instance.node)
+            and (not asked.tag or asked.tag in (tag.lower() for tag in instance.tags))
+            and self._status(instance)
+        ]
+        return self._of(instances, name, kind, client)
+
+    def _of(
+        self,
+        instances: list[Instance],
+        name: dns.name.Name,
+        kind: dns.rdatatype.RdataType,
+        client: str,
+        ttl: int = _TTL,
+    ) -> "list[_Entry] | None":
+        """``ttl``: seconds."""
+        if not instances:
+            return None
+        instances.sort(key=partial(_rank, client))
+        found: dict[tuple[Record, ...], _Entry] = {}
+        for instance in instances:
+            entries = self._server(instance, name) if kind == dns.rdatatype.SRV else self._place(instance, name, kind)
+            for entry in entries:
+                entry.ttl = ttl
+                found[entry.records] = entry
+        return list(found.values())
+
+    def _status(self, instance: Instance) -> str:
+        """Empty if it is not to be used."""
+        if instance.health == CRITICAL:
+            return ""
+        checks = node_checks(self._backend.node_of(instance), instance)
+        statuses = {instance.health, *[check.status for check in checks]}
+        return "" if CRITICAL in statuses else WARNING if WARNING in statuses else "passing"
+
+    def _address(self, instance: Instance) -> str:
+        return given_address(instance) or (
+            host_of(instance) if instance.node == OWN_NODE else self._backend.node_of(instance).address
+        )
+
+    def _place(self, instance: Instance, name: dns.name.Name, kind: dns.rdatatype.RdataType) -> "list[_Entry]":
+        return _addresses(name, kind, self._address(instance))
+
+    def _server(self, instance: Instance, name: dns.name.Name) -> "list[_Entry]":
+        """Nodes of others have names. OWN_NODE has a host for each instance, which only its address tells."""
+        text = self._address(instance)
+        address = _parsed(text)
+        if address is None:
+            target = f"{text.rstrip('.')}."
+        elif instance.node == OWN_NODE or given_address(instance):
+            target = address_name(address)
+        else:
+            target = f"{instance.node}.{NODE}.{DATACENTER}.{DOMAIN}."
+        weight = instance.weights[1 if self._status(instance) == WARNING else 0]
+        host = _name(target)
+        if host is None or not 0 <= instance.port <= 65_535:
+            return []
+        records = ((name, dns.rdatatype.SRV, f"1 {min(weight, 65_535)} {instance.port} {host}"),)
+        glue = () if address is None else ((host, _kind(address), str(address)),)
+        return [_Entry(records, glue)]
+
+    def _node(self, node: Node, name: dns.name.Name, kind: dns.rdatatype.RdataType) -> "list[_Entry]":
+        found = _addresses(name, kind, self._backend.host if node.name == OWN_NODE else node.address)
+        if kind in (dns.rdatatype.TXT, dns.rdatatype.ANY):
+            for key, value in node.meta.items():
+                text = value if key.startswith("rfc1035-") else f"{key}={value}"
+                parts = " ".join(f'"{_quoted(part)}"' for part in _pieces(text.encode()))
+                found.append(_Entry(((name, dns.rdatatype.TXT, parts),)))
+        return found
+
+    # ---- the domain itself
+
+    def _soa(self) -> Record:
+        now = self._backend.env.wall_ms() // 1000
+        return dns.name.from_text(DOMAIN), dns.rdatatype.SOA, _SOA.format(DOMAIN, now & 0xFFFFFFFF)
+
+    def _authority(self, response: dns.message.Message, kind: dns.rdatatype.RdataType) -> None:
+        host = dns.name.from_text(f"{OWN_NODE}.{NODE}.{DATACENTER}.{DOMAIN}")
+        server = (dns.name.from_text(DOMAIN), dns.rdatatype.NS, str(host))
+        if kind == dns.rdatatype.SOA:
+            _add(response.answer, [self._soa()])
+            _add(response.authority, [server])
+        else:
+            _add(response.answer, [server])
+        address = _parsed(self._backend.host)
+        if address is not None:
+            _add(response.additional, [(host, _kind(address), str(address))])
+
+
+class _Entry:
+    """Records that are shown together or not at all. ``glue``: what a client would ask next."""
+
+    __slots__ = ("glue", "records", "ttl")
+
+    def __init__(self, records: tuple[Record, ...], glue: tuple[Record, ...] = ()) -> None:
+        self.records = records
+        self.glue = glue
+        self.ttl = _TTL
+
+
+def _addresses(name: dns.name.Name, kind: dns.rdatatype.RdataType, text: str) -> list[_Entry]:
+    """A host's name is told as another name of this one."""
+    address = _parsed(text)
+    if address is None:
+        target = _name(f"{text.rstrip('.')}.") if text else None
+        return [] if target is None else [_Entry(((name, dns.rdatatype.CNAME, str(target)),))]
+    wanted = kind in (_kind(address), dns.rdatatype.ANY)
+    return [_Entry(((name, _kind(address), str(address)),))] if wanted else []
+
+
+def _parsed(text: str) -> Address | None:
+    try:
+        return ip_address(text)
+    except ValueError:
+        return None
+
+
+def _kind(address: Address) -> dns.rdatatype.RdataType:
+    return dns.rdatatype.A if address.version == 4 else dns.rdatatype.AAAA
+
+
+def _name(text: str) -> dns.name.Name | None:
+    """None for what no DNS name can be."""
+    try:
+        return dns.name.from_text(text)
+    except (dns.exception.DNSException, UnicodeError):
+        return None
+
+
+def _pieces(text: bytes) -> Iterable[bytes]:
+    return [text[at : at + 255] for at in range(0, len(text), 255)] or [b""]
+
+
+def _quoted(text: bytes) -> str:
+    return "".join(chr(byte) if 32 <= byte < 127 and byte not in b'"\\' else f"\\{byte:03}" for byte in text)
+
+
+def _rank(client: str, instance: Instance) -> bytes:
+    """An order of instances that each client has for itself."""
+    return blake2b(f"{client}\0{instance.id}\0{instance.node}".encode(), digest_size=8).digest()
+
+
+def _add(section: list[dns.rrset.RRset], records: Iterable[Record], ttl: int = _TTL) -> None:
+    for name, kind, text in records:
+        data = dns.rdata.from_text(dns.rdataclass.IN, kind, text)
+        known = next((found for found in section if found.name == name and found.rdtype == kind), None)
+        if known is None:
+            section.append(dns.rrset.from_rdata(name, ttl, data))
+        else:
+            known.add(data, ttl)
+
+
+def _fitted(response: dns.message.Message, found: Sequence[_Entry], limit: int) -> bytes:
+    """As many as there is room for; of the first, so that a client's choice is steady."""
+    count = min(len(found), SHORT_COUNT) if limit <= SHORT else len(found)
+    while True:
+        response.answer, response.additional = [], []
+        shown = found[:count]
+        if any(kind == dns.rdatatype.CNAME for entry in shown for _, kind, _ in entry.records):
+            # a name that is another's has nothing else
+            shown = found[:1]
+        ttl = shown[0].ttl
+        _add(response.answer, (record for entry in shown for record in entry.records), ttl)
+        _add(response.additional, (record for entry in shown for record in entry.glue), ttl)
+        wire = response.to_wire(max_size=LONG) if count <= 1 else _wire(response)
+        if len(wire) <= limit or count <= 1:
+            return wire
+        count = max(min(count - 1, count * limit // len(wire)), 1)
+
+
+def _wire(response: dns.message.Message) -> bytes:
+    try:
+        return response.to_wire(max_size=LONG)
+    except dns.exception.TooBig:
+        return bytes(2 * LONG)

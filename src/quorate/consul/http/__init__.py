@@ -1,0 +1,1 @@
+"""The conventions of Consul's HTTP API: routing, parameters, responses and blocking queries."""

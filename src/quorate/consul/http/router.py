@@ -1,0 +1,125 @@
+"""One router for the endpoints of several services, with Consul's own answers for what does not exist."""
+
+import json
+from collections.abc import Callable, Mapping
+from html import escape
+from typing import NamedTuple
+from urllib.parse import quote, urlencode
+
+from quorate.consul.acl.access import OPEN, Access
+from quorate.consul.http.parameters import has, only_here
+from quorate.consul.http.responses import JSON, Refusal
+from quorate.net.http.message import Pending, Request, Response
+
+_BODY_MAX = 512 << 10
+_FOUND_MAX = 4096
+
+
+class Endpoint(NamedTuple):
+    """``answer`` gets the request and the rest of its path. It may raise Refusal."""
+
+    methods: str
+    """With commas, as the header Allow has them."""
+    answer: Callable[[Request, str], Response | Pending]
+    body_max: int = _BODY_MAX
+    setting: str = ""
+    """Where Consul's documentation explains ``body_max``."""
+    public: bool = False
+    """Answered whatever token a client has. All others find its ``rights`` in the request, and look at them."""
+
+
+def _cleaned(path: str) -> str:
+    """Without empty and relative parts, as Go's servers want their paths."""
+    parts: list[str] = []
+    for part in path.split("/"):
+        if part == "..":
+            del parts[-1:]
+        elif part not in ("", "."):
+            parts.append(part)
+    return "/" + "/".join(parts) + ("/" if path.endswith("/") and parts else "")
+
+
+def _moved(request: Request, path: str) -> Response:
+    query = urlencode(request.query)
+    target = quote(path) + (f"?{query}" if query else "")
+    body = f'<a href="{escape(target)}">Moved Permanently</a>.\n\n' if request.method == "GET" else ""
+    return Response(301, body.encode(), "text/html; charset=utf-8", (("Location", target),))
+
+
+def _indented(response: Response) -> Response:
+    """As ``?pretty`` asks for it."""
+    if response.content_type != JSON or not response.body:
+        return response
+    body = json.dumps(json.loads(response.body), indent=4).encode() + b"\n"
+    return Response(response.status, body, JSON, response.headers)
+
+
+class Router:
+    """``endpoints``: by path. A path that ends in a slash stands for all that begin with it; the longest that fits is taken."""
+
+    def __init__(self, endpoints: Mapping[str, Endpoint], access: Access = OPEN) -> None:
+        self._access = access
+        self._endpoints = dict(sorted(endpoints.items(), key=lambda item: -len(item[0])))
+        self._found: dict[str, tuple[Endpoint, str]] = {}
+        """By path: clients ask for the same ones again and again."""
+        self.max_body = min(endpoint.body_max for endpoint in endpoints.values())
+        """A longer one is for ``larger`` to judge."""
+
+    def _find(self, path: str) -> str:
+        """The endpoint's path, "" if there is none."""
+        return next(
+            (name for name in self._endpoints if name == path or (name[-1] == "/" and path.startswith(name))), ""
+        )
+
+    def larger(self, request: Request, size: int) -> Response | None:
+        """Refuse a body in the words that Consul's clients look for ("too large")."""
+        endpoint = self._endpoints.get(self._find(request.path))
+        most, setting = (_BODY_MAX, "") if endpoint is None else (endpoint.body_max, endpoint.setting)
+        if size <= most:
+            return None
+        see = f" See {setting}." if setting else ""
+        return Refusal(413, f"Request body({size} bytes) too large, max size: {most} bytes.{see}").response()
+
+    def __call__(self, request: Request) -> Response | Pending:
+        try:
+            found = self._route(request)
+        except Refusal as error:
+            return error.response()
+        if not has(request, "pretty"):
+            return found
+        if isinstance(found, Response):
+            return _indented(found)
+        indented = Pending(found.cancel)
+        found.attach(lambda response: indented.respond(_indented(response)))
+        return indented
+
+    def _route(self, request: Request) -> Response | Pending:
+        path = request.path
+        known = self._found.get(path)
+        if known is not None and request.method == known[0].methods:
+            return self._answer(request, *known)
+        if not path.isprintable():
+            return Response(400)
+        cleaned = _cleaned(path)
+        if cleaned != path:
+            return _moved(request, cleaned)
+        name = self._find(path)
+        if not name:
+            return _moved(request, f"{path}/") if f"{path}/" in self._endpoints else Response(404)
+        endpoint = self._endpoints[name]
+        allowed = (("Allow", f"OPTIONS,{endpoint.methods}"),)
+        if request.method == "OPTIONS":
+            return Response(200, headers=allowed)
+        if request.method not in endpoint.methods.split(","):
+            return Response(405, f"method {request.method} not allowed".encode(), headers=allowed)
+        if len(self._found) >= _FOUND_MAX:
+            self._found.clear()
+        rest = path[len(name) :]
+        self._found[path] = endpoint, rest
+        return self._answer(request, endpoint, rest)
+
+    def _answer(self, request: Request, endpoint: Endpoint, rest: str) -> Response | Pending:
+        only_here(request)
+        if not endpoint.public:
+            request.rights = self._access.rights(request)
+        return endpoint.answer(request, rest)

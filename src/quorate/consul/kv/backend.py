@@ -1,0 +1,229 @@
+"""The store behind the endpoints: shards, writes through their leaders, blocking reads of keys."""
+
+import logging
+from collections.abc import Callable, Sequence
+from typing import TypeVar
+
+from quorate.common.environment import Environment
+from quorate.consul.http.blocking_query import HOLD, PAUSE, Answer, BlockingRead
+from quorate.consul.http.responses import NO_LEADER, Refusal
+from quorate.consul.kv.intent_resolver import Attempt, Settler, Told, locked, result_of
+from quorate.errors import RemoteProtocolError
+from quorate.kv.protocol import commands, validation, wire
+from quorate.kv.protocol.commands import LOCKED
+from quorate.kv.protocol.results import Result, unpack_result
+from quorate.kv.server.forward import Forwarder
+from quorate.kv.server.server import Front
+from quorate.kv.server.service import KvService
+from quorate.kv.server.watches import Watch
+from quorate.kv.store.intents import Intent
+from quorate.net.http.message import Request
+
+log = logging.getLogger(__name__)
+
+Value = TypeVar("Value")
+_ROUNDS = 50
+"""A read looks at most so many times again because a transaction was decided meanwhile."""
+
+
+class Backend:
+    """``node``: this member's name. ``agent``: that of the node whose agent the members are together, where a registry runs beside the store."""
+
+    def __init__(self, env: Environment, front: Front, forwarder: Forwarder, node: str, agent: str = "") -> None:
+        self.env = env
+        self.front = front
+        self.node = node
+        self.agent = agent or node
+        self.check_status: Callable[[str], str] = lambda check: ""
+        """Of a service's check, by its id; empty if there is none. The registry knows them, where one runs beside the store."""
+        self._forwarder = forwarder
+        self.settler = Settler(env, front, forwarder, node)
+        front.settle = self.settler.settle
+
+    def members(self) -> dict[str, dict[str, str]]:
+        """Their addresses by their names, as a catalogue of nodes has them."""
+        return {f"node-{member['id']}": member for member in self.front.describe()["members"]}
+
+    def shards(self, start: bytes, end: bytes) -> list[KvService]:
+        """Those that have keys of the range."""
+        return [
+            service
+            for service in self.front.shards.services
+            if (not end or service.start < end) and (not service.end or start < service.end)
+        ]
+
+    # ---- commands
+
+    def command(self, service: KvService, kind: int, body: bytes, told: Callable[[Result | Refusal], None]) -> None:
+        """Send a command to the shard's leader. An invalid one is refused here."""
+
+        def attempt(one: Told[Result]) -> None:
+            command = commands.pack_command(kind, body)
+            self._forwarder.submit(service, command, lambda status, answer: one(result_of(status, answer)))
+
+        self._carry_out(service, kind, body, attempt, told)
+
+    def read_sequence(self, service: KvService, body: bytes, told: Told[Result]) -> None:
+        """Answer a SEQUENCE without writes from this member's data, as a linearizable read."""
+        self._carry_out(service, commands.SEQUENCE, body, lambda one: self._read(service, body, one), told)
+
+    def _read(self, service: KvService, body: bytes, told: Told[Result], held_until: int = 0) -> None:
+        def look() -> None:
+            result: Result | Refusal
+            try:
+                result = unpack_result(service.machine.read_sequence(body))
+            except Exception:
+                # a bug of ours ends this request, and nothing else
+                log.exception("a request failed")
+                result = Refusal(500, "Internal Server Error")
+            told(result)
+
+        def ready(fresh: bool) -> None:
+            now = self.env.now()
+            until = held_until or now + HOLD
+            if fresh:
+                self.front.backlog.run(look)
+            elif now < until:
+                self.env.call_at(now + PAUSE, lambda: self._read(service, body, told, until))
+            else:
+                told(Refusal(500, NO_LEADER))
+
+        service.read(ready)
+
+    def _carry_out(self, service: KvService, kind: int, body: bytes, attempt: Attempt, told: Told[Result]) -> None:
+        try:
+            _, keys, _ = validation.check(commands.pack_command(kind, body))
+        except RemoteProtocolError as error:
+            told(Refusal(400, str(error)))
+            return
+        if any(key.startswith(commands.RESERVED) for key in keys):
+            told(
+                Refusal(
+                    403,
+                    f"Permission denied: keys that begin with {commands.RESERVED.decode()} hold the decisions of transactions",
+                )
+            )
+            return
+
+        def answered(result: Result | Refusal) -> None:
+            if isinstance(result, Result) and result.status == LOCKED:
+                self.settler.carry_out(service, kind, body, result, attempt, told)
+            else:
+                told(result)
+
+        attempt(answered)
+
+    def everywhere(self, kind: int, body: bytes, told: Callable[[bool | Refusal], None]) -> None:
+        """In every shard: True, or the first refusal."""
+
+        def ended(results: list[Result | Refusal]) -> None:
+            told(next((result for result in results if isinstance(result, Refusal)), True))
+
+        gather(self.front.shards.services, lambda service, one: self.command(service, kind, body, one), ended)
+
+    def keep_alive(self, lease: int, told: Callable[[bool | Refusal], None]) -> None:
+        """In every shard: whether there is such a lease in all of them."""
+
+        def ask(service: KvService, one: Callable[[tuple[int, bytes]], None]) -> None:
+            self._forwarder.keep_alive(service, lease, lambda status, gone: one((status, gone)))
+
+        def ended(answers: list[tuple[int, bytes]]) -> None:
+            done = all(status == wire.DONE for status, _ in answers)
+            told(not any(gone for _, gone in answers) if done else Refusal(500, NO_LEADER))
+
+        gather(self.front.shards.services, ask, ended)
+
+
+def gather(
+    services: Sequence[KvService],
+    ask: Callable[[KvService, Callable[[Value], None]], None],
+    told: Callable[[list[Value]], None],
+) -> None:
+    """Ask each of them, and tell all answers together."""
+    answers: list[Value] = []
+
+    def one(answer: Value) -> None:
+        answers.append(answer)
+        if len(answers) == len(services):
+            told(answers)
+
+    for service in services:
+        ask(service, one)
+
+
+class KeyRead(BlockingRead):
+    """Of the keys in a range. A decided transaction that changes them is carried out first."""
+
+    def __init__(
+        self, backend: Backend, request: Request, start: bytes, end: bytes, look: Callable[[], Answer]
+    ) -> None:
+        """Raises Refusal."""
+        super().__init__(backend.env, request, look, None if end == start + b"\0" else backend.front.backlog)
+        self._settler = backend.settler
+        self._range = start, end
+        self._services = backend.shards(start, end)
+        self._revisions: list[int] = []
+        """Of the shards, when they were looked at last."""
+        self._watches: list[tuple[KvService, Watch]] = []
+        self._rounds = 0
+
+    def freshen(self, told: Callable[[bool], None], staleness: int = 0) -> None:
+        def ask(service: KvService, one: Callable[[bool], None]) -> None:
+            service.read(one, staleness)
+
+        gather(self._services, ask, lambda fresh: told(all(fresh)))
+
+    def watch(self) -> None:
+        for service, revision in zip(self._services, self._revisions, strict=True):
+            watch = Watch(*self._range, revision, self._told, lambda _: self.changed())
+            self._watches.append((service, watch))
+            service.watch(watch)
+
+    def unwatch(self) -> None:
+        while self._watches:
+            service, watch = self._watches.pop()
+            service.watches.remove(watch)
+
+    def _told(self, revision: int, changes: object) -> bool:
+        if changes:
+            self.changed()
+        return True
+
+    def _intents(self) -> list[tuple[KvService, Intent]]:
+        """Those that may be about to change keys of the range."""
+        return [
+            (service, intent)
+            for service in self._services
+            if service.machine.locks.intents
+            for intent in service.machine.locks.changing(*self._range)
+        ]
+
+    def read_again(self) -> None:
+        if self._intents():
+            self.refresh()
+        else:
+            self.read()
+
+    def read(self) -> None:
+        index, response = self.look()
+        self._revisions = [service.machine.store.revision for service in self._services]
+        intents = self._intents()
+        if not intents:
+            self.found(index, response)
+            return
+
+        def settled(finished: bool | Refusal) -> None:
+            if self.over:
+                return
+            if isinstance(finished, Refusal):
+                self.respond(finished.response())
+            elif not finished:
+                # decided after the look, if at all: what was there before is right
+                self.found(index, response)
+            elif self._rounds < _ROUNDS:
+                self._rounds += 1
+                self.refresh()
+            else:
+                self.respond(locked([intent for _, intent in intents]).response())
+
+        self._settler.settle(intents, settled)

@@ -1,0 +1,115 @@
+"""Carries out the steps of ``resolving`` in a member, for all clients. The member has all shards, so it reads decisions itself."""
+
+from collections.abc import Callable, Sequence
+from typing import TypeVar
+
+from quorate.common.environment import Environment
+from quorate.consul.http.responses import NO_LEADER, Refusal
+from quorate.errors import RemoteProtocolError
+from quorate.kv.protocol import commands, intent_resolver, wire
+from quorate.kv.protocol.intent_resolver import Look, Pause, Settle, Submit, Work
+from quorate.kv.protocol.results import Locker, Result, unpack_result
+from quorate.kv.server.forward import Forwarder
+from quorate.kv.server.server import Front
+from quorate.kv.server.service import KvService
+from quorate.kv.store.intents import Intent
+
+WAIT_SECONDS = 2.0
+"""For transactions that hold the keys of a write."""
+Value = TypeVar("Value")
+Told = Callable[[Value | Refusal], None]
+Attempt = Callable[[Told[Result]], None]
+"""Tries a client's command once."""
+
+
+class Settler:
+    def __init__(self, env: Environment, front: Front, forwarder: Forwarder, by: str) -> None:
+        self._env = env
+        self._front = front
+        self._forwarder = forwarder
+        self.by = by
+
+    def carry_out(
+        self, service: KvService, kind: int, body: bytes, first: Result, again: Attempt, told: Told[Result]
+    ) -> None:
+        """Try a command again that transactions blocked. ``first``: its first result, which names them."""
+
+        def ended(result: Result | Refusal) -> None:
+            if isinstance(result, Result) and result.status == commands.LOCKED:
+                result = locked(result.lockers)
+            told(result)
+
+        work = intent_resolver.carried_out(kind, body, service.replica.group, WAIT_SECONDS, first=first)
+        self.run(work, ended, again=again)
+
+    def settle(self, found: Sequence[tuple[KvService, Intent]], told: Told[bool]) -> None:
+        """Finish the transactions that are decided; tell whether there was one."""
+
+        def all_of_them() -> Work[bool]:
+            finished = False
+            for service, intent in found:
+                finished = (yield from intent_resolver.settle(intent, service.replica.group, self.by)) or finished
+            return finished
+
+        self.run(all_of_them(), told)
+
+    def run(self, work: Work[Value], told: Told[Value], answer: object = None, again: Attempt | None = None) -> None:
+        """Tell the work's result, or the refusal that ended it. ``again``: tries the work's own command."""
+        while True:
+            try:
+                step = work.send(answer)
+            except StopIteration as end:
+                told(end.value)
+                return
+            except RemoteProtocolError as error:
+                told(Refusal(500, str(error)))
+                return
+            if not isinstance(step, intent_resolver.Clock):
+                break
+            answer = self._env.wall_ms() / 1000
+
+        def done(answer: object) -> None:
+            if isinstance(answer, Refusal):
+                work.close()
+                told(answer)
+            else:
+                self.run(work, told, answer, again)
+
+        if isinstance(step, Look):
+            self._look(step.key, done)
+        elif isinstance(step, Settle):
+            self.run(intent_resolver.settle(step.locker, step.group, self.by), done)
+        elif isinstance(step, Submit) and step.own and again is not None:
+            again(done)
+        elif isinstance(step, Submit):
+            shards = self._front.shards
+            service = shards.of_group(step.group) if step.group else shards.of_key(step.key)
+            assert service is not None, f"group {step.group}, which told of an intent"
+            command = commands.pack_command(step.kind, step.body)
+            self._forwarder.submit(service, command, lambda status, body: done(result_of(status, body)))
+        else:
+            assert isinstance(step, Pause)
+            self._env.call_at(self._env.now() + int(step.seconds * 1e9), lambda: done(None))
+
+    def _look(self, key: bytes, done: Callable[[object], None]) -> None:
+        service = self._front.shards.of_key(key)
+
+        def ready(fresh: bool) -> None:
+            done(service.machine.store.current.get(key) if fresh else Refusal(500, NO_LEADER))
+
+        service.read(ready)
+
+
+def locked(lockers: Sequence[Locker]) -> Refusal:
+    names = ", ".join(dict.fromkeys(locker.transaction for locker in lockers[:5]))
+    return Refusal(500, f"keys are locked by transaction {names}, which is not decided yet")
+
+
+def result_of(status: int, body: bytes) -> Result | Refusal:
+    if status == wire.DONE:
+        return unpack_result(body)
+    if status == wire.REFUSED:
+        return Refusal(400, body.decode("utf-8", "replace"))
+    if status == wire.UNKNOWN:
+        return Refusal(500, "rpc error making call: leadership lost while committing log")
+    return Refusal(500, NO_LEADER)

@@ -1,0 +1,54 @@
+"""The settings of a Consul server that its clients notice, under Consul's names and with its defaults.
+
+They are the table ``[kv.consul]`` of a node's file:
+
+    session_ttl_min = "10s"       # the shortest TTL that a session may ask for
+    kv_max_value_size = 524288    # bytes of a value
+    txn_max_req_len = 524288      # bytes of the body of a transaction; never less than kv_max_value_size
+"""
+
+from quorate.common.toml import Table
+from quorate.consul.http.parameters import duration
+from quorate.errors import ConfigError
+from quorate.kv.protocol import commands
+
+TTL_MIN_DEFAULT = 10 * 10**9
+TTL_MAX = 24 * 3600 * 10**9
+SIZE_DEFAULT = 512 << 10
+
+
+class ConsulSettings:
+    """``session_ttl_min`` is nanoseconds, 0 for the default."""
+
+    __slots__ = ("kv_max_value_size", "session_ttl_min", "txn_max_req_len")
+
+    def __init__(
+        self,
+        session_ttl_min: int = 0,
+        kv_max_value_size: int = SIZE_DEFAULT,
+        txn_max_req_len: int = SIZE_DEFAULT,
+    ) -> None:
+        self.session_ttl_min = session_ttl_min or TTL_MIN_DEFAULT
+        self.kv_max_value_size = kv_max_value_size
+        self.txn_max_req_len = max(txn_max_req_len, kv_max_value_size)
+
+
+def load(table: Table) -> ConsulSettings:
+    """Raises ConfigError, which names the file and the key."""
+    text = table.text("session_ttl_min", "10s")
+    try:
+        ttl_min = duration(text)
+    except ValueError:
+        ttl_min = -1
+    if not 0 <= ttl_min <= TTL_MAX:
+        raise ConfigError(
+            f'{table.key("session_ttl_min")}: expected a duration up to 24 hours, for example "10s", found {text!r}',
+            table.file,
+        )
+    settings = ConsulSettings(
+        ttl_min,
+        table.number("kv_max_value_size", 1, commands.VALUE_MAX, SIZE_DEFAULT),
+        table.number("txn_max_req_len", 1, commands.COMMAND_MAX, SIZE_DEFAULT),
+    )
+    table.nothing_else()
+    return settings

@@ -1,0 +1,241 @@
+"""``/v1/txn``: several operations on keys, one after another, all or none.
+
+The store gets a SEQUENCE with one commit for each operation. The answer lists every operation that failed, with its number.
+A transaction without writes is a linearizable read. It stays out of the log: clients without any rights may send one.
+"""
+
+import json
+from base64 import b64decode
+from functools import partial
+from typing import Any, NamedTuple
+
+from quorate.consul.acl.access import DENIED, Rights
+from quorate.consul.http.go_json import Fields, decode, of_kind
+from quorate.consul.http.responses import Refusal, answer, later
+from quorate.consul.kv.backend import Backend
+from quorate.consul.kv.json import ID_SIZE, NO_ID, PUT_OPTIONS, item_shape, lease_of, named, session_id
+from quorate.consul.kv.settings import ConsulSettings
+from quorate.errors import RemoteProtocolError
+from quorate.kv.client.records import prefix_end
+from quorate.kv.protocol import commands, validation
+from quorate.kv.protocol.commands import Condition, Read, Write
+from quorate.kv.protocol.items import StoredItem
+from quorate.kv.protocol.results import Conflicting, Result
+from quorate.kv.store.state_machine import Machine
+from quorate.net.http.message import Pending, Request, Response
+
+OPERATIONS_MAX = 128
+"""As in newer versions of Consul; 1.8 takes 64. Vault sends so many, with get-or-empty, to learn what the server can do."""
+READS = frozenset(("get", "get-or-empty", "get-tree", "check-index", "check-session", "check-not-exists"))
+VERBS = READS | {"set", "cas", "lock", "unlock", "delete", "delete-cas", "delete-tree"}
+_WRONG = "Failed to parse body"
+_FIELDS = frozenset(("verb", "key", "value", "flags", "index", "session", "namespace", "partition"))
+_READ_ONLY = {"Index": 0, "LastContact": 0, "KnownLeader": True, "ConsistencyLevel": ""}
+"""Further fields of Consul's answer to a transaction that only reads."""
+
+
+class _Operation(NamedTuple):
+    """``body``: of its commit; ``reads``: whether that commit reads."""
+
+    verb: str
+    key: bytes
+    modified: int
+    session: str
+    body: bytes
+    reads: bool
+
+
+class TxnFamily:
+    def __init__(self, backend: Backend, settings: ConsulSettings) -> None:
+        self._backend = backend
+        self._value_max = settings.kv_max_value_size
+
+    def __call__(self, request: Request, rest: str) -> Response | Pending:
+        """Raises Refusal."""
+        operations = _parse(request.body, self._value_max)
+        only_reads = all(operation.verb not in VERBS - READS for operation in operations)
+
+        def told_as(results: object, errors: object) -> Response:
+            response = answer(
+                {"Results": results, "Errors": errors, **(_READ_ONLY if only_reads else {})},
+                status=409 if errors else 200,
+            )
+            if only_reads:
+                response.headers = (("X-Consul-KnownLeader", "true"), ("X-Consul-LastContact", "0"))
+            return response
+
+        missing = [
+            {"OpIndex": at, "What": "Must provide key"}
+            for at, operation in enumerate(operations)
+            if not operation.key and operation.verb != "delete-tree"
+        ]
+        if missing:
+            return told_as(None, missing)
+        forbidden = [
+            {"OpIndex": at, "What": DENIED[1]}
+            for at, operation in enumerate(operations)
+            if not _allowed(operation, request.rights)
+        ]
+        if forbidden:
+            return told_as(None, forbidden)
+        if not operations:
+            return told_as([], None)
+        body = commands.sequence_body([operation.body for operation in operations])
+        try:
+            _, keys, ranges = validation.check(commands.pack_command(commands.SEQUENCE, body))
+        except RemoteProtocolError as error:
+            raise Refusal(400, str(error)) from None
+        service = self._backend.front.shards.of_keys(keys, ranges)
+        if service is None:
+            raise Refusal(400, "the keys are in several shards, and a transaction of this interface is of one")
+
+        def respond(result: Result) -> Response:
+            machine = service.machine
+            if result.status == commands.TOO_LARGE:
+                raise Refusal(413, commands.MESSAGES[result.status])
+            if result.status == commands.CONFLICT:
+                return told_as(None, _errors(operations, result, machine))
+            return told_as(_results(operations, result, machine, request.rights), None)
+
+        if only_reads:
+            return later(partial(self._backend.read_sequence, service, body), respond)
+        return later(partial(self._backend.command, service, commands.SEQUENCE, body), respond)
+
+
+def _allowed(operation: _Operation, rights: Rights) -> bool:
+    """What must not be read is left out of the results: reads fail no transaction."""
+    verb, key = operation.verb, named(operation.key)
+    if verb == "delete-tree":
+        return rights.may_all("key", key, write=True)
+    # as in Consul, whoever asks that a key does not exist has to be allowed to make it
+    changes = verb not in READS or verb == "check-not-exists"
+    return (verb in READS and not verb.startswith("check-")) or rights.may("key", key, write=changes)
+
+
+def _parse(body: bytes, value_max: int) -> list[_Operation]:
+    operations = decode(body, _WRONG, list)
+    if len(operations) > OPERATIONS_MAX:
+        raise Refusal(413, f"Transaction contains too many operations ({len(operations)} > {OPERATIONS_MAX})")
+    found = []
+    for at, operation in enumerate(operations):
+        where = f"{_WRONG}: operation {at}"
+        kinds = {name.lower(): value for name, value in of_kind(operation, where, dict).items() if value is not None}
+        if kinds.keys() - {"kv"}:
+            raise Refusal(400, f"{where}: only KV operations are supported")
+        if "kv" in kinds:
+            found.append(_operation(Fields(of_kind(kinds["kv"], where, dict), _WRONG, "KVTxnOp.KV"), value_max))
+    return found
+
+
+def _operation(given: Fields, value_max: int) -> _Operation:
+    given.only(_FIELDS)
+    verb, name, session = given.text("Verb"), given.text("Key"), given.text("Session")
+    key, lease = name.encode(), lease_of(session)
+    index, flags = given.unsigned("Index"), given.unsigned("Flags")
+    try:
+        value = b64decode(given.text("Value"), validate=True)
+    except ValueError:
+        raise Refusal(400, f"{_WRONG}: illegal base64 data in the value of key {json.dumps(name)}") from None
+    if len(value) > value_max:
+        raise Refusal(413, f"Value for key {json.dumps(name)} is too large ({len(value)} > {value_max} bytes)")
+    conditions: list[Condition] = []
+    writes: list[Write] = []
+    reads: list[Read] = [(key, None)]
+    if verb not in VERBS or (verb in ("lock", "unlock") and not session):
+        # an impossible condition: the operation fails, and is listed with the others that fail
+        conditions = [Condition(commands.EXISTS, key), Condition(commands.ABSENT, key)]
+    elif verb in ("set", "cas"):
+        conditions = [Condition(commands.MODIFIED, key, index)] if verb == "cas" else []
+        writes = [Write(commands.PUT, key, value, flags=flags, options=PUT_OPTIONS)]
+    elif verb in ("lock", "unlock"):
+        writes = [Write(commands.ACQUIRE if verb == "lock" else commands.RELEASE, key, value, lease=lease, flags=flags)]
+    elif verb in ("get", "get-or-empty"):
+        conditions = [Condition(commands.EXISTS, key)] if verb == "get" else []
+    elif verb == "get-tree":
+        reads = [(key, prefix_end(key) if key else b"")]
+    elif verb == "check-index":
+        conditions = [Condition(commands.EXISTS, key), Condition(commands.MODIFIED, key, index)]
+    elif verb == "check-session":
+        conditions = [Condition(commands.EXISTS, key), Condition(commands.HELD_BY, key, lease)]
+    else:
+        reads = []
+        if verb == "check-not-exists":
+            conditions = [Condition(commands.ABSENT, key)]
+        elif verb == "delete-tree":
+            writes = [Write(commands.DELETE_RANGE, key, prefix_end(key) if key else b"")]
+        else:
+            conditions = [Condition(commands.ABSENT_OR_MODIFIED, key, index)] if verb == "delete-cas" else []
+            writes = [Write(commands.DELETE, key)]
+    return _Operation(verb, key, index, session, commands.commit_body(conditions, writes, reads), bool(reads))
+
+
+_MISSING = {
+    "get": 'key "{key}" doesn\'t exist',
+    "check-index": 'failed to check index, key "{key}" doesn\'t exist',
+    "check-session": 'failed to check session, key "{key}" doesn\'t exist',
+}
+_WHAT = {
+    "cas": 'failed to set key "{key}", index is stale',
+    "delete-cas": 'failed to delete key "{key}", index is stale',
+    "lock": 'failed to lock key "{key}", lock is already held',
+    "unlock": 'failed to unlock key "{key}", lock isn\'t held, or is held by another session',
+    "check-index": 'failed index check for key "{key}", current modify index {modified} != {index}',
+    "check-session": 'failed session check for key "{key}", current session "{holder}" != "{session}"',
+    "check-not-exists": 'key "{key}" exists',
+}
+
+
+def _errors(operations: list[_Operation], result: Result, machine: Machine) -> list[dict[str, object]]:
+    delayed, others = [], []
+    for found in result.conflicts:
+        operation = operations[found.part]
+        if (
+            operation.verb == "lock"
+            and not found.holder
+            and operation.key in machine.delays
+            and lease_of(operation.session) in machine.leases
+        ):
+            what = f'failed to lock key "{operation.key.decode()}" due to lock delay'
+            delayed.append({"OpIndex": found.part, "What": what})
+        else:
+            others.append({"OpIndex": found.part, "What": _what(operation, found, machine)})
+    # Consul checks delays first, and tells nothing else if there is one
+    return delayed or others
+
+
+def _what(operation: _Operation, found: Conflicting, machine: Machine) -> str:
+    verb, session = operation.verb, operation.session
+    key = operation.key.decode()
+    if verb not in VERBS:
+        return f'unknown KV verb "{verb}"'
+    if verb in _MISSING and not found.version:
+        return _MISSING[verb].format(key=key)
+    if verb in ("lock", "unlock") and not session:
+        return "missing session"
+    if verb == "lock" and lease_of(session) not in machine.leases:
+        return f'invalid session "{session}"' if len(session) == ID_SIZE else NO_ID
+    lease = machine.leases.get(found.holder)
+    return _WHAT[verb].format(
+        key=key,
+        modified=found.modified,
+        index=operation.modified,
+        session=session,
+        holder="" if lease is None else session_id(lease),
+    )
+
+
+def _results(operations: list[_Operation], result: Result, machine: Machine, rights: Rights) -> list[dict[str, Any]]:
+    shapes: list[dict[str, Any]] = []
+    reads = iter(result.items)
+    for operation in operations:
+        if operation.reads:
+            items = next(reads)
+            if not items and operation.verb == "get-or-empty":
+                items = [StoredItem(operation.key, b"", 0, 0, 0)]
+            shapes += [
+                {"KV": item_shape(item, machine.leases, value=operation.verb.startswith("get"))}
+                for item in items
+                if (not rights.limited or rights.may("key", named(item.key)))
+                and not item.key.startswith(commands.RESERVED)
+            ]
+    return shapes

@@ -1,0 +1,1 @@
+"""Consul's prepared queries (``/v1/query``)."""

@@ -1,0 +1,355 @@
+"""``/v1/query``: queries for services that are kept under a name. All are in one record of the ensemble, so that no two get one name."""
+
+import re
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any, Final
+from uuid import UUID
+
+from quorate.consul.acl.access import OPEN, Access, Rights, denied
+from quorate.consul.catalog import acl_filter
+from quorate.consul.catalog.backend import PLACE, Backend, packed
+from quorate.consul.catalog.definitions import WRONG
+from quorate.consul.catalog.json import Shape, checks_of, health_shape, node_checks
+from quorate.consul.catalog.query_params import has_meta
+from quorate.consul.http.go_json import Fields, decode
+from quorate.consul.http.parameters import duration, has
+from quorate.consul.http.responses import DATACENTER, Refusal, answer
+from quorate.consul.query.templates import KIND, BadTemplate, rendered
+from quorate.net.http.message import Pending, Request, Response
+from quorate.registry.records import CRITICAL, PASSING, Instance, Node
+from quorate.registry.registry import Done, Refused
+from quorate.registry.writes import RECORD_MAX
+
+QUERIES: Final = f"{PLACE}queries"
+_EXECUTE, _EXPLAIN = "/execute", "/explain"
+_NOT_FOUND: Final = (404, "Query not found")
+_GONE: Final = "Cannot modify non-existent prepared query: '{}'"
+_NO_ID: Final = "failed prepared query lookup: index error: UUID must be 36 characters"
+_NO_SESSIONS: Final = "this node has no store for sessions, expected a query with a Name and without a Session"
+_ID_SIZE: Final = 36
+_NAME_MAX: Final = 1 << 10
+_TEMPLATE_MAX: Final = 16 << 10
+"""Bytes: a template can repeat a name for each few of them."""
+_UNNAMED_MAX: Final = RECORD_MAX // 2
+"""Bytes of all queries without a name. They need no right, so they must leave room for the others."""
+_HIDDEN: Final = "<hidden>"
+Told = Callable[[str], None]
+"""Called with what is wrong, "" for nothing."""
+_FIELDS: Final = ("id", "name", "session", "token", "template", "service", "dns", "createindex", "modifyindex")
+
+
+class QueryFamily:
+    """``all`` and ``one`` are endpoints. ``access``: knows the tokens that queries are kept with."""
+
+    def __init__(self, backend: Backend, access: Access = OPEN) -> None:
+        self._backend = backend
+        self._access = access
+        self.look_up: Callable[[str, Told], None] = lambda session, told: told(_NO_SESSIONS)
+        """Tells whether there is a session. The store knows them, where one runs beside the registry."""
+
+    def all(self, request: Request, rest: str) -> Response | Pending:
+        """Raises Refusal."""
+        if request.method == "POST":
+            return self._create(request)
+
+        def look() -> tuple[int, Callable[[], bytes]]:
+            found = self._known()
+            return self._backend.catalogue.index_of_node(QUERIES), lambda: packed([found[id_] for id_ in sorted(found)])
+
+        return self._backend.read(request, None, look, _readable)
+
+    def one(self, request: Request, rest: str) -> Response | Pending:
+        """By its id, or, to be executed or explained, by its name. Raises Refusal."""
+        for end, call in ((_EXECUTE, self._execute), (_EXPLAIN, self._explain)):
+            if rest.endswith(end):
+                if request.method != "GET":
+                    raise Refusal(405, f"method {request.method} not allowed")
+                return call(request, rest.removesuffix(end))
+        changes = request.method != "GET"
+        if len(rest) != _ID_SIZE:
+            raise Refusal(500, f"Prepared Query lookup failed: {_NO_ID}" if changes else _NO_ID)
+        found = self._known().get(rest)
+        if found is None and changes:
+            raise Refusal(500, _GONE.format(rest))
+        if found is None:
+            raise Refusal(*_NOT_FOUND)
+        _need(request.rights, found, write=changes)
+        if not changes:
+            return self._answer(request, [_shown(request.rights, found)])
+        if request.method == "DELETE":
+            return self._change(rest, None, lambda: Response(200))
+        query = _parsed(request.body)
+        _need(request.rights, query, write=True)
+        _check(query)
+        return self._change(rest, query, lambda: Response(200))
+
+    # ---- what is kept
+
+    def _known(self) -> dict[str, Shape]:
+        """By their ids."""
+        place = self._backend.catalogue.nodes().get(QUERIES)
+        return {} if place is None else _of(place)
+
+    def _create(self, request: Request) -> Pending:
+        query = _parsed(request.body)
+        if query["ID"]:
+            raise Refusal(500, "ID must be empty when creating a new prepared query")
+        _need(request.rights, query, write=True)
+        _check(query)
+        id_ = str(UUID(bytes=self._backend.env.secret(16), version=4))
+        return self._change(id_, query, lambda: answer({"ID": id_}), changed=False)
+
+    def _change(
+        self, id_: str, query: Shape | None, response: Callable[[], Response], *, changed: bool = True
+    ) -> Pending:
+        """``query``: None to delete it. ``changed``: there has to be one already."""
+
+        def edit(wrong: str, before: Node | None) -> Node:
+            """``wrong``: with the session."""
+            place = before or Node(QUERIES)
+            if changed and id_ not in _of(place):
+                raise Refused(_GONE.format(id_))
+            others = {known: found for known, found in _of(place).items() if known != id_}
+            if query is None:
+                return place._replace(extra={"queries": others})
+            if query["Name"] and any(found["Name"] == query["Name"] for found in others.values()):
+                raise Refused(f"name '{query['Name']}' aliases an existing query name")
+            if wrong:
+                raise Refused(wrong)
+            index = max((found["ModifyIndex"] for found in others.values()), default=place.modified) + 1
+            old = _of(place).get(id_, {"CreateIndex": index, "ModifyIndex": index})
+            same = {**query, "ID": id_, "CreateIndex": old["CreateIndex"], "ModifyIndex": old["ModifyIndex"]}
+            new = same if same == old else {**same, "ModifyIndex": max(index, old["ModifyIndex"])}
+            queries = {**others, id_: new}
+            size = 0 if _has_name(new) else len(packed({at: one for at, one in queries.items() if not _has_name(one)}))
+            if size > _UNNAMED_MAX:
+                raise Refused(f"the queries without a Name would take {size} bytes, expected at most {_UNNAMED_MAX}")
+            return place._replace(extra={"queries": queries})
+
+        def ask(done: Done) -> None:
+            def change(wrong: str) -> None:
+                self._backend.registry.change_node(QUERIES, partial(edit, wrong), done)
+
+            session = "" if query is None else query["Session"]
+            if session:
+                self.look_up(session, change)
+            else:
+                change("")
+
+        return self._backend.write(ask, response)
+
+    # ---- sessions
+
+    def bound(self) -> dict[str, str]:
+        """Sessions by the ids of the queries that end with them."""
+        return {id_: query["Session"] for id_, query in self._known().items() if query["Session"]}
+
+    def end(self, over: Mapping[str, str]) -> None:
+        """Remove queries, if they still end with these sessions."""
+
+        def edit(before: Node | None) -> Node:
+            place = before or Node(QUERIES)
+            left = {id_: query for id_, query in _of(place).items() if over.get(id_) != query["Session"]}
+            return place._replace(extra={"queries": left})
+
+        self._backend.registry.change_node(QUERIES, edit, lambda problem: None)
+
+    # ---- execution
+
+    def _resolved(self, name: str) -> tuple[Shape, Shape]:
+        """The query that a name or an id means, as it is kept and as it is for that name. Raises Refusal."""
+        if len(name) > _NAME_MAX:
+            raise Refusal(*_NOT_FOUND)
+        known = self._known()
+        found = known.get(name) or next((one for one in known.values() if one["Name"] == name and not _is_template(one)), None)  # fmt: skip
+        if found is None:
+            fitting = [one for one in known.values() if _is_template(one) and name.startswith(one["Name"])]
+            if not fitting:
+                raise Refusal(*_NOT_FOUND)
+            found = max(fitting, key=lambda one: len(one["Name"]))
+        if not _is_template(found):
+            return found, found
+        try:
+            return found, rendered(found, name)
+        except BadTemplate as error:
+            raise Refusal(500, str(error)) from None
+
+    def _explain(self, request: Request, name: str) -> Response:
+        found, query = self._resolved(name)
+        if request.rights.limited and not _readable(request.rights, [found]):
+            raise denied()
+        return self._answer(request, {"Query": _shown(request.rights, query), **_meta(request)})
+
+    def _execute(self, request: Request, name: str) -> Response:
+        limit = _limit(request)
+        _, query = self._resolved(name)
+        service = query["Service"]
+        rights = self._access.of(query["Token"]) if query["Token"] else request.rights
+        proxies = request.argument("connect") == "true"
+        found = [] if proxies else self._instances(service)
+        nodes = [_without_empty_tags(health_shape(one, self._backend.node_of(one))) for one in found]
+        if rights.limited:
+            nodes = acl_filter.instances(rights, nodes)
+        self._backend.env.random.shuffle(nodes)
+        result = {"Service": service["Service"], "Nodes": nodes[:limit] if limit else nodes, "DNS": query["DNS"]}
+        return self._answer(request, {**result, "Datacenter": DATACENTER, "Failovers": 0, **_meta(request)})
+
+    def find(self, name: str, rights: Rights) -> tuple[list[Instance], int]:
+        """What a question for the query's name finds, and for how many seconds the answer is good. ``rights``: of who asks. Raises Refusal."""
+        _, query = self._resolved(name)
+        if query["Token"]:
+            rights = self._access.of(query["Token"])
+        found = [
+            one
+            for one in self._instances(query["Service"])
+            if rights.may("service", one.service) and rights.may("node", one.node)
+        ]
+        ttl = query["DNS"]["TTL"]
+        return found, duration(ttl) // 10**9 if ttl else 0
+
+    def _instances(self, service: Shape) -> list[Instance]:
+        backend = self._backend
+        tags = [tag.lower() for tag in service["Tags"] or []]
+        ignored = service["IgnoreCheckIDs"] or []
+        found = []
+        for instance in () if service["Connect"] else backend.instances(backend.service_name(service["Service"])):
+            node, own = backend.node_of(instance), {tag.lower() for tag in instance.tags}
+            if not has_meta(node, (service["NodeMeta"] or {}).items()):
+                continue
+            if any(instance.meta.get(key) != value for key, value in (service["ServiceMeta"] or {}).items()):
+                continue
+            if any((tag[1:] in own) if tag[:1] == "!" else (tag not in own) for tag in tags):
+                continue
+            checks = [*node_checks(node, instance), *checks_of(instance)]
+            statuses = {check.status for check in checks if check.id not in ignored}
+            if CRITICAL not in statuses and not (service["OnlyPassing"] and statuses - {PASSING}):
+                found.append(instance)
+        return found
+
+    def _answer(self, request: Request, value: object) -> Response:
+        response = answer(value, 1)
+        mode = _meta(request)["ConsistencyLevel"]
+        response.headers = (*response.headers, ("X-Consul-Effective-Consistency", str(mode)))
+        return response
+
+
+def _of(place: Node) -> dict[str, Shape]:
+    found = place.extra.get("queries")
+    return found if isinstance(found, dict) else {}
+
+
+def _is_template(query: Shape) -> bool:
+    return bool(query["Template"]["Type"])
+
+
+def _has_name(query: Shape) -> bool:
+    """Rules can name it. The id of any other is a secret that its session's client knows."""
+    return bool(query["Name"]) or _is_template(query)
+
+
+def _need(rights: Rights, query: Shape, *, write: bool = False) -> None:
+    """Raises Refusal."""
+    if _has_name(query):
+        rights.need("query", query["Name"], write=write)
+
+
+def _shown(rights: Rights, query: Shape) -> Shape:
+    """Without the token that others have left in it."""
+    return {**query, "Token": _HIDDEN} if rights.limited and query["Token"] else query
+
+
+def _readable(rights: Rights, found: list[Any]) -> list[Any]:
+    return [_shown(rights, one) for one in found if _has_name(one) and rights.may("query", one["Name"])]
+
+
+def _meta(request: Request) -> Shape:
+    mode = "stale" if has(request, "stale") else "consistent" if has(request, "consistent") else "leader"
+    return {"Index": 0, "LastContact": 0, "KnownLeader": True, "ConsistencyLevel": mode}
+
+
+def _limit(request: Request) -> int:
+    """0 for none. Raises Refusal."""
+    text = request.argument("limit") or "0"
+    if not re.fullmatch("[+-]?[0-9]{1,18}", text):
+        raise Refusal(500, f'Bad limit: strconv.Atoi: parsing "{text}": invalid syntax')
+    return max(int(text), 0)
+
+
+def _without_empty_tags(shape: Shape) -> Shape:
+    """Here Consul has null for them."""
+    service = {**shape["Service"], "Tags": shape["Service"]["Tags"] or None}
+    checks = [{**check, "ServiceTags": check["ServiceTags"] or None} for check in shape["Checks"]]
+    return {**shape, "Service": service, "Checks": checks}
+
+
+# ---- definitions
+
+
+def _parsed(body: bytes) -> Shape:
+    """Raises Refusal."""
+    given = Fields(decode(body, WRONG, dict), WRONG)
+    given.only(_FIELDS)
+    nothing = Fields({}, WRONG)
+    template, service = given.object("Template") or nothing, given.object("Service") or nothing
+    failover, dns = service.object("Failover") or nothing, given.object("DNS") or nothing
+    return {
+        "ID": given.text("ID"),
+        "Name": given.text("Name"),
+        "Session": given.text("Session"),
+        "Token": given.text("Token"),
+        "Template": {
+            "Type": template.text("Type"),
+            "Regexp": template.text("Regexp"),
+            "RemoveEmptyTags": template.flag("RemoveEmptyTags"),
+        },
+        "Service": {
+            "Service": service.text("Service"),
+            "Failover": {"NearestN": failover.integer("NearestN"), "Datacenters": _texts(failover, "Datacenters")},
+            "OnlyPassing": service.flag("OnlyPassing"),
+            "IgnoreCheckIDs": _texts(service, "IgnoreCheckIDs"),
+            "Near": service.text("Near"),
+            "Tags": _texts(service, "Tags"),
+            "NodeMeta": service.mapping("NodeMeta", str) or None,
+            "ServiceMeta": service.mapping("ServiceMeta", str) or None,
+            "Connect": service.flag("Connect"),
+        },
+        "DNS": {"TTL": dns.text("TTL")},
+    }
+
+
+def _texts(given: Fields, name: str) -> list[str] | None:
+    return given.texts(name) if given.value(name) is not None else None
+
+
+def _check(query: Shape) -> None:
+    """Raises Refusal."""
+    wrong = "Invalid prepared query: "
+    if not query["Name"] and not query["Template"]["Type"] and not query["Session"]:
+        raise Refusal(500, f"{wrong}Must be bound to a session")
+    if not query["Service"]["Service"]:
+        raise Refusal(500, f"{wrong}Must provide a Service name to query")
+    nearest = query["Service"]["Failover"]["NearestN"]
+    if nearest < 0:
+        raise Refusal(500, f"{wrong}Bad NearestN '{nearest}', must be >= 0")
+    ttl = query["DNS"]["TTL"]
+    try:
+        time = duration(ttl) if ttl else 0
+    except ValueError as error:
+        raise Refusal(500, f"{wrong}Bad DNS TTL '{ttl}': {error}") from None
+    if time < 0:
+        raise Refusal(500, f"{wrong}DNS TTL '{time}', must be >=0")
+    kind = query["Template"]["Type"]
+    if kind not in ("", KIND):
+        raise Refusal(500, f"failed compiling template: Bad Template.Type '{kind}'")
+    size = len(packed(query["Service"])) if kind else 0
+    if size > _TEMPLATE_MAX:
+        raise Refusal(500, f"failed compiling template: Service has {size} bytes, expected at most {_TEMPLATE_MAX}")
+    if kind:
+        length = len(query["Name"])
+        if length > _NAME_MAX:
+            raise Refusal(500, f"failed compiling template: Name has {length} characters, expected at most {_NAME_MAX}")
+        try:
+            rendered(query, query["Name"])
+        except BadTemplate as error:
+            raise Refusal(500, f"failed compiling template: {error}") from None

@@ -1,0 +1,1 @@
+"""Consul's ``/v1/session`` endpoints."""

@@ -1,0 +1,217 @@
+"""``/v1/session``: sessions that hold locks. Each is a lease with the same number in every shard.
+
+As in Consul, a session ends two TTLs after it was created or last renewed. Clients renew it every TTL or more often, and give up their locks
+after one or two TTLs without an answer. So a client has given up its locks before its session ends.
+"""
+
+import json
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any
+
+from quorate.common.environment import Environment
+from quorate.consul.acl.access import Rights, denied
+from quorate.consul.http.blocking_query import Answer, BlockingRead
+from quorate.consul.http.go_json import Fields, decode
+from quorate.consul.http.parameters import duration, go_duration
+from quorate.consul.http.responses import Refusal, answer, later
+from quorate.consul.kv.backend import Backend
+from quorate.consul.kv.json import (
+    BEHAVIOURS,
+    known_lease_of,
+    new_session_id,
+    session_meta,
+    session_shape,
+    sessions_of,
+)
+from quorate.consul.kv.settings import TTL_MAX, ConsulSettings
+from quorate.kv.protocol import commands
+from quorate.kv.server.service import KvService
+from quorate.kv.store.state_machine import Lease
+from quorate.net.http.message import Pending, Request, Response
+
+LIFE = 2
+"""A session without renewals ends after so many TTLs."""
+_DELAY_DEFAULT, _DELAY_MAX = 15 * 10**9, 60 * 10**9
+CRITICAL = "critical"
+NODE_CHECK = "serfHealth"
+"""The only check that every node has: the node is reachable."""
+_WRONG = "Request decode failed"
+
+
+class SessionFamily:
+    """Its methods are endpoints."""
+
+    def __init__(self, backend: Backend, settings: ConsulSettings) -> None:
+        self._backend = backend
+        self._settings = settings
+
+    # ---- changes
+
+    def create(self, request: Request, rest: str) -> Pending:
+        wanted = Fields(decode(request.body, _WRONG, dict) if request.body else {}, _WRONG)
+        id_, lease = new_session_id(self._backend.env.random)
+        behaviour = wanted.text("Behavior") or "release"
+        lock_delay = _lock_delay(wanted)
+        meta = {
+            "ID": id_,
+            "Name": wanted.text("Name"),
+            "Node": wanted.text("Node", self._backend.agent),
+            "LockDelay": lock_delay,
+            "Behavior": behaviour,
+            "TTL": wanted.text("TTL"),
+            **_checks(wanted, self._backend.check_status),
+        }
+        if not meta["Node"]:
+            raise Refusal(500, "Must provide Node")
+        request.rights.need("session", meta["Node"], write=True)
+        if behaviour not in BEHAVIOURS:
+            raise Refusal(500, f"Invalid Behavior setting '{behaviour}'")
+        ttl = self._ttl(wanted.text("TTL"))
+        if meta["Node"] != self._backend.agent and meta["Node"] not in self._backend.members():
+            raise Refusal(500, "Missing node registration")
+        body = commands.grant_lease_body(
+            lease,
+            LIFE * ttl // 1_000_000,
+            BEHAVIOURS[behaviour],
+            min(lock_delay, _DELAY_MAX) // 1_000_000,
+            json.dumps(meta, separators=(",", ":")).encode(),
+        )
+        if len(body) > commands.GRANT.size + commands.META_MAX:
+            size = len(body) - commands.GRANT.size
+            raise Refusal(400, f"{_WRONG}: session too large: {size} bytes, expected at most {commands.META_MAX}")
+        return later(partial(self._backend.everywhere, commands.GRANT_LEASE, body), lambda results: answer({"ID": id_}))
+
+    def _ttl(self, text: str) -> int:
+        if not text:
+            return 0
+        try:
+            ttl = duration(text)
+        except ValueError as error:
+            raise Refusal(500, f"Session TTL '{text}' invalid: {error}") from None
+        least = self._settings.session_ttl_min
+        if ttl and not least <= ttl <= TTL_MAX:
+            raise Refusal(
+                500, f"Invalid Session TTL '{ttl}', must be between [{go_duration(least)}={go_duration(TTL_MAX)}]"
+            )
+        return ttl
+
+    def destroy(self, request: Request, rest: str) -> Pending:
+        lease = known_lease_of(_given(rest))
+        self._need_to_write(request.rights, lease)
+        body = commands.numbers_body([lease])
+        return later(partial(self._backend.everywhere, commands.REVOKE_LEASES, body), lambda results: answer(True))
+
+    def renew(self, request: Request, rest: str) -> Pending:
+        lease = known_lease_of(_given(rest))
+        self._need_to_write(request.rights, lease)
+
+        def respond(there: bool) -> Response:
+            found = self._backend.front.shards.services[0].machine.leases.get(lease)
+            if not there or found is None or session_meta(found) is None:
+                raise Refusal(404, f"Session id '{rest}' not found")
+            return answer([session_shape(found)])
+
+        return later(partial(self._backend.keep_alive, lease), respond)
+
+    def _need_to_write(self, rights: Rights, number: int) -> None:
+        """Raises Refusal. One that this member does not know has no node that a rule could name: it takes the right to all sessions."""
+        if rights.may_all("session", write=True):
+            return
+        lease = self._backend.front.shards.services[0].machine.leases.get(number)
+        meta = None if lease is None else session_meta(lease)
+        if meta is None or not rights.may("session", str(meta.get("Node")), write=True):
+            raise denied()
+
+    # ---- reads
+
+    def info(self, request: Request, rest: str) -> Pending:
+        wanted = known_lease_of(_given(rest))
+        return self._show(request, lambda lease: lease.id == wanted)
+
+    def node(self, request: Request, rest: str) -> Pending:
+        if not rest:
+            raise Refusal(400, "Missing node name")
+        return self._show(request, lambda lease: (session_meta(lease) or {}).get("Node") == rest)
+
+    def list(self, request: Request, rest: str) -> Pending:
+        return self._show(request, lambda lease: True)
+
+    def _show(self, request: Request, wanted: Callable[[Lease], bool]) -> Pending:
+        service = self._backend.front.shards.services[0]
+        rights = request.rights
+
+        def shown(lease: Lease) -> bool:
+            return wanted(lease) and (
+                not rights.limited or rights.may("session", str((session_meta(lease) or {}).get("Node")))
+            )
+
+        def look() -> Answer:
+            machine = service.machine
+            found = sessions_of(lease for lease in machine.leases.values() if shown(lease))
+            index = max(machine.lease_revision, 1)
+            return index, lambda: answer([session_shape(lease) for lease in found], index, service.leaderless_ms)
+
+        return _SessionRead(self._backend.env, request, service, look).start()
+
+
+class _SessionRead(BlockingRead):
+    def __init__(self, env: Environment, request: Request, service: KvService, look: Callable[[], Answer]) -> None:
+        super().__init__(env, request, look)
+        self._service = service
+
+    def freshen(self, told: Callable[[bool], None], staleness: int = 0) -> None:
+        self._service.read(told, staleness)
+
+    def watch(self) -> None:
+        self._service.lease_waiters[self] = self.changed
+
+    def unwatch(self) -> None:
+        self._service.lease_waiters.pop(self, None)
+
+
+def _given(session: str) -> str:
+    if not session:
+        raise Refusal(400, "Missing session")
+    return session
+
+
+def _checks(wanted: Fields, status_of: Callable[[str], str]) -> dict[str, object]:
+    """The session's checks, as its JSON shows them. Raises Refusal for one that does not pass."""
+    node = list(dict.fromkeys([*wanted.texts("Checks"), *wanted.texts("NodeChecks")]))
+    if not wanted.has("Checks") and not wanted.has("NodeChecks"):
+        node = [NODE_CHECK]
+    service = wanted.value("ServiceChecks")
+    if service is not None and not (isinstance(service, list) and all(isinstance(item, dict) for item in service)):
+        raise wanted.mistyped("ServiceChecks", "[]structs.ServiceCheck")
+    found: dict[str, object] = {"NodeChecks": node, "ServiceChecks": service}
+    for check in checks_of(found):
+        status = status_of(check)
+        if not status:
+            raise Refusal(500, f"Missing check '{check}' registration")
+        if status == CRITICAL:
+            raise Refusal(500, f"Check '{check}' is in critical state")
+    return found
+
+
+def checks_of(session: Mapping[str, Any]) -> list[str]:
+    """Ids of the checks with which a session ends, but for that of its node."""
+    service = [Fields(item, _WRONG).text("ID") for item in session.get("ServiceChecks") or []]
+    return [check for check in [*(session.get("NodeChecks") or []), *service] if check != NODE_CHECK]
+
+
+def _lock_delay(wanted: Fields) -> int:
+    """Nanoseconds. The client gives a duration or a number; a number below 1000 means seconds, as in Consul."""
+    given = wanted.value("LockDelay")
+    if given is None:
+        return _DELAY_DEFAULT
+    if isinstance(given, str):
+        try:
+            delay = duration(given)
+        except ValueError as error:
+            raise Refusal(400, f"{_WRONG}: {error}") from None
+    elif type(given) in (int, float) and abs(given) < 1 << 63:
+        delay = int(given)
+    else:
+        raise wanted.mistyped("LockDelay", "time.Duration")
+    return max(delay * 10**9 if delay < 1000 else delay, 0)

@@ -1,0 +1,29 @@
+"""The store's endpoints for ``quorate.consul``."""
+
+from quorate.consul.agent.store_status import StatusFamily
+from quorate.consul.http.router import Endpoint
+from quorate.consul.kv.backend import Backend
+from quorate.consul.kv.keys import KvFamily
+from quorate.consul.kv.settings import ConsulSettings
+from quorate.consul.kv.txn import TxnFamily
+from quorate.consul.session.sessions import SessionFamily
+
+_OPTIONS = "https://www.consul.io/docs/agent/options.html"
+
+
+def endpoints(backend: Backend, settings: ConsulSettings) -> dict[str, Endpoint]:
+    session, status = SessionFamily(backend, settings), StatusFamily(backend, settings)
+    value_max, txn_max = settings.kv_max_value_size, settings.txn_max_req_len
+    return {
+        "/v1/kv/": Endpoint("GET,PUT,DELETE", KvFamily(backend), value_max, f"{_OPTIONS}#kv_max_value_size"),
+        "/v1/txn": Endpoint("PUT", TxnFamily(backend, settings), txn_max, f"{_OPTIONS}#txn_max_req_len"),
+        "/v1/session/create": Endpoint("PUT", session.create),
+        "/v1/session/destroy/": Endpoint("PUT", session.destroy),
+        "/v1/session/renew/": Endpoint("PUT", session.renew),
+        "/v1/session/info/": Endpoint("GET", session.info),
+        "/v1/session/node/": Endpoint("GET", session.node),
+        "/v1/session/list": Endpoint("GET", session.list),
+        "/v1/status/leader": Endpoint("GET", status.leader, public=True),
+        "/v1/status/peers": Endpoint("GET", status.peers, public=True),
+        "/v1/agent/self": Endpoint("GET", status.self),
+    }
