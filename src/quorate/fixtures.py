@@ -84,7 +84,7 @@ def kv(request: pytest.FixtureRequest) -> "Kv":
 
 @pytest.fixture
 def registry(request: pytest.FixtureRequest) -> "Registry":
-    """The service registry: ``consul.catalog``, ``registry.eureka``."""
+    """The service registry: ``consul.catalog``, ``eureka``."""
     return _cluster(request, "registry").registry
 
 

@@ -19,7 +19,7 @@ from tests.support.raw import Closed, RawClient, create_body, path_watch_body
 
 from quorate.cli.main import main
 from quorate.common.jute import Reader, pack_buffer, pack_string
-from quorate.registry.ensemble import Ensemble as Registry
+from quorate.registry.catalog.ensemble import Ensemble as Registry
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.transactions.drivers.ensemble import create
 from quorate.transactions.drivers.zookeeper import Address

@@ -37,7 +37,7 @@ from quorate.kafka.protocol import Api, encode_request
 from quorate.kafka.protocol.apis import VERSIONS
 from quorate.kafka.protocol.schema import schema
 from quorate.kv.protocol import wire
-from quorate.registry.witnesses import PATHS as AMONG_MEMBERS
+from quorate.registry.health.witnesses import PATHS as AMONG_MEMBERS
 from quorate.sentinel.protocol.resp import command as resp
 
 GUEST = 9

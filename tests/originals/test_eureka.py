@@ -15,7 +15,7 @@ from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.eureka import Eureka, why_no_eureka
 from tests.support.registrynodes import RegistryNodes
 
-from quorate.registry.eureka.xmltext import parse
+from quorate.eureka.xml_codec import parse
 
 TIMES = (
     "registrationTimestamp",

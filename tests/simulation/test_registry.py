@@ -5,11 +5,11 @@ from collections.abc import Callable, Sequence
 import pytest
 from tests.support.simulating import found_again, fresh, passed
 
-from quorate.registry.health import Health
-from quorate.registry.links import Answered, Question
-from quorate.registry.mirror import Mirror
-from quorate.registry.witnesses import Witnesses
-from quorate.registry.writes import _Change
+from quorate.registry.catalog.tree_cache import Mirror
+from quorate.registry.catalog.writer import _Change
+from quorate.registry.health.links import Answered, Question
+from quorate.registry.health.monitor import Health
+from quorate.registry.health.witnesses import Witnesses
 from quorate.simulation.registry.run import SIMULATION
 
 FIXED = 12

@@ -6,7 +6,8 @@ from quorate.consul.acl import rules
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import decisions
 from quorate.kv.protocol.items import StoredItem
-from quorate.registry import curator, records
+from quorate.registry import curator
+from quorate.registry.catalog import records
 
 NESTED = b'{"a":' * 100_000
 

@@ -33,8 +33,8 @@ from quorate.node.registry import HOSTS_SETTING, HTTP_CONNECTIONS, HTTP_IDLE_MS,
 from quorate.node.sessionchecks import SessionChecks
 from quorate.node.sessionqueries import SessionQueries
 from quorate.node.tls import NodeTls
+from quorate.registry.catalog.records import OWN_NODE
 from quorate.registry.config import RegistryConfig
-from quorate.registry.records import OWN_NODE
 from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import KeyFile, unusable

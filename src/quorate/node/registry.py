@@ -13,6 +13,9 @@ from quorate.consul.http.router import Endpoint, Router
 from quorate.consul.query.prepared_queries import QueryFamily
 from quorate.consul.registry_endpoints import endpoints
 from quorate.errors import UsageError
+from quorate.eureka.bodies import BODY_MAX
+from quorate.eureka.service import PREFIX as EUREKA
+from quorate.eureka.service import Eureka
 from quorate.kv.config import TlsConfig
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, not_found
@@ -24,11 +27,8 @@ from quorate.node.names import Names
 from quorate.node.page.front import Page
 from quorate.node.tls import NodeTls, checking
 from quorate.registry.config import RegistryConfig, split
-from quorate.registry.eureka.bodies import BODY_MAX
-from quorate.registry.eureka.service import PREFIX as EUREKA
-from quorate.registry.eureka.service import Eureka
+from quorate.registry.health.witnesses import PATHS
 from quorate.registry.registry import Registry
-from quorate.registry.witnesses import PATHS
 from quorate.runtime import loop
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.scripts import Script

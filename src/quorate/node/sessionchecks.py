@@ -13,7 +13,7 @@ from quorate.consul.kv.backend import Backend as Store
 from quorate.consul.kv.json import session_meta
 from quorate.consul.session.sessions import CRITICAL, checks_of
 from quorate.kv.protocol import commands
-from quorate.registry.records import Instance, Key
+from quorate.registry.catalog.records import Instance, Key
 
 log = logging.getLogger(__name__)
 

@@ -1,8 +1,8 @@
 """One service registry on a ZooKeeper ensemble, for the clients of Consul, Eureka and Curator.
 
-``records``
+``catalog.records``
     instances, checks and nodes, and the JSON in which the ensemble keeps them;
-``catalogue``
+``catalog.catalog``
     all of them in this member's memory, with the watches of blocking reads;
 ``registry``
     the catalogue's way to and from the ensemble: what the faces call to change something;

@@ -12,7 +12,7 @@ dns = "0.0.0.0:8600"                        # where DNS questions below consul. 
 http = "10.0.0.1:8500"                      # where clients and the other members reach this member
 listen = "0.0.0.0:8500"                     # where it listens, if elsewhere
 
-[registry.eureka]                           # see quorate.registry.eureka.settings
+[registry.eureka]                           # see quorate.eureka.settings
 """
 
 from collections.abc import Mapping, Sequence
@@ -20,8 +20,8 @@ from typing import Final, NamedTuple
 
 from quorate.common.toml import Table, is_address
 from quorate.errors import ConfigError
-from quorate.registry.eureka import settings
-from quorate.registry.eureka.settings import EurekaSettings
+from quorate.eureka import settings
+from quorate.eureka.settings import EurekaSettings
 
 OFF: Final = "off"
 

@@ -15,11 +15,11 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.registry.catalogue import Catalogue
-from quorate.registry.ensemble import Ensemble
-from quorate.registry.members import Members
-from quorate.registry.mirror import Found
-from quorate.registry.records import CRITICAL, Instance, Key, Node, encode_name
+from quorate.registry.catalog.catalog import Catalogue
+from quorate.registry.catalog.ensemble import Ensemble
+from quorate.registry.catalog.members import Members
+from quorate.registry.catalog.records import CRITICAL, Instance, Key, Node, encode_name
+from quorate.registry.catalog.tree_cache import Found
 from quorate.zookeeper.client import Reply, Unsent, requests
 from quorate.zookeeper.client.requests import Request, Stat
 from quorate.zookeeper.protocol.constants import Code

@@ -15,19 +15,13 @@ from typing import Any, Final
 
 from quorate.common.callbacks import recursive
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.registry.catalogue import Catalogue
-from quorate.registry.curator import CURATOR, Curator
-from quorate.registry.deadlines import Deadlines
-from quorate.registry.ensemble import TRUST, Ensemble
-from quorate.registry.following import Following
-from quorate.registry.guards import Guards
-from quorate.registry.health import Health, Record, expires, node_key, renews, stamped
-from quorate.registry.links import Question
-from quorate.registry.members import Members
-from quorate.registry.mirror import Found
-from quorate.registry.offset import Offset
-from quorate.registry.probes import Probes, RunScript, Secured
-from quorate.registry.records import (
+from quorate.registry.catalog.catalog import Catalogue
+from quorate.registry.catalog.catalog_updater import Following
+from quorate.registry.catalog.ensemble import TRUST, Ensemble
+from quorate.registry.catalog.guards import Guards
+from quorate.registry.catalog.index_offset import Offset
+from quorate.registry.catalog.members import Members
+from quorate.registry.catalog.records import (
     CRITICAL,
     OUT_OF_SERVICE,
     Check,
@@ -37,7 +31,13 @@ from quorate.registry.records import (
     encode_name,
     instance_name,
 )
-from quorate.registry.writes import UNAVAILABLE, UNKNOWN, Done, Refused, Writer
+from quorate.registry.catalog.tree_cache import Found
+from quorate.registry.catalog.writer import UNAVAILABLE, UNKNOWN, Done, Refused, Writer
+from quorate.registry.curator import CURATOR, Curator
+from quorate.registry.health.checks import Probes, RunScript, Secured
+from quorate.registry.health.deadlines import Deadlines
+from quorate.registry.health.links import Question
+from quorate.registry.health.monitor import Health, Record, expires, node_key, renews, stamped
 
 __all__ = ["ROOT", "UNAVAILABLE", "UNKNOWN", "Done", "Edit", "EditNode", "Refused", "Registry"]
 

@@ -8,7 +8,7 @@ from quorate.consul.catalog.definitions import agent_check, fields, instance
 from quorate.consul.catalog.json import health_shape, id_on_host
 from quorate.consul.dns.names import Question, question
 from quorate.consul.http.responses import Refusal
-from quorate.registry.records import OWN_NODE, Check, Instance, Node, pack, unpack_instance
+from quorate.registry.catalog.records import OWN_NODE, Check, Instance, Node, pack, unpack_instance
 
 
 def registered(host: str, body: bytes) -> Instance:

@@ -10,7 +10,7 @@ from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.processes import wait_until
 from tests.support.registry import PATIENCE, call, fresh, member, stop
 
-from quorate.registry.records import Instance
+from quorate.registry.catalog.records import Instance
 from quorate.registry.registry import ROOT
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 

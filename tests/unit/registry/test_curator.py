@@ -9,8 +9,8 @@ import pytest
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.registry import call, fresh, run
 
+from quorate.registry.catalog.records import CRITICAL, PASSING, Check, Instance, Key
 from quorate.registry.curator import CURATOR
-from quorate.registry.records import CRITICAL, PASSING, Check, Instance, Key
 from quorate.registry.registry import Registry
 from quorate.zookeeper.client import Client, requests
 from quorate.zookeeper.protocol.constants import Code

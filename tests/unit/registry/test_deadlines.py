@@ -7,7 +7,7 @@ from typing import cast
 import pytest
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.registry.deadlines import Deadlines
+from quorate.registry.health.deadlines import Deadlines
 
 SECOND = 1000 * MILLISECOND
 

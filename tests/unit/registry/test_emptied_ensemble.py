@@ -12,13 +12,13 @@ from tests.support.registry import PATIENCE, call, fresh, member, stop
 from tests.unit.registry.test_consul_waiting import Member, index_of, ports
 
 from quorate.common.environment import MILLISECOND
-from quorate.registry.records import Node
+from quorate.registry.catalog.records import Node
 from quorate.registry.registry import Registry
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 
 def test_a_member_takes_part_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.registry.ensemble._GIVE_UP", 500 * MILLISECOND)
+    monkeypatch.setattr("quorate.registry.catalog.ensemble._GIVE_UP", 500 * MILLISECOND)
 
     async def main(ensemble: Ensemble) -> None:
         server = ensemble.members[0]
@@ -51,7 +51,7 @@ def register_as_curator(ensemble: Ensemble, port: int) -> None:
 
 
 def test_members_and_watchers_go_back_to_an_older_copy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.registry.ensemble._GIVE_UP", 500 * MILLISECOND)
+    monkeypatch.setattr("quorate.registry.catalog.ensemble._GIVE_UP", 500 * MILLISECOND)
     paths = ("health/service/web", "health/service/db", "event/list", "query")
 
     async def main(ensemble: Ensemble) -> None:

@@ -2,10 +2,10 @@
 
 from tests.support.logs import VirtualTime
 
+from quorate.eureka.applications import RECENT, Applications
 from quorate.net.backlog import Backlog
-from quorate.registry.catalogue import Catalogue
-from quorate.registry.eureka.applications import RECENT, Applications
-from quorate.registry.records import Instance
+from quorate.registry.catalog.catalog import Catalogue
+from quorate.registry.catalog.records import Instance
 from quorate.simulation.scheduler import Scheduler
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from quorate.common.toml import Table
 from quorate.errors import ConfigError
-from quorate.registry.eureka.settings import Peer, load
+from quorate.eureka.settings import Peer, load
 
 
 def test_peers() -> None:

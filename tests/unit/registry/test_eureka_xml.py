@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.registry.eureka.xmltext import DEPTH_MAX, element, parse
+from quorate.eureka.xml_codec import DEPTH_MAX, element, parse
 
 
 def test_there_and_back() -> None:

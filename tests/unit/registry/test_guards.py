@@ -8,7 +8,7 @@ import pytest
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.registry import call, fresh, hold_write, run
 
-from quorate.registry.records import Instance, Node
+from quorate.registry.catalog.records import Instance, Node
 from quorate.registry.registry import ROOT, Registry
 from quorate.zookeeper.client import requests
 

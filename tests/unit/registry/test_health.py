@@ -7,7 +7,7 @@ import pytest
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.registry import call, fresh, run, stop
 
-from quorate.registry.records import CRITICAL, PASSING, TTL, Check, Instance
+from quorate.registry.catalog.records import CRITICAL, PASSING, TTL, Check, Instance
 from quorate.registry.registry import Registry
 
 LEASE = Check("lease", status=PASSING, kind=TTL, ttl_ms=4000)

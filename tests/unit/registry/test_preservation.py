@@ -1,6 +1,6 @@
 """Which leases end while heartbeats stay away, by a clock of the test's own."""
 
-from quorate.registry.preservation import Preservation
+from quorate.registry.health.self_preservation import Preservation
 from quorate.simulation.scheduler import SECOND
 
 

@@ -14,8 +14,8 @@ from tests.support.processes import free_ports, wait_until
 from quorate.net.http.message import Request, Response
 from quorate.net.http.server import HttpServer
 from quorate.node.tls import checking
-from quorate.registry.probes import Probes
-from quorate.registry.records import CRITICAL, GRPC, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
+from quorate.registry.catalog.records import CRITICAL, GRPC, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
+from quorate.registry.health.checks import Probes
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.scripts import Script
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.registry.records import (
+from quorate.registry.catalog.records import (
     CRITICAL,
     PASSING,
     TTL,

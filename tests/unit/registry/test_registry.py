@@ -7,7 +7,7 @@ import pytest
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.registry import call, fresh, run, stop
 
-from quorate.registry.records import CRITICAL, OWN_NODE, PASSING, Check, Instance, Key, Node
+from quorate.registry.catalog.records import CRITICAL, OWN_NODE, PASSING, Check, Instance, Key, Node
 from quorate.registry.registry import ROOT, UNKNOWN, Registry
 from quorate.zookeeper.client import requests
 

@@ -9,9 +9,9 @@ from tests.support.ensembles import OURS, Ensemble
 from tests.support.registry import call, fresh, hold_write, member, run, stop
 
 from quorate.common.environment import MILLISECOND
-from quorate.registry import health
-from quorate.registry.links import Answered, Question
-from quorate.registry.records import CRITICAL, NEVER, PASSING, TTL, Check, Instance
+from quorate.registry.catalog.records import CRITICAL, NEVER, PASSING, TTL, Check, Instance
+from quorate.registry.health import monitor
+from quorate.registry.health.links import Answered, Question
 from quorate.registry.registry import Registry
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
@@ -103,8 +103,8 @@ def test_polls_are_bounded_and_refused_ones_starve_no_other(
         assert [check.id for check in web(one).checks if check.status == CRITICAL] == ["c4"]
         assert max(under_way) == 2
 
-    monkeypatch.setattr(health, "_AT_ONCE", 2)
-    monkeypatch.setattr(health, "_AGAIN", 1)
+    monkeypatch.setattr(monitor, "_AT_ONCE", 2)
+    monkeypatch.setattr(monitor, "_AGAIN", 1)
     silent(ensemble, MANY, main)
 
 

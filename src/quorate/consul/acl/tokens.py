@@ -14,7 +14,7 @@ from quorate.consul.acl.rules import NAMED, WHOLE, Rules, parse
 from quorate.consul.catalog.backend import PLACE, Backend
 from quorate.consul.catalog.json import Shape
 from quorate.consul.http.responses import DATACENTER, NO_LEADER, Refusal
-from quorate.registry.records import Node
+from quorate.registry.catalog.records import Node
 from quorate.registry.registry import Done
 
 log = logging.getLogger(__name__)

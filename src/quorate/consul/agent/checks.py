@@ -10,8 +10,8 @@ from quorate.consul.catalog.read_barrier import NOTHING_TO_DO, Missing
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.responses import Refusal, answer
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.probes import OUTPUT_MAX
-from quorate.registry.records import CRITICAL, OWN_NODE, PASSING, TTL, WARNING, Check, Instance, Node
+from quorate.registry.catalog.records import CRITICAL, OWN_NODE, PASSING, TTL, WARNING, Check, Instance, Node
+from quorate.registry.health.checks import OUTPUT_MAX
 from quorate.registry.registry import UNKNOWN, Done
 
 

@@ -9,7 +9,7 @@ from quorate.consul.catalog import acl_filter
 from quorate.consul.catalog.backend import PLACE, Backend, packed
 from quorate.consul.http.responses import Refusal, answer
 from quorate.net.http.message import Pending, Request
-from quorate.registry.records import Node
+from quorate.registry.catalog.records import Node
 
 EVENTS: Final = f"{PLACE}events"
 KEPT_MAX: Final = 256

@@ -4,7 +4,7 @@ from quorate.consul.catalog.backend import VERSION, Backend
 from quorate.consul.catalog.json import NODE_ID
 from quorate.consul.http.responses import DATACENTER, Refusal, answer
 from quorate.net.http.message import Request, Response
-from quorate.registry.records import OWN_NODE
+from quorate.registry.catalog.records import OWN_NODE
 
 
 class StatusFamily:

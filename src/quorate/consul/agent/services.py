@@ -31,7 +31,7 @@ from quorate.consul.http.blocking_query import Answer
 from quorate.consul.http.parameters import has
 from quorate.consul.http.responses import JSON, Refusal, answer
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.records import CRITICAL, OWN_NODE, PASSING, WARNING, Check, Instance, Node
+from quorate.registry.catalog.records import CRITICAL, OWN_NODE, PASSING, WARNING, Check, Instance, Node
 from quorate.registry.registry import UNKNOWN, Done
 
 _TRUE, _FALSE = ("1", "t", "T", "TRUE", "true", "True"), ("0", "f", "F", "FALSE", "false", "False")

@@ -17,7 +17,7 @@ from quorate.consul.catalog.reads import Listing, Look
 from quorate.consul.http.responses import JSON, Refusal, headers, later
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.records import CRITICAL, OWN_NODE, Check, Instance, Key, Node
+from quorate.registry.catalog.records import CRITICAL, OWN_NODE, Check, Instance, Key, Node
 from quorate.registry.registry import UNAVAILABLE, Done, Registry
 
 CACHE_BYTES_MAX = 32 << 20

@@ -14,7 +14,7 @@ from quorate.consul.catalog.reads import Listing
 from quorate.consul.catalog.response_cache import Written
 from quorate.consul.http.responses import DATACENTER, Refusal, answer
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.records import OWN_NODE, Instance, Key, Node
+from quorate.registry.catalog.records import OWN_NODE, Instance, Key, Node
 from quorate.registry.registry import UNKNOWN, Done
 
 

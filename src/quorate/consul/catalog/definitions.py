@@ -10,8 +10,20 @@ from typing import Any, Final
 
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.responses import Refusal
-from quorate.registry.probes import OUTPUT_MAX
-from quorate.registry.records import CRITICAL, GRPC, HTTP, NEVER, PASSING, SCRIPT, TCP, TTL, WARNING, Check, Instance
+from quorate.registry.catalog.records import (
+    CRITICAL,
+    GRPC,
+    HTTP,
+    NEVER,
+    PASSING,
+    SCRIPT,
+    TCP,
+    TTL,
+    WARNING,
+    Check,
+    Instance,
+)
+from quorate.registry.health.checks import OUTPUT_MAX
 
 SOURCE: Final = "consul"
 STATUSES: Final = (PASSING, WARNING, CRITICAL)

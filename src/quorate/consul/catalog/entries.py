@@ -7,7 +7,7 @@ from uuid import UUID
 from quorate.consul.catalog.definitions import KEPT, SOURCE, WRONG, kept, tagged_addresses, weights
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.responses import DATACENTER, Refusal
-from quorate.registry.records import CRITICAL, OWN_NODE, Check, Instance, Key, Node
+from quorate.registry.catalog.records import CRITICAL, OWN_NODE, Check, Instance, Key, Node
 
 _BODY = frozenset(
     [

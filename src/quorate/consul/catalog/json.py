@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from quorate.consul.catalog.definitions import KEPT, SOURCE
 from quorate.consul.http.responses import DATACENTER
-from quorate.registry.records import CRITICAL, OWN_NODE, PASSING, UP, Check, Instance, Node
+from quorate.registry.catalog.records import CRITICAL, OWN_NODE, PASSING, UP, Check, Instance, Node
 
 Shape = dict[str, Any]
 NODE_ID: Final = "71756f72-6174-4500-8000-000000000000"

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from quorate.consul.catalog.filters import Kind, Test, compiled
 from quorate.consul.http.responses import Refusal
 from quorate.net.http.message import Request
-from quorate.registry.records import Instance, Node
+from quorate.registry.catalog.records import Instance, Node
 
 
 def tags(request: Request) -> list[str]:

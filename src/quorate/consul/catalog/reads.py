@@ -9,7 +9,7 @@ from quorate.consul.catalog.acl_filter import See
 from quorate.consul.http.blocking_query import Answer, BlockingRead
 from quorate.consul.http.parameters import STALE, has
 from quorate.net.http.message import Pending, Request, Response, error_response
-from quorate.registry.catalogue import Watch
+from quorate.registry.catalog.catalog import Watch
 
 if TYPE_CHECKING:
     from quorate.consul.catalog.backend import Backend

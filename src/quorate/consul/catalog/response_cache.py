@@ -5,8 +5,8 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from quorate.consul.catalog.json import Shape, is_passing
-from quorate.registry.catalogue import Catalogue
-from quorate.registry.records import Instance, Key, Node
+from quorate.registry.catalog.catalog import Catalogue
+from quorate.registry.catalog.records import Instance, Key, Node
 
 _AT_ONCE: Final = 50
 """A part of the work that keeps nobody waiting."""

@@ -38,7 +38,7 @@ from quorate.consul.dns.names import (
 )
 from quorate.consul.http.responses import DATACENTER, Refusal
 from quorate.consul.query.prepared_queries import QueryFamily
-from quorate.registry.records import CRITICAL, OWN_NODE, WARNING, Instance, Node
+from quorate.registry.catalog.records import CRITICAL, OWN_NODE, WARNING, Instance, Node
 
 SHORT: Final = 512
 """Bytes of an answer for clients that announce no more."""

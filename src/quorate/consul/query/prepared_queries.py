@@ -17,9 +17,9 @@ from quorate.consul.http.parameters import duration, has
 from quorate.consul.http.responses import DATACENTER, Refusal, answer
 from quorate.consul.query.templates import KIND, BadTemplate, rendered
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.records import CRITICAL, PASSING, Instance, Node
+from quorate.registry.catalog.records import CRITICAL, PASSING, Instance, Node
+from quorate.registry.catalog.writer import RECORD_MAX
 from quorate.registry.registry import Done, Refused
-from quorate.registry.writes import RECORD_MAX
 
 QUERIES: Final = f"{PLACE}queries"
 _EXECUTE, _EXPLAIN = "/execute", "/explain"

@@ -8,8 +8,8 @@ from typing import Any
 
 from quorate.consul.catalog.backend import Backend, packed
 from quorate.net.http.message import Pending, Request
-from quorate.registry.catalogue import Service
-from quorate.registry.records import CRITICAL, PASSING, WARNING, Instance
+from quorate.registry.catalog.catalog import Service
+from quorate.registry.catalog.records import CRITICAL, PASSING, WARNING, Instance
 
 
 class Services:

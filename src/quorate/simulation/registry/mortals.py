@@ -9,8 +9,8 @@ sound. The second begins anew when a consistent read at a sound node fails or is
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from quorate.registry.ensemble import TRUST
-from quorate.registry.records import CRITICAL, PASSING, Instance
+from quorate.registry.catalog.ensemble import TRUST
+from quorate.registry.catalog.records import CRITICAL, PASSING, Instance
 from quorate.registry.registry import Registry
 from quorate.simulation.registry.nodes import Node
 from quorate.simulation.scheduler import MILLISECOND, SECOND, Stream

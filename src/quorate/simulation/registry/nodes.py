@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.net.http.message import Pending, Request, Response
 from quorate.net.http.server import HttpServer
-from quorate.registry.catalogue import Catalogue
-from quorate.registry.links import unpack_questions
-from quorate.registry.records import CRITICAL, Instance, Key
+from quorate.registry.catalog.catalog import Catalogue
+from quorate.registry.catalog.records import CRITICAL, Instance, Key
+from quorate.registry.health.links import unpack_questions
+from quorate.registry.health.witnesses import HEARTBEATS
 from quorate.registry.registry import Registry
-from quorate.registry.witnesses import HEARTBEATS
 from quorate.simulation import trace as kinds
 from quorate.simulation.machine import SimulatedEnvironment
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of

@@ -7,7 +7,7 @@ changes has seen the last state; a dead instance is critical everywhere a second
 import json
 from typing import Any, Final
 
-from quorate.registry.records import CRITICAL, PASSING, TTL, Check, Instance, Key
+from quorate.registry.catalog.records import CRITICAL, PASSING, TTL, Check, Instance, Key
 from quorate.registry.registry import UNKNOWN, Registry
 from quorate.simulation import run
 from quorate.simulation import trace as kinds

@@ -5,12 +5,12 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from quorate.common.environment import Environment
-from quorate.registry.eureka.applications import Applications
-from quorate.registry.eureka.changes import annotating, deciding_again, heard_from, overriding, registration
-from quorate.registry.eureka.instances import dirty
-from quorate.registry.eureka.registrations import read
-from quorate.registry.eureka.statuses import FACE, PEER, UNKNOWN, lease_id, status
-from quorate.registry.records import PASSING, Instance, Key
+from quorate.eureka.applications import Applications
+from quorate.eureka.changes import annotating, deciding_again, heard_from, overriding, registration
+from quorate.eureka.instances import dirty
+from quorate.eureka.registrations import read
+from quorate.eureka.statuses import FACE, PEER, UNKNOWN, lease_id, status
+from quorate.registry.catalog.records import PASSING, Instance, Key
 from quorate.registry.registry import UNAVAILABLE as UNREACHABLE
 from quorate.registry.registry import UNKNOWN as ABSENT
 from quorate.registry.registry import Edit, Registry

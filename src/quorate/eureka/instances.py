@@ -7,8 +7,8 @@ An application's name is the service's in upper case. An instance that another f
 from collections.abc import Mapping
 from typing import Any, Final
 
-from quorate.registry.eureka.statuses import FACE, UNKNOWN, status
-from quorate.registry.records import OWN_NODE, Instance
+from quorate.eureka.statuses import FACE, UNKNOWN, status
+from quorate.registry.catalog.records import OWN_NODE, Instance
 
 RENEWAL_S: Final = 30
 DURATION_S: Final = 90

@@ -10,9 +10,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Se
 from typing import Any, Final, NamedTuple
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.net.backlog import Backlog
-from quorate.registry.catalogue import Catalogue
-from quorate.registry.eureka.instances import (
+from quorate.eureka.instances import (
     ADDED,
     DELETED,
     MODIFIED,
@@ -22,9 +20,11 @@ from quorate.registry.eureka.instances import (
     described,
     eureka_id,
 )
-from quorate.registry.eureka.statuses import DOWN, FACE, status
-from quorate.registry.eureka.xmltext import element
-from quorate.registry.records import CRITICAL, UP, Instance, Key, Node
+from quorate.eureka.statuses import DOWN, FACE, status
+from quorate.eureka.xml_codec import element
+from quorate.net.backlog import Backlog
+from quorate.registry.catalog.catalog import Catalogue
+from quorate.registry.catalog.records import CRITICAL, UP, Instance, Key, Node
 
 RECENT: Final = 180_000 * MILLISECOND
 """For so long a change is told to those who ask for changes."""

@@ -3,9 +3,9 @@
 from collections.abc import Mapping
 from typing import Any
 
-from quorate.registry.eureka.instances import MODIFIED, dirty
-from quorate.registry.eureka.statuses import FACE, PEER, passes, registered, report_id, reported, status
-from quorate.registry.records import OUT_OF_SERVICE, UP, Check, Instance
+from quorate.eureka.instances import MODIFIED, dirty
+from quorate.eureka.statuses import FACE, PEER, passes, registered, report_id, reported, status
+from quorate.registry.catalog.records import OUT_OF_SERVICE, UP, Check, Instance
 from quorate.registry.registry import UNKNOWN, Edit, Refused
 
 _RECEIVED = ("registrationTimestamp", "serviceUpTimestamp")

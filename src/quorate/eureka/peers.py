@@ -14,14 +14,14 @@ from typing import Any, Final
 from zlib import crc32
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.eureka.applications import Applications
+from quorate.eureka.instances import RENEWAL_S, app_name, dirty, eureka_id
+from quorate.eureka.leases import CONFLICT, NOT_FOUND, Leases
+from quorate.eureka.registrations import Incomplete, Unreadable
+from quorate.eureka.settings import Peer
+from quorate.eureka.statuses import FACE, PEER
 from quorate.net.http.client import Exchange, Told
-from quorate.registry.eureka.applications import Applications
-from quorate.registry.eureka.instances import RENEWAL_S, app_name, dirty, eureka_id
-from quorate.registry.eureka.leases import CONFLICT, NOT_FOUND, Leases
-from quorate.registry.eureka.registrations import Incomplete, Unreadable
-from quorate.registry.eureka.settings import Peer
-from quorate.registry.eureka.statuses import FACE, PEER
-from quorate.registry.records import Instance, Key
+from quorate.registry.catalog.records import Instance, Key
 from quorate.registry.registry import Registry
 
 log = logging.getLogger(__name__)

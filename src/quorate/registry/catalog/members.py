@@ -9,8 +9,8 @@ from collections.abc import Callable
 from hashlib import blake2b
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.registry.ensemble import Ensemble
-from quorate.registry.records import Instance, Node, encode_name
+from quorate.registry.catalog.ensemble import Ensemble
+from quorate.registry.catalog.records import Instance, Node, encode_name
 from quorate.zookeeper.client import Reply, Unsent, requests
 from quorate.zookeeper.protocol.constants import Code
 

@@ -10,10 +10,10 @@ from typing import Final
 
 from quorate.common.environment import Environment
 from quorate.net.http.message import Pending, Request, Response, error_response, method_not_allowed
-from quorate.registry.ensemble import TRUST, Ensemble
-from quorate.registry.links import MISDIRECTED, Answered, Link, Question, unpack_questions
-from quorate.registry.members import Members
-from quorate.registry.records import Key
+from quorate.registry.catalog.ensemble import TRUST, Ensemble
+from quorate.registry.catalog.members import Members
+from quorate.registry.catalog.records import Key
+from quorate.registry.health.links import MISDIRECTED, Answered, Link, Question, unpack_questions
 
 HEARTBEATS: Final = "/quorate/registry/v2/heartbeats"
 _VOTES: Final = "/quorate/registry/v2/votes"

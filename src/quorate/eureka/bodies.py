@@ -4,12 +4,12 @@ import json
 import zlib
 from typing import Any, Final
 
+from quorate.eureka.applications import JSON, XML, Shape
+from quorate.eureka.instances import DATA_CENTER_CLASS
+from quorate.eureka.registrations import Unreadable
+from quorate.eureka.xml_codec import element, parse
 from quorate.net.http import json_body
 from quorate.net.http.message import Request
-from quorate.registry.eureka.applications import JSON, XML, Shape
-from quorate.registry.eureka.instances import DATA_CENTER_CLASS
-from quorate.registry.eureka.registrations import Unreadable
-from quorate.registry.eureka.xmltext import element, parse
 
 BODY_MAX: Final = 8 << 20
 """Other servers send up to 250 instances at once."""

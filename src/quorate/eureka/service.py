@@ -13,17 +13,17 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from quorate.common.environment import Environment
 from quorate.consul.acl.access import unauthorized
+from quorate.eureka.applications import JSON, XML, Applications, Shape
+from quorate.eureka.bodies import acceptable, document, shape, written
+from quorate.eureka.leases import LeaseAnswer, Leases
+from quorate.eureka.peers import Peers
+from quorate.eureka.registrations import Incomplete, Unreadable, vips
+from quorate.eureka.replication import Batch
+from quorate.eureka.settings import EurekaSettings
+from quorate.eureka.statuses import DOWN, STATUSES, UNKNOWN
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, error_response
-from quorate.registry.eureka.applications import JSON, XML, Applications, Shape
-from quorate.registry.eureka.bodies import acceptable, document, shape, written
-from quorate.registry.eureka.leases import LeaseAnswer, Leases
-from quorate.registry.eureka.peers import Peers
-from quorate.registry.eureka.registrations import Incomplete, Unreadable, vips
-from quorate.registry.eureka.replication import Batch
-from quorate.registry.eureka.settings import EurekaSettings
-from quorate.registry.eureka.statuses import DOWN, STATUSES, UNKNOWN
-from quorate.registry.records import OUT_OF_SERVICE, Instance
+from quorate.registry.catalog.records import OUT_OF_SERVICE, Instance
 from quorate.registry.registry import Registry
 
 log = logging.getLogger(__name__)

@@ -3,9 +3,9 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from quorate.registry.eureka.instances import ADDRESSES, DATA_CENTER_CLASS, DURATION_S, RENEWAL_S
-from quorate.registry.eureka.statuses import FACE, STATUSES, UNKNOWN, lease_id
-from quorate.registry.records import PASSING, TTL, UP, Check, Instance
+from quorate.eureka.instances import ADDRESSES, DATA_CENTER_CLASS, DURATION_S, RENEWAL_S
+from quorate.eureka.statuses import FACE, STATUSES, UNKNOWN, lease_id
+from quorate.registry.catalog.records import PASSING, TTL, UP, Check, Instance
 
 PORT: Final = 7001
 SECURE_PORT: Final = 7002

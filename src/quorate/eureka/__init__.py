@@ -10,7 +10,7 @@
     records in Eureka's words, and a client's words as a record;
 ``applications``
     the catalogue by application, its recent changes and its hash code;
-``bodies``, ``xmltext``
+``bodies``, ``xml_codec``
     JSON, XML, gzip;
 ``replication``, ``peers``
     what other Eureka servers tell us, and what we tell them;

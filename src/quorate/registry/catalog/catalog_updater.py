@@ -3,11 +3,10 @@
 import logging
 from typing import Final
 
-from quorate.registry.catalogue import Catalogue
-from quorate.registry.members import Members
-from quorate.registry.mirror import Found
-from quorate.registry.offset import Offset
-from quorate.registry.records import (
+from quorate.registry.catalog.catalog import Catalogue
+from quorate.registry.catalog.index_offset import Offset
+from quorate.registry.catalog.members import Members
+from quorate.registry.catalog.records import (
     BadRecord,
     Key,
     decode_name,
@@ -15,6 +14,7 @@ from quorate.registry.records import (
     unpack_instance,
     unpack_node,
 )
+from quorate.registry.catalog.tree_cache import Found
 
 log = logging.getLogger(__name__)
 

@@ -7,8 +7,8 @@ is never deleted. A removal raises the guard's version. A write over an existing
 from typing import Final
 from zlib import crc32
 
-from quorate.registry.ensemble import Ensemble
-from quorate.registry.mirror import Found
+from quorate.registry.catalog.ensemble import Ensemble
+from quorate.registry.catalog.tree_cache import Found
 from quorate.zookeeper.client import requests
 from quorate.zookeeper.client.requests import Request
 

@@ -11,7 +11,7 @@ Changes are told twice: to ``listeners``, each with the record before and after 
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
 
-from quorate.registry.records import OWN_NODE, Instance, Key, Node
+from quorate.registry.catalog.records import OWN_NODE, Instance, Key, Node
 
 Listener = Callable[[Key, Instance | None, Instance | None], None]
 """The instance before and after a change; None where there is none."""

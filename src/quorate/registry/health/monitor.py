@@ -14,16 +14,16 @@ from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.registry.catalogue import Catalogue
-from quorate.registry.deadlines import Deadlines
-from quorate.registry.ensemble import Ensemble
-from quorate.registry.links import Question
-from quorate.registry.members import Members
-from quorate.registry.preservation import Preservation
-from quorate.registry.probes import KINDS, Probes
-from quorate.registry.records import CRITICAL, TTL, Check, Instance, Key, Node
-from quorate.registry.witnesses import Witnesses
-from quorate.registry.writes import Done
+from quorate.registry.catalog.catalog import Catalogue
+from quorate.registry.catalog.ensemble import Ensemble
+from quorate.registry.catalog.members import Members
+from quorate.registry.catalog.records import CRITICAL, TTL, Check, Instance, Key, Node
+from quorate.registry.catalog.writer import Done
+from quorate.registry.health.checks import KINDS, Probes
+from quorate.registry.health.deadlines import Deadlines
+from quorate.registry.health.links import Question
+from quorate.registry.health.self_preservation import Preservation
+from quorate.registry.health.witnesses import Witnesses
 
 log = logging.getLogger(__name__)
 

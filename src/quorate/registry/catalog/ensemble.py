@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.registry.mirror import Found, Mirror
+from quorate.registry.catalog.tree_cache import Found, Mirror
 from quorate.zookeeper.client import Client, Reply, Unsent, WatchedEvent, requests
 from quorate.zookeeper.client.requests import Request
 from quorate.zookeeper.client.session import Done

@@ -7,9 +7,9 @@ difference to a znode, in decimal digits.
 import logging
 from typing import Final
 
-from quorate.registry.catalogue import Catalogue
-from quorate.registry.ensemble import Ensemble
-from quorate.registry.mirror import Found
+from quorate.registry.catalog.catalog import Catalogue
+from quorate.registry.catalog.ensemble import Ensemble
+from quorate.registry.catalog.tree_cache import Found
 from quorate.zookeeper.client import Reply, Unsent, requests
 from quorate.zookeeper.protocol.constants import Code
 

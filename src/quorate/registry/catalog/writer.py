@@ -10,9 +10,9 @@ from collections.abc import Callable
 from typing import Final, Generic, TypeVar
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
-from quorate.registry.ensemble import Ensemble
-from quorate.registry.guards import Guards
-from quorate.registry.records import Instance, Node, pack
+from quorate.registry.catalog.ensemble import Ensemble
+from quorate.registry.catalog.guards import Guards
+from quorate.registry.catalog.records import Instance, Node, pack
 from quorate.zookeeper.client import Reply, Unsent, requests
 from quorate.zookeeper.client.requests import Request
 from quorate.zookeeper.protocol.constants import Code

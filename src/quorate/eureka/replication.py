@@ -8,9 +8,9 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from quorate.common.environment import Environment
-from quorate.registry.eureka.leases import LeaseAnswer, Leases
-from quorate.registry.eureka.registrations import Incomplete, Unreadable, number, text
-from quorate.registry.eureka.statuses import STATUSES, UNKNOWN
+from quorate.eureka.leases import LeaseAnswer, Leases
+from quorate.eureka.registrations import Incomplete, Unreadable, number, text
+from quorate.eureka.statuses import STATUSES, UNKNOWN
 
 ITEMS_MAX: Final = 10_000
 """Netflix's server sends 250 at most."""

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from quorate.common.environment import Environment
 from quorate.net.http import json_body
 from quorate.net.http.client import Exchange
-from quorate.registry.records import Key, encode_name
+from quorate.registry.catalog.records import Key, encode_name
 
 log = logging.getLogger(__name__)
 

@@ -9,8 +9,8 @@ from urllib.parse import urljoin, urlsplit
 from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
 from quorate.consul.http.parameters import go_duration
 from quorate.net.http.client import Exchange
-from quorate.registry.grpc import ALPN, GrpcCheck
-from quorate.registry.records import CRITICAL, GRPC, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
+from quorate.registry.catalog.records import CRITICAL, GRPC, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
+from quorate.registry.health.grpc import ALPN, GrpcCheck
 
 KINDS: Final = (HTTP, TCP, GRPC, SCRIPT)
 _FIRST: Final = 1000 * MILLISECOND

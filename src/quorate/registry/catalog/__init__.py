@@ -1,0 +1,1 @@
+"""The catalog of service instances, in memory and in the ZooKeeper ensemble."""

@@ -1,0 +1,1 @@
+"""Health checks, heartbeats and the expiry of instances."""
