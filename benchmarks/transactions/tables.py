@@ -50,7 +50,7 @@ _SEQUENCES = {
     "replicated": ["both prepare", "majority of the log", "both commit"],
     "replicated-early": ["both prepare", "majority of the log"],
 }
-"""What waits for what, as the flow of ``transactions.commit`` and the functions in ``modes`` have it: each step is one flush, of MariaDB with a binary log two."""
+"""What waits for what, as the flow of ``transactions.protocol.commit`` and the functions in ``modes`` have it: each step is one flush, of MariaDB with a binary log two."""
 
 
 def baseline(mode: str) -> str:

@@ -15,9 +15,9 @@ from quorate.kv.store.snapshot import snapshot
 from quorate.kv.store.state_machine import Machine
 from quorate.simulation.scheduler import MILLISECOND
 from quorate.simulation.shards.run import SIMULATION
-from quorate.transactions.flow import Failed, Flow, side_by_side
-from quorate.transactions.kv import Kv
-from quorate.transactions.participant import Branch, Vote
+from quorate.transactions.participants.kv import Kv
+from quorate.transactions.protocol.flow import Failed, Flow, side_by_side
+from quorate.transactions.protocol.participant import Branch, Vote
 
 _intent = Intent.__init__
 _finish = Machine._finish

@@ -9,19 +9,25 @@ from tests.bugs import Bug, Catalogue, Patch
 from quorate.simulation.scheduler import MILLISECOND, SECOND
 from quorate.simulation.transactions.run import SIMULATION
 from quorate.simulation.transactions.servers import PREPARED, Server
-from quorate.transactions import commit as commits
-from quorate.transactions import recovery
-from quorate.transactions.commit import Part
+from quorate.transactions.drivers.session import SqlError
 from quorate.transactions.errors import Aborted, InDoubt, UnknownBranch, VotedNo
-from quorate.transactions.flow import Flow, ask, now, sleep
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.log import DecisionLog
 from quorate.transactions.logs.kv import KvLog, Riding
-from quorate.transactions.participant import Branch, Outcome, Vote
-from quorate.transactions.records import Decision, Record
-from quorate.transactions.sql.mariadb import MariaDBParticipant
-from quorate.transactions.sql.postgres import _LAST_QUESTION, PostgresBegun, PostgresParticipant, _question, gid
-from quorate.transactions.sql.session import SqlError
+from quorate.transactions.participants.mariadb import MariaDBParticipant
+from quorate.transactions.participants.postgres import (
+    _LAST_QUESTION,
+    PostgresBegun,
+    PostgresParticipant,
+    _question,
+    gid,
+)
+from quorate.transactions.protocol import commit as commits
+from quorate.transactions.protocol import recovery
+from quorate.transactions.protocol.commit import Part
+from quorate.transactions.protocol.decision_log import DecisionLog
+from quorate.transactions.protocol.flow import Flow, ask, now, sleep
+from quorate.transactions.protocol.participant import Branch, Outcome, Vote
+from quorate.transactions.protocol.records import Decision, Record
 
 _decide = commits.decide
 _kv_decide = KvLog.decide
@@ -137,7 +143,7 @@ def _no_owner(self: MariaDBParticipant, branch: Branch) -> Flow[None]:
 
 
 def _end_and_believe(self: MariaDBParticipant, branch: Branch, verb: str) -> Flow[None]:
-    from quorate.transactions.sql.mariadb import xid
+    from quorate.transactions.participants.mariadb import xid
 
     yield from self._elsewhere(f"XA {verb} {xid(branch)}", f"xa {verb.lower()} elsewhere")
 

@@ -25,7 +25,7 @@ from tests.support.databases import MariaDB, Postgres, why_no_mariadb, why_no_po
 from tests.support.kvcluster import KvCluster
 
 from quorate.errors import QuorateError
-from quorate.transactions.recovery import SweepReport
+from quorate.transactions.protocol.recovery import SweepReport
 
 ROOT = Path(__file__).parents[2]
 SECONDS = float(os.environ.get("QUORATE_CHAOS_SECONDS", "12"))

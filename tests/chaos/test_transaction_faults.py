@@ -18,7 +18,7 @@ from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.kvcluster import KvCluster
 
 from quorate.errors import QuorateError
-from quorate.transactions.recovery import SweepReport
+from quorate.transactions.protocol.recovery import SweepReport
 
 TIMEOUT = 2.0
 AT_ONCE = 6

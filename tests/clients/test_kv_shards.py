@@ -38,7 +38,7 @@ from quorate.kv.client.sync import Client, Transaction
 from quorate.kv.protocol import commands, coordinator_auth, items, wire
 from quorate.kv.protocol.commands import Write
 from quorate.kv.protocol.decisions import GRACE_SECONDS
-from quorate.transactions.records import Decision
+from quorate.transactions.protocol.records import Decision
 
 KEYS = ("a", "n", "z")
 

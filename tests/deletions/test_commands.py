@@ -16,7 +16,7 @@ from tests.unit.transactions.test_local_log import NOW, fill, gtid
 from quorate.cli.member import sockets
 from quorate.transactions.logs import local
 from quorate.transactions.logs.local import LocalLog
-from quorate.transactions.records import Decision, Record
+from quorate.transactions.protocol.records import Decision, Record
 
 TIMEOUT_S = 120.0
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from quorate.cli import logs
 from quorate.transactions import MariaDB, Postgres
 from quorate.transactions.errors import Aborted
-from quorate.transactions.flow import ask
+from quorate.transactions.protocol.flow import ask
 from quorate.transactions.sync import Coordinator
 
 KEEP = 1.0

@@ -35,7 +35,7 @@ from quorate.errors import UsageError
 from quorate.transactions import Aborted, Branch, Coordinator, InDoubt, Participant
 from quorate.transactions import sync as blocking
 from quorate.transactions.gtid import parse
-from quorate.transactions.records import Decision, Record
+from quorate.transactions.protocol.records import Decision, Record
 from quorate.transactions.zope import DataManager, join
 
 STEPS = ("tpc_begin", "commit", "tpc_vote", "tpc_finish")
@@ -435,7 +435,7 @@ def test_a_decision_whose_time_is_up_is_a_vote_against_it(
     bank: Bank, coordinator: blocking.Coordinator, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = Clock()
-    monkeypatch.setattr("quorate.transactions.shells.blocking.time", clock)
+    monkeypatch.setattr("quorate.transactions.executors.blocking.time", clock)
     beside = Beside(BEFORE)
     transaction.get().join(beside)
     dm = join(coordinator, timeout=60.0)
@@ -465,7 +465,7 @@ def test_in_doubt_nothing_is_told_to_any_branch(
         genuine(*arguments)
         raise OSError("no answer")
 
-    monkeypatch.setattr("quorate.transactions.commit.DECISION_SECONDS", 0.0)
+    monkeypatch.setattr("quorate.transactions.protocol.commit.DECISION_SECONDS", 0.0)
     monkeypatch.setattr(coordinator.engine.log, "decide", forgetful)
     dm = join(coordinator, timeout=5.0)
     transaction.get().join(Beside(BEFORE))
@@ -487,7 +487,7 @@ def test_finish_does_not_fail_and_recovery_does_the_rest(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """MariaDB dies between the decision and ``tpc_finish``."""
-    monkeypatch.setattr("quorate.transactions.commit.APPLY_SECONDS", 0.0)
+    monkeypatch.setattr("quorate.transactions.protocol.commit.APPLY_SECONDS", 0.0)
     beside = Beside(BEFORE)
     beside.at = lambda step: bank.mariadb.kill() if step == "tpc_finish" else None
     transaction.get().join(beside)

@@ -5,11 +5,11 @@ import time
 from quorate.kv.client.records import put
 from quorate.kv.client.sync import Client
 from quorate.transactions import gtid as gtids
+from quorate.transactions.executors.blocking import Shell
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.kv import STORE
 from quorate.transactions.logs.kv import KvLog
-from quorate.transactions.records import Decision, Record
-from quorate.transactions.shells.blocking import Shell
+from quorate.transactions.participants.kv import STORE
+from quorate.transactions.protocol.records import Decision, Record
 
 SPACE = "test"
 SHARDS = 'shards = ["", "m", "quorate/", "x"]'

@@ -23,11 +23,11 @@ from quorate.errors import ConfigError, QuorateError, UsageError
 from quorate.kv.config import split
 from quorate.kv.protocol.decisions import GRACE_SECONDS
 from quorate.runtime.disk.secret_files import warn_of_passwords
+from quorate.transactions.admin.operator import Operator
+from quorate.transactions.admin.survey import survey
 from quorate.transactions.config import Config, load
 from quorate.transactions.gtid import parse
-from quorate.transactions.operate import Operator
-from quorate.transactions.recovery import SweepReport
-from quorate.transactions.survey import survey
+from quorate.transactions.protocol.recovery import SweepReport
 from quorate.transactions.sync import Coordinator
 
 ENVIRONMENT = "QUORATE_TXN"

@@ -5,12 +5,12 @@ from collections.abc import Mapping
 from typing import Any
 
 from quorate.cli.table import table
+from quorate.transactions.admin.operator import Carried, Examined, Found
+from quorate.transactions.admin.survey import Foreign, Survey, TransactionStatus
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.operate import Carried, Examined, Found
-from quorate.transactions.participant import Blocking
-from quorate.transactions.records import Record
-from quorate.transactions.recovery import SweepReport
-from quorate.transactions.survey import Foreign, Survey, TransactionStatus
+from quorate.transactions.protocol.participant import Blocking
+from quorate.transactions.protocol.records import Record
+from quorate.transactions.protocol.recovery import SweepReport
 
 NOTHING = "-"
 

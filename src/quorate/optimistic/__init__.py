@@ -9,11 +9,11 @@
 
 ``conflicts``
     which exceptions say that somebody else was faster;
-``retrying``
+``retry``
     the decorator, its pauses, its deadline and its counters.
 """
 
 from quorate.optimistic.conflicts import is_conflict
-from quorate.optimistic.retrying import GaveUp, Metrics, Retry, retry
+from quorate.optimistic.retry import GaveUp, Metrics, Retry, retry
 
 __all__ = ["GaveUp", "Metrics", "Retry", "is_conflict", "retry"]

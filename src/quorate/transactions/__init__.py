@@ -2,22 +2,21 @@
 
 ``Coordinator``, ``Transaction``
     for programs with an event loop; ``sync`` has the same for those without;
-``databases``
+``participants.databases``
     PostgreSQL and MariaDB; ``sql`` how each takes part, ``drivers`` their connections;
-``kv``
+``participants.kv``
     our own store, of several shards, or of a cluster of its own;
-``participant``
+``protocol.participant``
     the interface, for systems of your own; ``conformance`` the kit that tests one;
 ``zope``
     a bridge to Zope's ``transaction``;
-``commit``, ``recovery``
-    the protocol, as flows (``flow``) that ``shells`` carry out;
-``log``, ``logs``
+``protocol.commit``, ``protocol.recovery``
+    the protocol, as flows (``protocol.flow``) that ``executors`` carry out;
+``protocol.decision_log``, ``logs``
     where decisions lie.
 """
 
 from quorate.transactions.aio import Coordinator, Transaction
-from quorate.transactions.databases import MariaDB, Postgres
 from quorate.transactions.errors import (
     Aborted,
     ConfigurationError,
@@ -30,8 +29,9 @@ from quorate.transactions.errors import (
     UnknownBranch,
     VotedNo,
 )
-from quorate.transactions.kv import Kv
-from quorate.transactions.participant import Branch, Outcome, Participant, Prepared, Vote
+from quorate.transactions.participants.databases import MariaDB, Postgres
+from quorate.transactions.participants.kv import Kv
+from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Prepared, Vote
 
 __all__ = [
     "Aborted", "Branch", "ConfigurationError", "ConnectionBroken", "Coordinator", "HeuristicOutcome", "InDoubt", "Kv", "MariaDB", "NotYetApplied", "Outcome", "Participant",

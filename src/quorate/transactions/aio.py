@@ -26,23 +26,23 @@ from quorate.errors import QuorateError, UsageError
 from quorate.kv.client.aio import Client
 from quorate.runtime.process import fork
 from quorate.transactions import config
-from quorate.transactions.commit import Ended
 from quorate.transactions.drivers import DJANGO, SQLALCHEMY, framework_of
+from quorate.transactions.drivers.session import Modes
 from quorate.transactions.drivers.zookeeper import SCHEME
 from quorate.transactions.engine import APPLYING_MAX, OPEN, SWEEP_SECONDS, Engine, Work, early_of, finished
 from quorate.transactions.errors import ConfigurationError
-from quorate.transactions.flow import ask
+from quorate.transactions.executors.aio import Shell, Watch, _nobody, _seen
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.log import DecisionLog
 from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
-from quorate.transactions.records import Record
-from quorate.transactions.recovery import KEEP_SECONDS, SweepReport
-from quorate.transactions.riding import AsyncKv, log_for
-from quorate.transactions.shells.aio import Shell, Watch, _nobody, _seen
-from quorate.transactions.sql.session import Modes
-from quorate.transactions.znodes import AsyncZnodes
+from quorate.transactions.participants.znodes import AsyncZnodes
+from quorate.transactions.protocol.commit import Ended
+from quorate.transactions.protocol.decision_log import DecisionLog
+from quorate.transactions.protocol.flow import ask
+from quorate.transactions.protocol.records import Record
+from quorate.transactions.protocol.recovery import KEEP_SECONDS, SweepReport
+from quorate.transactions.write_set import AsyncKv, log_for
 
 if TYPE_CHECKING:
     from quorate.transactions.sqlalchemy.enlisted import Enlisted

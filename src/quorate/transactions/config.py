@@ -111,7 +111,7 @@ def load(file: str | Path) -> Config:
     name = str(file)
     # with the engine come the drivers' sessions: not before the file is right
     from quorate.transactions.engine import SWEEP_SECONDS
-    from quorate.transactions.recovery import KEEP_SECONDS
+    from quorate.transactions.protocol.recovery import KEEP_SECONDS
 
     top = toml.read(name)
     general = top.table("transactions")
@@ -185,7 +185,7 @@ def _postgres(name: str, table: Table) -> Callable[[], Any]:
         options["prepare_threshold"] = None
 
     def make() -> Any:
-        from quorate.transactions.databases import Postgres
+        from quorate.transactions.participants.databases import Postgres
 
         return Postgres(name, conninfo, **options)
 
@@ -211,7 +211,7 @@ def _mariadb(name: str, table: Table) -> Callable[[], Any]:
         options["password"] = _password(table)
 
     def make() -> Any:
-        from quorate.transactions.databases import MariaDB
+        from quorate.transactions.participants.databases import MariaDB
 
         return MariaDB(name, **options)
 
@@ -239,7 +239,7 @@ def _kv(name: str, table: Table) -> Callable[[], Any]:
     key = _key(table)
 
     def make() -> Any:
-        from quorate.transactions.kv import Kv
+        from quorate.transactions.participants.kv import Kv
 
         return Kv(name, addresses, key=key)
 

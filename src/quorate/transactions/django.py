@@ -6,7 +6,7 @@
         Order.objects.create(item="apples")          # in a transaction over both, and over whatever else takes part
 
 For Django the transaction is an outermost ``atomic`` block: a real one is entered when the connection takes part, and left when the transaction has ended. So everything of Django's that
-looks for such a block finds it: ``atomic`` makes savepoints, ``select_for_update`` works, ``commit`` is refused. The block is kept from sending anything to the server itself,
+looks for such a block finds it: ``atomic`` makes savepoints, ``select_for_update`` works, ``protocol.commit`` is refused. The block is kept from sending anything to the server itself,
 for the branch there is the coordinator's.
 
 ``participant`` makes the participant for a database of the settings.
@@ -21,10 +21,10 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.utils.connection import ConnectionProxy
 
 from quorate.errors import UsageError
-from quorate.transactions.bridged import BlockingTransaction
-from quorate.transactions.databases import MariaDB, Postgres
-from quorate.transactions.sql import session as sessions
-from quorate.transactions.sql.session import Session
+from quorate.transactions.drivers import session as sessions
+from quorate.transactions.drivers.session import Session
+from quorate.transactions.framework_api import BlockingTransaction
+from quorate.transactions.participants.databases import MariaDB, Postgres
 
 _MARIADB_KEYS = (
     "charset", "host", "password", "port", "read_default_file", "read_default_group", "ssl", "unix_socket", "user",

@@ -13,8 +13,9 @@ from typing import Any
 
 from quorate.errors import QuorateError, UsageError
 from quorate.transactions import gtid as gtids
-from quorate.transactions.commit import Ended, Part, abort, apply, commit, commit_prepared, give_up, prepare
+from quorate.transactions.admin.survey import why_foreign_name
 from quorate.transactions.drivers import session_for
+from quorate.transactions.drivers.session import BROKEN, IDLE, ORDINARY, Modes, Session
 from quorate.transactions.errors import (
     Aborted,
     ConfigurationError,
@@ -24,21 +25,20 @@ from quorate.transactions.errors import (
     TimeUp,
     TransactionError,
 )
-from quorate.transactions.flow import Done, Failed, Flow, Value, ask, side_by_side, within
-from quorate.transactions.kv import STORE, Kv
-from quorate.transactions.log import DecisionLog
+from quorate.transactions.instrumentation import observed
 from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.metrics import Metrics
-from quorate.transactions.observing import observed
-from quorate.transactions.participant import Branch, Participant
-from quorate.transactions.records import Decision, Record
-from quorate.transactions.recovery import SweepReport, sweep
-from quorate.transactions.riding import Rider, ZnodeRider
-from quorate.transactions.sql.participant import DatabaseParticipant
-from quorate.transactions.sql.pool import Pool
-from quorate.transactions.sql.session import BROKEN, IDLE, ORDINARY, Modes, Session
-from quorate.transactions.survey import why_foreign_name
+from quorate.transactions.participants.database import DatabaseParticipant
+from quorate.transactions.participants.kv import STORE, Kv
+from quorate.transactions.participants.pool import Pool
+from quorate.transactions.protocol.commit import Ended, Part, abort, apply, commit, commit_prepared, give_up, prepare
+from quorate.transactions.protocol.decision_log import DecisionLog
+from quorate.transactions.protocol.flow import Done, Failed, Flow, Value, ask, side_by_side, within
+from quorate.transactions.protocol.participant import Branch, Participant
+from quorate.transactions.protocol.records import Decision, Record
+from quorate.transactions.protocol.recovery import SweepReport, sweep
 from quorate.transactions.tracing import trace_of
+from quorate.transactions.write_set import Rider, ZnodeRider
 
 log = logging.getLogger("quorate.transactions")
 

@@ -11,7 +11,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
-from quorate.transactions.recovery import SweepReport
+from quorate.transactions.protocol.recovery import SweepReport
 
 if TYPE_CHECKING:
     from prometheus_client import Metric

@@ -24,8 +24,8 @@ from quorate.errors import QuorateError, UsageError
 from quorate.kv.client.sync import Client
 from quorate.runtime.process import fork
 from quorate.transactions import config
-from quorate.transactions.commit import Ended, Part
 from quorate.transactions.drivers import DJANGO, SQLALCHEMY, framework_of
+from quorate.transactions.drivers.session import ORDINARY, Modes, Session
 from quorate.transactions.drivers.zookeeper import SCHEME
 from quorate.transactions.engine import (
     APPLYING_MAX,
@@ -39,19 +39,19 @@ from quorate.transactions.engine import (
     finished,
 )
 from quorate.transactions.errors import Aborted
-from quorate.transactions.flow import Flow, ask
+from quorate.transactions.executors.aio import Watch, _nobody
+from quorate.transactions.executors.blocking import Shell
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.log import DecisionLog
 from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
-from quorate.transactions.records import Record
-from quorate.transactions.recovery import KEEP_SECONDS, SweepReport
-from quorate.transactions.riding import SyncKv, log_for
-from quorate.transactions.shells.aio import Watch, _nobody
-from quorate.transactions.shells.blocking import Shell
-from quorate.transactions.sql.session import ORDINARY, Modes, Session
-from quorate.transactions.znodes import Znodes
+from quorate.transactions.participants.znodes import Znodes
+from quorate.transactions.protocol.commit import Ended, Part
+from quorate.transactions.protocol.decision_log import DecisionLog
+from quorate.transactions.protocol.flow import Flow, ask
+from quorate.transactions.protocol.records import Record
+from quorate.transactions.protocol.recovery import KEEP_SECONDS, SweepReport
+from quorate.transactions.write_set import SyncKv, log_for
 
 if TYPE_CHECKING:
     from quorate.transactions.django import Block

@@ -33,14 +33,14 @@ from zope.interface import implementer
 
 from quorate.errors import UsageError
 from quorate.optimistic.conflicts import is_conflict
-from quorate.transactions.commit import Ended, Part
 from quorate.transactions.drivers import DJANGO, framework_of
 from quorate.transactions.engine import ACTIVE, COMMITTED, IN_DOUBT, PREPARED
 from quorate.transactions.errors import InDoubt
-from quorate.transactions.flow import Flow, call, within
-from quorate.transactions.riding import SyncKv
-from quorate.transactions.sql.participant import DatabaseParticipant
+from quorate.transactions.participants.database import DatabaseParticipant
+from quorate.transactions.protocol.commit import Ended, Part
+from quorate.transactions.protocol.flow import Flow, call, within
 from quorate.transactions.sync import Coordinator, Transaction
+from quorate.transactions.write_set import SyncKv
 
 log = logging.getLogger("quorate.transactions")
 

@@ -9,13 +9,13 @@ import pytest
 from tests.support.bank import Bank
 
 from quorate.transactions import Aborted, HeuristicOutcome, InDoubt, Outcome
-from quorate.transactions import commit as protocol
-from quorate.transactions.flow import call
+from quorate.transactions.executors.blocking import Shell
 from quorate.transactions.gtid import new
-from quorate.transactions.participant import Branch
-from quorate.transactions.records import Decision, Record
-from quorate.transactions.shells.blocking import Shell
-from quorate.transactions.sql.postgres import WHOLE_NUMBER, gid
+from quorate.transactions.participants.postgres import WHOLE_NUMBER, gid
+from quorate.transactions.protocol import commit as protocol
+from quorate.transactions.protocol.flow import call
+from quorate.transactions.protocol.participant import Branch
+from quorate.transactions.protocol.records import Decision, Record
 from quorate.transactions.sync import Coordinator, Transaction
 
 PG_OUT = "update accounts set balance = balance - 7 where id = 1"

@@ -20,10 +20,10 @@ from quorate import transactions
 from quorate.errors import UsageError
 from quorate.transactions import Aborted, ConfigurationError
 from quorate.transactions.drivers import session_for
-from quorate.transactions.flow import call
+from quorate.transactions.executors.blocking import Shell
 from quorate.transactions.gtid import new
-from quorate.transactions.participant import Branch
-from quorate.transactions.shells.blocking import Shell
+from quorate.transactions.protocol.flow import call
+from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.sync import Coordinator
 
 PG_OUT = "update accounts set balance = balance - 7 where id = 1"

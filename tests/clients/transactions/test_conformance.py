@@ -17,7 +17,7 @@ from tests.support.losing import Losing
 from quorate import transactions
 from quorate.transactions import Branch
 from quorate.transactions.conformance import RULES, Conformance, Harness
-from quorate.transactions.flow import Flow, call
+from quorate.transactions.protocol.flow import Flow, call
 
 SECONDS = 30.0
 RESTARTS = [rule.name for rule in RULES if "restart" in inspect.getsource(rule.check)]

@@ -18,12 +18,12 @@ from tests.support.bank import ACCOUNTS, START, Bank, until
 
 from quorate.transactions import Aborted, Outcome
 from quorate.transactions.errors import ConnectionBroken
-from quorate.transactions.flow import call, sleep
+from quorate.transactions.executors.blocking import Shell
 from quorate.transactions.gtid import new
-from quorate.transactions.participant import Branch
-from quorate.transactions.records import Decision, Record
-from quorate.transactions.shells.blocking import Shell
-from quorate.transactions.sql.mariadb import xid
+from quorate.transactions.participants.mariadb import xid
+from quorate.transactions.protocol.flow import call, sleep
+from quorate.transactions.protocol.participant import Branch
+from quorate.transactions.protocol.records import Decision, Record
 from quorate.transactions.sync import Coordinator, Transaction
 
 PG_OUT = "update accounts set balance = balance - 7 where id = 1"

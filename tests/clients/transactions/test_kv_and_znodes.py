@@ -12,8 +12,8 @@ from tests.support.kvcluster import KvCluster
 
 from quorate.kv.client.sync import Client
 from quorate.transactions import Aborted, Kv
+from quorate.transactions.executors.aio import Watch
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
-from quorate.transactions.shells.aio import Watch
 from quorate.transactions.sync import Coordinator, Transaction
 
 PATIENCE = 60.0

@@ -25,12 +25,12 @@ from quorate.kv.protocol.commands import Write
 from quorate.optimistic import retry
 from quorate.transactions import Aborted, HeuristicOutcome, Kv, Outcome
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
+from quorate.transactions.executors.blocking import Shell
 from quorate.transactions.gtid import parse
-from quorate.transactions.kv import STORE
 from quorate.transactions.logs.kv import KvLog
-from quorate.transactions.participant import Branch
-from quorate.transactions.records import Decision
-from quorate.transactions.shells.blocking import Shell
+from quorate.transactions.participants.kv import STORE
+from quorate.transactions.protocol.participant import Branch
+from quorate.transactions.protocol.records import Decision
 from quorate.transactions.sync import Coordinator
 
 KEYS = ("a", "n", "z")

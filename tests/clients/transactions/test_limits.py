@@ -17,7 +17,7 @@ import pytest
 from tests.support.bank import Bank, until
 
 from quorate.transactions import Aborted, InDoubt, TransactionError, aio, sync
-from quorate.transactions.shells.aio import Watch, _nobody
+from quorate.transactions.executors.aio import Watch, _nobody
 
 PATIENCE = 60.0
 SECONDS = 2.0
@@ -29,7 +29,7 @@ BACK = "update accounts set balance = balance - 1 where id = {}"
 @pytest.fixture(autouse=True)
 def soon(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("ROLLBACK_SECONDS", "DECISION_SECONDS"):
-        monkeypatch.setattr(f"quorate.transactions.commit.{name}", 0.5)
+        monkeypatch.setattr(f"quorate.transactions.protocol.commit.{name}", 0.5)
 
 
 async def got(found: Any) -> Any:

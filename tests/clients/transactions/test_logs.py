@@ -18,16 +18,16 @@ from tests.support.kvcluster import KvCluster
 
 from quorate.errors import QuorateError, RemoteProtocolError
 from quorate.transactions.drivers.ensemble import replace
-from quorate.transactions.flow import ask
+from quorate.transactions.executors.aio import Watch, _nobody
+from quorate.transactions.executors.blocking import Shell
 from quorate.transactions.gtid import Gtid, new
-from quorate.transactions.log import TOO_LATE
 from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
-from quorate.transactions.participant import Branch
-from quorate.transactions.records import Decision, Record
-from quorate.transactions.shells.aio import Watch, _nobody
-from quorate.transactions.shells.blocking import Shell
+from quorate.transactions.protocol.decision_log import TOO_LATE
+from quorate.transactions.protocol.flow import ask
+from quorate.transactions.protocol.participant import Branch
+from quorate.transactions.protocol.records import Decision, Record
 
 BEGAN = 1_800_000_000.0
 TIMEOUT = 5.0

@@ -13,8 +13,8 @@ from tests.support.databases import PgBouncer, why_no_pgbouncer
 from quorate import transactions
 from quorate.transactions import Aborted
 from quorate.transactions.errors import ParticipantError
-from quorate.transactions.flow import call
-from quorate.transactions.shells.blocking import Shell
+from quorate.transactions.executors.blocking import Shell
+from quorate.transactions.protocol.flow import call
 from quorate.transactions.sync import Coordinator
 
 WORKERS = 4

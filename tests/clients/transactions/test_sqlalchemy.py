@@ -21,15 +21,15 @@ from tests.support.bank import START, Bank, until
 
 from quorate import transactions
 from quorate.errors import UsageError
-from quorate.optimistic.retrying import retry
+from quorate.optimistic.retry import retry
 from quorate.transactions import Aborted, HeuristicOutcome, NotYetApplied, Outcome
-from quorate.transactions import commit as protocol
 from quorate.transactions.errors import ConnectionBroken
-from quorate.transactions.flow import call
+from quorate.transactions.executors.blocking import Shell
 from quorate.transactions.gtid import new, parse
-from quorate.transactions.participant import Branch
-from quorate.transactions.records import Decision
-from quorate.transactions.shells.blocking import Shell
+from quorate.transactions.protocol import commit as protocol
+from quorate.transactions.protocol.flow import call
+from quorate.transactions.protocol.participant import Branch
+from quorate.transactions.protocol.records import Decision
 from quorate.transactions.sync import Coordinator, Transaction
 
 BLOCKING = ["pymysql", *(["mysqldb"] if importlib.util.find_spec("MySQLdb") else [])]

@@ -19,9 +19,9 @@ from tests.support.processes import free_ports
 
 from quorate.cli.main import main
 from quorate.cli.txn import needs_somebody
-from quorate.transactions.flow import side_by_side
 from quorate.transactions.gtid import parse
-from quorate.transactions.recovery import SweepReport
+from quorate.transactions.protocol.flow import side_by_side
+from quorate.transactions.protocol.recovery import SweepReport
 from quorate.transactions.sync import Coordinator
 
 ROOT = Path(__file__).parents[3]

@@ -19,11 +19,11 @@ from quorate.errors import UsageError
 from quorate.transactions import Aborted, Coordinator
 from quorate.transactions.drivers.ensemble import EnsembleError, get
 from quorate.transactions.drivers.kazoo import Kazoo
-from quorate.transactions.flow import ask
+from quorate.transactions.executors.blocking import Shell
 from quorate.transactions.gtid import Gtid, new
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
-from quorate.transactions.records import Decision, Record
-from quorate.transactions.shells.blocking import Shell
+from quorate.transactions.protocol.flow import ask
+from quorate.transactions.protocol.records import Decision, Record
 from quorate.transactions.sync import Coordinator as BlockingCoordinator
 
 BEGAN = 1_800_000_000.0

@@ -3,12 +3,12 @@
 import pytest
 
 from quorate.cli import txnviews
+from quorate.transactions.admin.operator import NOT_CONFIGURED, Carried, Examined, Found
+from quorate.transactions.admin.survey import Foreign, Survey, TransactionStatus, why_foreign_name
 from quorate.transactions.gtid import Gtid, parse
-from quorate.transactions.operate import NOT_CONFIGURED, Carried, Examined, Found
-from quorate.transactions.participant import Blocking, Branch, Outcome, Prepared, Waiter
-from quorate.transactions.records import Decision, Record, Resolution, unpack
-from quorate.transactions.recovery import RESOLVED_KEEP_SECONDS, SweepReport
-from quorate.transactions.survey import Foreign, Survey, TransactionStatus, why_foreign_name
+from quorate.transactions.protocol.participant import Blocking, Branch, Outcome, Prepared, Waiter
+from quorate.transactions.protocol.records import Decision, Record, Resolution, unpack
+from quorate.transactions.protocol.recovery import RESOLVED_KEEP_SECONDS, SweepReport
 
 TEXT = "q.shop.01kbn5x0000000000000000000.1e8"
 DEADLINE_AFTER = 1.48

@@ -7,8 +7,8 @@ from quorate.kv.protocol import commands, decisions
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import Locker
 from quorate.transactions import gtid as gtids
-from quorate.transactions.participant import Branch
-from quorate.transactions.records import Decision, Record, unpack
+from quorate.transactions.protocol.participant import Branch
+from quorate.transactions.protocol.records import Decision, Record, unpack
 
 GTID = gtids.new("shop", 1_700_000_000.0, 5.0, 7)
 KEY = f"quorate/txn/shop/d/{GTID.text}"

@@ -9,11 +9,11 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from quorate.transactions.errors import ParticipantError, TimeUp, UnknownBranch, VotedNo
-from quorate.transactions.flow import All, Call, Done, Failed, Flow, Sleep
 from quorate.transactions.gtid import Gtid, new
-from quorate.transactions.log import presumed_abort
-from quorate.transactions.participant import Branch, Outcome, Participant, Prepared, Vote
-from quorate.transactions.records import Record, amended
+from quorate.transactions.protocol.decision_log import presumed_abort
+from quorate.transactions.protocol.flow import All, Call, Done, Failed, Flow, Sleep
+from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Prepared, Vote
+from quorate.transactions.protocol.records import Record, amended
 
 EPOCH = 1_700_000_000.0
 

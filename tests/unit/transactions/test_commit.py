@@ -6,7 +6,6 @@ from typing import Any
 import pytest
 from tests.unit.transactions.memory import Memory, MemoryLog, OnePhaseMemory, Store, World
 
-from quorate.transactions.commit import Part, commit
 from quorate.transactions.errors import (
     Aborted,
     ConnectionBroken,
@@ -16,9 +15,10 @@ from quorate.transactions.errors import (
     ParticipantError,
     VotedNo,
 )
-from quorate.transactions.participant import Branch, Vote
-from quorate.transactions.records import Decision
-from quorate.transactions.recovery import sweep
+from quorate.transactions.protocol.commit import Part, commit
+from quorate.transactions.protocol.participant import Branch, Vote
+from quorate.transactions.protocol.records import Decision
+from quorate.transactions.protocol.recovery import sweep
 
 LOST = ConnectionBroken("lost")
 

@@ -21,8 +21,8 @@ from tests.support.powerfail import PowerFailures
 from quorate.errors import UsageError
 from quorate.transactions import Branch, Outcome, Prepared, UnknownBranch, Vote, VotedNo
 from quorate.transactions.conformance import RULES, Broken, Conformance, Harness, broken, hold
-from quorate.transactions.flow import Flow, call
 from quorate.transactions.gtid import new, parse
+from quorate.transactions.protocol.flow import Flow, call
 
 FOREIGN = "somebody-elses"
 

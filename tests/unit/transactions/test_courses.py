@@ -6,10 +6,10 @@ from pathlib import Path
 from tests.unit.transactions.memory import EPOCH, Memory, MemoryLog, Store, World
 
 from quorate.errors import QuorateError
-from quorate.transactions.commit import Part, commit
 from quorate.transactions.errors import ConnectionBroken, TransactionError
-from quorate.transactions.participant import Branch, Vote
-from quorate.transactions.recovery import sweep
+from quorate.transactions.protocol.commit import Part, commit
+from quorate.transactions.protocol.participant import Branch, Vote
+from quorate.transactions.protocol.recovery import sweep
 
 FILE = Path(__file__).parent / "testdata" / "courses.txt"
 MARK = "    "

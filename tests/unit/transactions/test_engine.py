@@ -14,10 +14,10 @@ from tests.unit.transactions.memory import Memory, MemoryLog, Store
 from quorate.errors import QuorateError, UsageError
 from quorate.transactions import Branch, Vote
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
+from quorate.transactions.drivers.session import Modes
 from quorate.transactions.errors import Aborted, ConnectionBroken
-from quorate.transactions.flow import Flow, call
 from quorate.transactions.gtid import parse
-from quorate.transactions.sql.session import Modes
+from quorate.transactions.protocol.flow import Flow, call
 from quorate.transactions.sync import Coordinator
 
 PATIENCE = 30.0
@@ -130,7 +130,7 @@ def test_a_no_aborts(pair: Pair) -> None:
 
 
 def test_not_applied_yet_is_committed(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.transactions.commit.APPLY_SECONDS", -60.0)
+    monkeypatch.setattr("quorate.transactions.protocol.commit.APPLY_SECONDS", -60.0)
     pair.b.fails["commit"] = ConnectionBroken("lost")
     assert pair.transact() == "committed"
     assert counts(pair) == (1, 0, 0, 1, 0)
@@ -206,12 +206,12 @@ def test_hooks_are_called_where_it_is_committed_and_nowhere_else(pair: Pair, mon
     pair.b.vote = Vote.NO
     assert pair.transact(hooked) == "aborted"
     pair.b.vote = Vote.YES
-    monkeypatch.setattr("quorate.transactions.commit.DECISION_SECONDS", -60.0)
+    monkeypatch.setattr("quorate.transactions.protocol.commit.DECISION_SECONDS", -60.0)
     pair.log.down = True
     assert pair.transact(hooked) == "in doubt"
     pair.log.down = False
     assert called == []
-    monkeypatch.setattr("quorate.transactions.commit.APPLY_SECONDS", -60.0)
+    monkeypatch.setattr("quorate.transactions.protocol.commit.APPLY_SECONDS", -60.0)
     pair.b.fails["commit"] = ConnectionBroken("lost")
     assert pair.transact(hooked) == "committed"
     assert called == ["committed"]

@@ -13,8 +13,8 @@ import pytest
 
 from quorate.errors import UsageError
 from quorate.transactions.errors import ConnectionBroken, TimeUp
-from quorate.transactions.flow import Done, Failed, Flow, call, now, side_by_side, sleep
-from quorate.transactions.shells import aio, blocking
+from quorate.transactions.executors import aio, blocking
+from quorate.transactions.protocol.flow import Done, Failed, Flow, call, now, side_by_side, sleep
 
 Run = Callable[..., Any]
 """Carries a flow out; ``watch``: as the shells' own."""

@@ -12,11 +12,11 @@ import pytest
 
 from quorate.errors import CorruptionError, QuorateError, StorageError
 from quorate.transactions.gtid import Gtid, new
-from quorate.transactions.log import TOO_LATE
 from quorate.transactions.logs import local
 from quorate.transactions.logs.local import LocalLog
-from quorate.transactions.participant import Branch
-from quorate.transactions.records import Decision, Record
+from quorate.transactions.protocol.decision_log import TOO_LATE
+from quorate.transactions.protocol.participant import Branch
+from quorate.transactions.protocol.records import Decision, Record
 
 NOW = 1_700_000_000.0
 PAGE = 4096
@@ -111,7 +111,7 @@ _CHILD = """
 import sys
 from quorate.transactions.logs.local import LocalLog
 from tests.unit.transactions.test_local_log import record
-from quorate.transactions.records import Decision
+from quorate.transactions.protocol.records import Decision
 log = LocalLog(sys.argv[1])
 won = 0
 for number in range(200):

@@ -9,8 +9,8 @@ import pytest
 from quorate.errors import CorruptionError, StorageError
 from quorate.transactions.gtid import Gtid, new
 from quorate.transactions.logs.local import LocalLog
-from quorate.transactions.participant import Branch
-from quorate.transactions.records import Decision, Record
+from quorate.transactions.protocol.participant import Branch
+from quorate.transactions.protocol.records import Decision, Record
 
 NOW = 1_700_000_000.0
 

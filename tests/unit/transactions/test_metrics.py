@@ -11,7 +11,7 @@ from tests.unit.transactions.shelf import NO, Shelf
 
 from quorate.transactions import Aborted, HeuristicOutcome, Outcome
 from quorate.transactions.metrics import BOUNDS, Metrics
-from quorate.transactions.recovery import SweepReport
+from quorate.transactions.protocol.recovery import SweepReport
 from quorate.transactions.sync import Coordinator
 
 PREFIX = "quorate_transactions_"

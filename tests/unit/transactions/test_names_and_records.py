@@ -8,8 +8,8 @@ import pytest
 from quorate.errors import RemoteProtocolError, UsageError
 from quorate.transactions import gtid as gtids
 from quorate.transactions.gtid import Gtid, new, parse
-from quorate.transactions.participant import Branch
-from quorate.transactions.records import Decision, Record, amended, unpack
+from quorate.transactions.protocol.participant import Branch
+from quorate.transactions.protocol.records import Decision, Record, amended, unpack
 
 NOW = 1_700_000_000.125
 

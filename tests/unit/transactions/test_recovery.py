@@ -6,12 +6,12 @@ import pytest
 from tests.unit.transactions.memory import EPOCH, Memory, MemoryLog, Store, World
 
 from quorate.errors import QuorateError, RemoteProtocolError
-from quorate.transactions.commit import Part, commit
 from quorate.transactions.errors import TransactionError
 from quorate.transactions.gtid import Gtid, new
-from quorate.transactions.participant import Branch, Vote
-from quorate.transactions.records import Decision, Record
-from quorate.transactions.recovery import KEEP_SECONDS, SweepReport, sweep
+from quorate.transactions.protocol.commit import Part, commit
+from quorate.transactions.protocol.participant import Branch, Vote
+from quorate.transactions.protocol.records import Decision, Record
+from quorate.transactions.protocol.recovery import KEEP_SECONDS, SweepReport, sweep
 
 
 class Scene:

@@ -15,7 +15,7 @@ from quorate.kv.protocol.results import Locker, Result, unpack_result
 from quorate.kv.server.service import KvService
 from quorate.simulation.scheduler import MILLISECOND, SECOND, Stream
 from quorate.simulation.transactions.shell import Waiting
-from quorate.transactions.flow import Done, Flow, call, now, sleep
+from quorate.transactions.protocol.flow import Done, Flow, call, now, sleep
 
 if TYPE_CHECKING:
     from quorate.simulation.paxos.world import World

@@ -12,15 +12,15 @@ from quorate.simulation.scheduler import SECOND, Stream
 from quorate.simulation.shards.client import SimKv
 from quorate.simulation.transactions.shell import Shell
 from quorate.transactions import gtid as gtids
-from quorate.transactions.commit import Ended, Part, apply, commit
 from quorate.transactions.engine import finished
 from quorate.transactions.errors import Aborted, HeuristicOutcome, InDoubt, NotYetApplied
-from quorate.transactions.flow import Done, Failed, Flow, ask, sleep
-from quorate.transactions.kv import STORE, Kv
 from quorate.transactions.logs.kv import KvLog
-from quorate.transactions.participant import Branch
-from quorate.transactions.recovery import SweepReport, sweep
-from quorate.transactions.riding import Rider
+from quorate.transactions.participants.kv import STORE, Kv
+from quorate.transactions.protocol.commit import Ended, Part, apply, commit
+from quorate.transactions.protocol.flow import Done, Failed, Flow, ask, sleep
+from quorate.transactions.protocol.participant import Branch
+from quorate.transactions.protocol.recovery import SweepReport, sweep
+from quorate.transactions.write_set import Rider
 from quorate.verification.history import History, Operation
 
 SPACE = "sim"

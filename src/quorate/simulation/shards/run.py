@@ -9,7 +9,7 @@ from quorate.simulation.run import Runs
 from quorate.simulation.scheduler import SECOND
 from quorate.simulation.shards import options as swarm
 from quorate.simulation.shards.processes import Process
-from quorate.transactions.flow import Done, Failed
+from quorate.transactions.protocol.flow import Done, Failed
 from quorate.verification import list_append
 from quorate.verification.history import History
 

@@ -10,16 +10,16 @@ from quorate.simulation.transactions.servers import Server, SimPostgres, SimSess
 from quorate.simulation.transactions.shell import Shell, Waiting
 from quorate.simulation.transactions.world import SPACE, World
 from quorate.transactions import gtid as gtids
-from quorate.transactions.commit import Ended, Part, abort, apply, commit
 from quorate.transactions.engine import finished
 from quorate.transactions.errors import Aborted, HeuristicOutcome, InDoubt, NotYetApplied
-from quorate.transactions.flow import Done, Failed, Flow, ask, call, sleep, within
 from quorate.transactions.logs.kv import KvLog, Riding
-from quorate.transactions.participant import Branch
-from quorate.transactions.recovery import SweepReport, sweep
-from quorate.transactions.sql.mariadb import MariaDBParticipant
-from quorate.transactions.sql.pool import Pool
-from quorate.transactions.sql.postgres import LOST, PostgresParticipant
+from quorate.transactions.participants.mariadb import MariaDBParticipant
+from quorate.transactions.participants.pool import Pool
+from quorate.transactions.participants.postgres import LOST, PostgresParticipant
+from quorate.transactions.protocol.commit import Ended, Part, abort, apply, commit
+from quorate.transactions.protocol.flow import Done, Failed, Flow, ask, call, sleep, within
+from quorate.transactions.protocol.participant import Branch
+from quorate.transactions.protocol.recovery import SweepReport, sweep
 
 LATE_SECONDS = 20.0
 """After its deadline every transaction's program has been told something, whatever is silent. The protocol's own limits add up to 16: 5 for the decision, 5 to apply it, 5 to note what is against it, and a request to the store."""

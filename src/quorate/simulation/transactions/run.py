@@ -12,7 +12,7 @@ from quorate.simulation.transactions import options as swarm
 from quorate.simulation.transactions.faults import Nemesis
 from quorate.simulation.transactions.processes import Process
 from quorate.simulation.transactions.world import World
-from quorate.transactions.flow import Done, Failed
+from quorate.transactions.protocol.flow import Done, Failed
 
 EVENTS_MAX = 150_000
 _PATIENCE = 300 * SECOND

@@ -11,11 +11,11 @@ from typing import Any
 
 from quorate.simulation.scheduler import MILLISECOND, SECOND, Scheduler, Stream
 from quorate.simulation.transactions.shell import Waiting
+from quorate.transactions.drivers import session as sessions
+from quorate.transactions.drivers.session import Answer, SqlError
 from quorate.transactions.errors import ConnectionBroken
-from quorate.transactions.flow import Done, Failed
 from quorate.transactions.gtid import parse
-from quorate.transactions.sql import session as sessions
-from quorate.transactions.sql.session import Answer, SqlError
+from quorate.transactions.protocol.flow import Done, Failed
 
 EPOCH = 1_700_000_000.0
 """Seconds since 1970 at the beginning of a run."""

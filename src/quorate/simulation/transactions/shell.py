@@ -5,7 +5,7 @@ from typing import Any
 
 from quorate.simulation.scheduler import SECOND, Scheduler
 from quorate.transactions.errors import TimeUp
-from quorate.transactions.flow import All, Call, Done, Failed, Flow, Sleep, Step
+from quorate.transactions.protocol.flow import All, Call, Done, Failed, Flow, Sleep, Step
 
 Told = Callable[[Done[Any] | Failed], None]
 
@@ -32,7 +32,7 @@ class Waiting:
 
 
 class Strand:
-    """A flow on its way; see ``transactions.shells.blocking``."""
+    """A flow on its way; see ``transactions.executors.blocking``."""
 
     __slots__ = ("stack", "told", "until", "wait")
 

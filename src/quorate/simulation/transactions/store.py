@@ -11,7 +11,7 @@ from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import Conflicting, Locker
 from quorate.simulation.scheduler import SECOND, Scheduler, Stream
 from quorate.simulation.transactions.shell import Waiting
-from quorate.transactions.flow import Done, Failed
+from quorate.transactions.protocol.flow import Done, Failed
 
 
 class SimStore:

@@ -7,7 +7,7 @@ from quorate.simulation import world
 from quorate.simulation.scheduler import SECOND, Stream
 from quorate.simulation.transactions.servers import EPOCH, Judge, Server, SimMariaDB, SimPostgres
 from quorate.simulation.transactions.store import SimStore
-from quorate.transactions.records import Decision, Record, unpack
+from quorate.transactions.protocol.records import Decision, Record, unpack
 
 SPACE = "sim"
 

@@ -21,7 +21,7 @@ participant does not have, is skipped (``unittest.SkipTest``).
     what the author of a system tells the kit;
 ``rules``
     the rules;
-``checking``
+``checks``
     how they ask.
 """
 
@@ -30,7 +30,7 @@ from typing import ClassVar
 from unittest import SkipTest
 
 from quorate.errors import UsageError
-from quorate.transactions.conformance.checking import Broken, Check, Finding
+from quorate.transactions.conformance.checks import Broken, Check, Finding
 from quorate.transactions.conformance.harness import Harness
 from quorate.transactions.conformance.rules import RULES, Rule
 

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Any
 
-from quorate.transactions.participant import Branch
+from quorate.transactions.protocol.participant import Branch
 
 
 class Harness:

@@ -6,11 +6,11 @@
 import time
 from collections.abc import Callable
 
-from quorate.transactions.conformance.checking import NAME, SPACE, TIMEOUT, Asked, Check, Finding, kept, unknown
+from quorate.transactions.conformance.checks import NAME, SPACE, TIMEOUT, Asked, Check, Finding, kept, unknown
 from quorate.transactions.conformance.harness import Harness, offers
 from quorate.transactions.errors import ConnectionBroken
 from quorate.transactions.gtid import NAME_MAX, SPACE_MAX
-from quorate.transactions.participant import Branch, Outcome, Participant, Prepared, Vote
+from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Prepared, Vote
 
 SIDE_BY_SIDE = 6
 

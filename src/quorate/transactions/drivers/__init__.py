@@ -6,7 +6,7 @@ import weakref
 from typing import Any
 
 from quorate.errors import UsageError
-from quorate.transactions.sql.session import Session
+from quorate.transactions.drivers.session import Session
 
 SQLALCHEMY, DJANGO = "sqlalchemy", "django"
 _frameworks: "weakref.WeakKeyDictionary[type[Any], str]" = weakref.WeakKeyDictionary()

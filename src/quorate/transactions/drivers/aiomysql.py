@@ -3,11 +3,11 @@
 from typing import Any
 
 from quorate.transactions.drivers import descriptor_of, shut_down
+from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.guard import MYSQL_ENDINGS, allow, refuse
 from quorate.transactions.drivers.pymysql import packet, resetting, translated
+from quorate.transactions.drivers.session import Answer
 from quorate.transactions.errors import ConnectionBroken
-from quorate.transactions.sql import session as sessions
-from quorate.transactions.sql.session import Answer
 
 _IN_TRANSACTION = 1
 

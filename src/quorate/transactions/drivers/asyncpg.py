@@ -9,10 +9,10 @@ import asyncpg
 
 from quorate.errors import UsageError
 from quorate.transactions.drivers import descriptor_of, shut_down
+from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.guard import ending, refused
+from quorate.transactions.drivers.session import Answer, SqlError
 from quorate.transactions.errors import ConnectionBroken
-from quorate.transactions.sql import session as sessions
-from quorate.transactions.sql.session import Answer, SqlError
 
 _SENDING = ("execute", "executemany", "fetch", "fetchrow", "fetchval", "fetchmany", "prepare", "cursor")
 """Methods that take a statement."""

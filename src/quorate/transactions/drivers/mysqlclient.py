@@ -4,12 +4,12 @@ from typing import Any
 
 import MySQLdb
 
+from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers import shut_down
 from quorate.transactions.drivers.guard import MYSQL_ENDINGS, allow, refuse
 from quorate.transactions.drivers.pymysql import translated
+from quorate.transactions.drivers.session import Answer
 from quorate.transactions.errors import ConnectionBroken
-from quorate.transactions.sql import session as sessions
-from quorate.transactions.sql.session import Answer
 
 
 class MysqlclientSession:

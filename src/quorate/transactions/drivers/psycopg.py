@@ -12,11 +12,11 @@ from psycopg import pq, sql
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from quorate.errors import UsageError
+from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers import shut_down
 from quorate.transactions.drivers.guard import Refusal, allow, ending, is_plain, refuse, refused
+from quorate.transactions.drivers.session import Answer, SqlError
 from quorate.transactions.errors import ConnectionBroken
-from quorate.transactions.sql import session as sessions
-from quorate.transactions.sql.session import Answer, SqlError
 
 Connection = psycopg.Connection[Any] | psycopg.AsyncConnection[Any]
 

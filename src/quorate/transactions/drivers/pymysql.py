@@ -7,11 +7,11 @@ from typing import Any
 import pymysql
 from pymysql.constants import COMMAND, SERVER_STATUS
 
+from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers import shut_down
 from quorate.transactions.drivers.guard import MYSQL_ENDINGS, allow, refuse
+from quorate.transactions.drivers.session import Answer, SqlError
 from quorate.transactions.errors import ConnectionBroken
-from quorate.transactions.sql import session as sessions
-from quorate.transactions.sql.session import Answer, SqlError
 
 CUT_OFF = (0, 1053, 1317, 1927, 2006, 2013, 2014, 2027, 2055)
 """Errors after which there is no connection: of the client's, or because the server goes down or was told to end it."""

@@ -17,10 +17,10 @@ from quorate.kv.client.sync import Client
 from quorate.kv.protocol import decisions
 from quorate.kv.protocol.commands import Condition, Write
 from quorate.transactions.errors import VotedNo
-from quorate.transactions.flow import Flow, call, now
 from quorate.transactions.gtid import Gtid, check_space
-from quorate.transactions.log import presumed_abort
-from quorate.transactions.records import Record, merged, unpack
+from quorate.transactions.protocol.decision_log import presumed_abort
+from quorate.transactions.protocol.flow import Flow, call, now
+from quorate.transactions.protocol.records import Record, merged, unpack
 
 _CHUNK = 500
 _LEAST_SECONDS = 0.05

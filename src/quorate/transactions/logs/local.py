@@ -25,8 +25,8 @@ from types import TracebackType
 from quorate.errors import CorruptionError, StorageError
 from quorate.runtime.process import fork
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.log import presumed_abort
-from quorate.transactions.records import VERSION, Record, merged, unpack
+from quorate.transactions.protocol.decision_log import presumed_abort
+from quorate.transactions.protocol.records import VERSION, Record, merged, unpack
 
 _HEAD = struct.Struct(">II")
 _KIND = struct.Struct(">BQ")

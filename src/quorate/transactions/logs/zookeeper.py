@@ -38,10 +38,10 @@ from quorate.transactions.drivers.ensemble import (
 from quorate.transactions.drivers.kazoo import Kazoo
 from quorate.transactions.drivers.zookeeper import Address
 from quorate.transactions.errors import VotedNo
-from quorate.transactions.flow import Flow, call
 from quorate.transactions.gtid import Gtid, check_space
-from quorate.transactions.log import presumed_abort
-from quorate.transactions.records import Record, merged, unpack
+from quorate.transactions.protocol.decision_log import presumed_abort
+from quorate.transactions.protocol.flow import Flow, call
+from quorate.transactions.protocol.records import Record, merged, unpack
 from quorate.zookeeper.protocol.constants import Code
 
 ROOT = "/quorate/txn"

@@ -24,7 +24,7 @@ between leaves some committed and some not. Here the first of them decides for a
     which connections belong to one Session's transaction;
 ``enlisted``
     what ``Transaction.enlist`` does with SQLAlchemy's objects;
-``byhand``
+``manual_recovery``
     ``recover_twophase``, ``commit_prepared``, ``rollback_prepared``.
 
 What fails while a transaction works is raised as SQLAlchemy raises it. How it ended is told by this package's own exceptions, unwrapped: Aborted,

@@ -15,12 +15,12 @@ from sqlalchemy.engine import Connection, Engine
 from sqlalchemy.engine.default import DefaultDialect
 
 from quorate.errors import UsageError
-from quorate.transactions.bridged import Coordinator, Transaction
+from quorate.transactions.drivers.session import MARIADB, POSTGRES
+from quorate.transactions.framework_api import Coordinator, Transaction
 from quorate.transactions.gtid import Gtid, parse
-from quorate.transactions.records import Decision
-from quorate.transactions.sql.participant import DatabaseParticipant
-from quorate.transactions.sql.session import MARIADB, POSTGRES
-from quorate.transactions.sqlalchemy import byhand
+from quorate.transactions.participants.database import DatabaseParticipant
+from quorate.transactions.protocol.records import Decision
+from quorate.transactions.sqlalchemy import manual_recovery
 from quorate.transactions.sqlalchemy.unit import (
     KEY,
     Seat,
@@ -111,14 +111,14 @@ class Coordinated(DefaultDialect):
             return listed
         texts = [xid.decode("utf-8", "replace") if isinstance(xid, bytes) else str(xid) for xid in listed]
         foreign = [xid for xid, text in zip(listed, texts, strict=True) if parse(text.partition("/")[0]) is None]
-        return [*byhand.prepared(binding.coordinator, binding.participant), *foreign]
+        return [*manual_recovery.prepared(binding.coordinator, binding.participant), *foreign]
 
     def _by_hand(self, decision: Decision, xid: Any) -> bool:
         """Whether the xid is that of a branch of ours."""
         gtid = None if self.quorate is None else self.quorate.gtid(xid)
         if self.quorate is None or gtid is None:
             return False
-        byhand.resolve(self.quorate.coordinator, gtid, decision)
+        manual_recovery.resolve(self.quorate.coordinator, gtid, decision)
         return True
 
     def _unit(self, connection: Connection, seat: Seat) -> Unit:

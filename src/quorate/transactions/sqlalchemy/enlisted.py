@@ -19,9 +19,9 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy.util import await_only, greenlet_spawn
 
 from quorate.errors import UsageError
-from quorate.transactions.bridged import Transaction
 from quorate.transactions.engine import COMMITTED
 from quorate.transactions.errors import Aborted, HeuristicOutcome, NotYetApplied
+from quorate.transactions.framework_api import Transaction
 from quorate.transactions.sqlalchemy.listeners import join
 from quorate.transactions.sqlalchemy.unit import KEY, Joined, check_kind, seat_of
 

@@ -18,12 +18,12 @@ from sqlalchemy.engine import Connection
 from sqlalchemy.util import await_only
 
 from quorate.errors import UsageError
-from quorate.transactions.bridged import Coordinator, Transaction
-from quorate.transactions.commit import Part, abort
+from quorate.transactions.drivers import session as sessions
+from quorate.transactions.drivers.session import Session
 from quorate.transactions.engine import ABORTED, COMMITTED, COMMITTING, OPEN, PREPARED
 from quorate.transactions.errors import Aborted, HeuristicOutcome, InDoubt, NotYetApplied
-from quorate.transactions.sql import session as sessions
-from quorate.transactions.sql.session import Session
+from quorate.transactions.framework_api import Coordinator, Transaction
+from quorate.transactions.protocol.commit import Part, abort
 
 KEY = "quorate"
 """Of a seat in ``info`` of a pool's entry, and of a joined unit in ``info`` of a Session."""

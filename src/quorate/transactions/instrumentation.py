@@ -7,8 +7,8 @@ requests that run side by side. It does not see the statements that a participan
 import time
 from functools import lru_cache
 
-from quorate.transactions.flow import All, Call, Flow, Value
 from quorate.transactions.metrics import Metrics
+from quorate.transactions.protocol.flow import All, Call, Flow, Value
 from quorate.transactions.tracing import Trace
 
 PHASES = ("prepare", "decide", "commit", "rollback", "one phase")

@@ -17,15 +17,15 @@ from collections.abc import Mapping, Sequence
 from functools import lru_cache
 
 from quorate.errors import UsageError
+from quorate.transactions.drivers import session as sessions
+from quorate.transactions.drivers.session import ORDINARY, Answer, Begun, Modes, Session, SqlError, why_refused
 from quorate.transactions.errors import ConnectionBroken, ParticipantError, UnknownBranch, VotedNo
-from quorate.transactions.flow import Flow, now, sleep
 from quorate.transactions.gtid import parse
-from quorate.transactions.participant import Blocking, Branch, Outcome, Prepared, Vote, Waiter
-from quorate.transactions.sql import session as sessions
-from quorate.transactions.sql.mariadb_setup import MariaDBSetup
-from quorate.transactions.sql.participant import DatabaseParticipant
-from quorate.transactions.sql.pool import Pool
-from quorate.transactions.sql.session import ORDINARY, Answer, Begun, Modes, Session, SqlError, why_refused
+from quorate.transactions.participants.database import DatabaseParticipant
+from quorate.transactions.participants.mariadb_setup import MariaDBSetup
+from quorate.transactions.participants.pool import Pool
+from quorate.transactions.protocol.flow import Flow, now, sleep
+from quorate.transactions.protocol.participant import Blocking, Branch, Outcome, Prepared, Vote, Waiter
 
 FORMAT = 0x51524154
 """Of our xids, "QRAT"."""

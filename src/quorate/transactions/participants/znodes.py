@@ -18,9 +18,9 @@ from quorate.transactions.drivers.ensemble import (
     get,
     why_not,
 )
-from quorate.transactions.flow import Flow, call
-from quorate.transactions.riding import ZnodeRider
-from quorate.transactions.shells import aio, blocking
+from quorate.transactions.executors import aio, blocking
+from quorate.transactions.protocol.flow import Flow, call
+from quorate.transactions.write_set import ZnodeRider
 from quorate.zookeeper.protocol.constants import Code
 
 

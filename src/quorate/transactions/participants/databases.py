@@ -9,11 +9,11 @@ from typing import Any
 
 from quorate.errors import UsageError
 from quorate.runtime.process import fork
+from quorate.transactions.drivers.session import Session
 from quorate.transactions.errors import ConnectionBroken
-from quorate.transactions.sql.mariadb import MariaDBParticipant
-from quorate.transactions.sql.pool import Pool
-from quorate.transactions.sql.postgres import PostgresParticipant
-from quorate.transactions.sql.session import Session
+from quorate.transactions.participants.mariadb import MariaDBParticipant
+from quorate.transactions.participants.pool import Pool
+from quorate.transactions.participants.postgres import PostgresParticipant
 
 CONNECT_SECONDS = 5.0
 MAX_OPEN = 16

@@ -136,7 +136,7 @@ class Participant(ABC):
 
     @property
     def slots(self) -> Any:
-        """What counts prepared branches (``sql.postgres_setup.Slots``) where a server has room for few of them."""
+        """What counts prepared branches (``transactions.participants.postgres_setup.Slots``) where a server has room for few of them."""
         return None
 
     def open(self, asynchronous: bool) -> None:

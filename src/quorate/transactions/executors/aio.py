@@ -8,7 +8,7 @@ from types import GeneratorType
 from typing import Any
 
 from quorate.transactions.errors import ConnectionBroken, TimeUp
-from quorate.transactions.flow import All, Call, Done, Failed, Flow, Sleep, Step, Value
+from quorate.transactions.protocol.flow import All, Call, Done, Failed, Flow, Sleep, Step, Value
 
 Watch = Callable[[str, str], None]
 """Called with "before" or "after" and the name of each point."""

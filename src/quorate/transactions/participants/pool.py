@@ -5,11 +5,11 @@ from inspect import iscoroutinefunction
 from typing import Any, TypeVar, cast
 
 from quorate.runtime.process import fork
+from quorate.transactions.drivers import session as sessions
+from quorate.transactions.drivers.session import OwnSession, Session
 from quorate.transactions.errors import ConnectionBroken, TimeUp
-from quorate.transactions.flow import Flow, call
-from quorate.transactions.semaphore import Semaphore
-from quorate.transactions.sql import session as sessions
-from quorate.transactions.sql.session import OwnSession, Session
+from quorate.transactions.protocol.flow import Flow, call
+from quorate.transactions.protocol.semaphore import Semaphore
 
 RECOVERY_MAX = 4
 """Connections for recovery, checks and questions. Each is in use for one statement."""

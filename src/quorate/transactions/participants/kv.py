@@ -21,11 +21,11 @@ from quorate.kv.client.sync import Client
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Condition, Write
 from quorate.transactions.errors import ConnectionBroken, UnknownBranch, VotedNo
-from quorate.transactions.flow import Done, Failed, Flow, call, now, side_by_side
 from quorate.transactions.gtid import check_name, parse
 from quorate.transactions.logs.kv import KvLog, Riding
-from quorate.transactions.participant import Branch, Outcome, Participant, Prepared, Vote
-from quorate.transactions.riding import AsyncKv, Rider, SyncKv
+from quorate.transactions.protocol.flow import Done, Failed, Flow, call, now, side_by_side
+from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Prepared, Vote
+from quorate.transactions.write_set import AsyncKv, Rider, SyncKv
 
 STORE = "quorate-kv"
 """The name of the participant for the store that the decisions lie in."""

@@ -1,4 +1,4 @@
-"""Work that waits, written once: a generator that yields what it waits for. A shell (``shells``) carries it out: on an event loop, in a thread
+"""Work that waits, written once: a generator that yields what it waits for. A shell (``transactions.executors``) carries it out: on an event loop, in a thread
 that blocks, or in the simulator.
 
     def prepared(session: Session) -> Flow[bool]:
@@ -16,7 +16,7 @@ Flow = Generator["Step", Any, Value]
 
 class Call:
     """One thing to do. ``point`` names it, for whoever watches (faults, traces). ``function`` answers at once, or gives what has to be waited for: an
-    awaitable, a flow, or a request under way (``sql.session.Request``). ``blocks``: it may keep its thread waiting."""
+    awaitable, a flow, or a request under way (``transactions.drivers.session.Request``). ``blocks``: it may keep its thread waiting."""
 
     __slots__ = ("blocks", "function", "point")
 

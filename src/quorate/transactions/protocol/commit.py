@@ -28,11 +28,11 @@ from quorate.transactions.errors import (
     VotedNo,
     tell,
 )
-from quorate.transactions.flow import Done, Failed, Flow, ask, now, side_by_side, sleep, within
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.log import TOO_LATE, DecisionLog
-from quorate.transactions.participant import Branch, Outcome, Vote
-from quorate.transactions.records import Decision, Record, amended
+from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog
+from quorate.transactions.protocol.flow import Done, Failed, Flow, ask, now, side_by_side, sleep, within
+from quorate.transactions.protocol.participant import Branch, Outcome, Vote
+from quorate.transactions.protocol.records import Decision, Record, amended
 
 ROLLBACK_SECONDS = 5.0
 """For telling participants of an abort; who does not hear it is told by recovery."""

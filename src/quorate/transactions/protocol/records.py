@@ -11,7 +11,7 @@ from typing import Any
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol.decisions import RECORD_VERSION
 from quorate.transactions.gtid import Gtid, parse
-from quorate.transactions.participant import Branch
+from quorate.transactions.protocol.participant import Branch
 
 VERSION = RECORD_VERSION
 _JSON = json.JSONEncoder(separators=(",", ":"))

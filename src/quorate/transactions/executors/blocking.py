@@ -11,8 +11,8 @@ from typing import Any
 
 from quorate.errors import UsageError
 from quorate.transactions.errors import TimeUp
-from quorate.transactions.flow import All, Call, Done, Failed, Flow, Sleep, Value
-from quorate.transactions.shells.aio import Watch, _nobody
+from quorate.transactions.executors.aio import Watch, _nobody
+from quorate.transactions.protocol.flow import All, Call, Done, Failed, Flow, Sleep, Value
 
 _FOREVER = float("inf")
 _LATER = object()

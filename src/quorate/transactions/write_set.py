@@ -1,7 +1,7 @@
 """What a transaction reads and writes in a store: what was read has to hold when it commits, and what is written waits until then.
 
 In the shard, or the ensemble, where the decision lies it rides in the decision itself, so that the store needs no prepare (``logs``); elsewhere in our store it
-becomes a branch (``kv``).
+becomes a branch (``participants.kv``).
 """
 
 from collections.abc import Callable, Sequence
@@ -14,10 +14,10 @@ from quorate.kv.client.sync import Client
 from quorate.kv.protocol.commands import Condition, Write
 from quorate.transactions.drivers import ensemble as znodes
 from quorate.transactions.drivers.ensemble import Operation, check_path
-from quorate.transactions.log import DecisionLog
 from quorate.transactions.logs import zookeeper
 from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
+from quorate.transactions.protocol.decision_log import DecisionLog
 
 Log = TypeVar("Log", KvLog, ZooKeeperLog)
 

@@ -2,9 +2,9 @@
 
 from typing import Any, Protocol
 
+from quorate.transactions.drivers.session import Session
 from quorate.transactions.engine import Engine, Work
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.sql.session import Session
 
 
 class Transaction(Protocol):

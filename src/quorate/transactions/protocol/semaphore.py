@@ -12,7 +12,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 
-from quorate.transactions.flow import Done, Flow, call
+from quorate.transactions.protocol.flow import Done, Flow, call
 
 
 class Semaphore:
@@ -87,7 +87,7 @@ class Semaphore:
 
 
 class _Turn:
-    """One flow's wait, as shells know it: a request (``sql.session.Request``), or what calls a listener in virtual time."""
+    """One flow's wait, as shells know it: a request (``transactions.drivers.session.Request``), or what calls a listener in virtual time."""
 
     def __init__(self, count: int) -> None:
         self.count = count

@@ -8,14 +8,14 @@ from typing import Any
 from unittest import SkipTest
 
 from quorate.transactions import gtid as gtids
-from quorate.transactions.commit import Part, finish_once
 from quorate.transactions.conformance.harness import Harness
 from quorate.transactions.errors import UnknownBranch
-from quorate.transactions.flow import Done, Failed, Flow, ask, side_by_side
-from quorate.transactions.participant import Branch, Outcome, Participant, Prepared, Vote
-from quorate.transactions.records import Decision
-from quorate.transactions.shells.aio import Shell as AsyncShell
-from quorate.transactions.shells.blocking import Shell
+from quorate.transactions.executors.aio import Shell as AsyncShell
+from quorate.transactions.executors.blocking import Shell
+from quorate.transactions.protocol.commit import Part, finish_once
+from quorate.transactions.protocol.flow import Done, Failed, Flow, ask, side_by_side
+from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Prepared, Vote
+from quorate.transactions.protocol.records import Decision
 
 NAME = "tested"
 SPACE = "conformance"

@@ -8,11 +8,11 @@ from typing import Any
 
 from quorate.errors import QuorateError
 from quorate.kv.protocol.decisions import GRACE_SECONDS
-from quorate.transactions.flow import Failed, Flow, ask, now, side_by_side
 from quorate.transactions.gtid import Gtid, parse
-from quorate.transactions.log import DecisionLog
-from quorate.transactions.participant import Listed, Prepared
-from quorate.transactions.records import Decision, Record
+from quorate.transactions.protocol.decision_log import DecisionLog
+from quorate.transactions.protocol.flow import Failed, Flow, ask, now, side_by_side
+from quorate.transactions.protocol.participant import Listed, Prepared
+from quorate.transactions.protocol.records import Decision, Record
 
 ASK_SECONDS = 15.0
 """For one participant's list."""

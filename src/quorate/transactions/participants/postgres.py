@@ -19,6 +19,8 @@ from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Any
 
+from quorate.transactions.drivers import session as sessions
+from quorate.transactions.drivers.session import ORDINARY, Answer, Begun, Modes, Session, SqlError, why_refused
 from quorate.transactions.errors import (
     ConnectionBroken,
     EndedByItself,
@@ -27,14 +29,12 @@ from quorate.transactions.errors import (
     UnknownBranch,
     VotedNo,
 )
-from quorate.transactions.flow import Flow, now, sleep
 from quorate.transactions.gtid import parse
-from quorate.transactions.participant import Blocking, Branch, Outcome, Prepared, Vote, Waiter
-from quorate.transactions.sql import session as sessions
-from quorate.transactions.sql.participant import DatabaseParticipant
-from quorate.transactions.sql.pool import Pool
-from quorate.transactions.sql.postgres_setup import LIFE, PostgresSetup, Slots
-from quorate.transactions.sql.session import ORDINARY, Answer, Begun, Modes, Session, SqlError, why_refused
+from quorate.transactions.participants.database import DatabaseParticipant
+from quorate.transactions.participants.pool import Pool
+from quorate.transactions.participants.postgres_setup import LIFE, PostgresSetup, Slots
+from quorate.transactions.protocol.flow import Flow, now, sleep
+from quorate.transactions.protocol.participant import Blocking, Branch, Outcome, Prepared, Vote, Waiter
 
 GID_MAX = 199
 _NO_SUCH_OBJECT = "42704"

@@ -5,12 +5,12 @@ from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
 from quorate.errors import UsageError
-from quorate.transactions.flow import Call, Flow
+from quorate.transactions.drivers import session as sessions
+from quorate.transactions.drivers.session import ORDINARY, Answer, Begun, Modes, Session
 from quorate.transactions.gtid import check_name
-from quorate.transactions.participant import Branch, Participant
-from quorate.transactions.sql import session as sessions
-from quorate.transactions.sql.pool import Pool, leave_to_parent
-from quorate.transactions.sql.session import ORDINARY, Answer, Begun, Modes, Session
+from quorate.transactions.participants.pool import Pool, leave_to_parent
+from quorate.transactions.protocol.flow import Call, Flow
+from quorate.transactions.protocol.participant import Branch, Participant
 
 AnyBegun = TypeVar("AnyBegun", bound=Begun)
 

@@ -10,14 +10,14 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from quorate.errors import QuorateError, UsageError
-from quorate.transactions.commit import DECISION_SECONDS, Part, decide, finish_once
-from quorate.transactions.flow import Failed, Flow, ask, now, side_by_side
 from quorate.transactions.gtid import Gtid, parse
-from quorate.transactions.log import TOO_LATE, DecisionLog
-from quorate.transactions.participant import Blocking, Branch, Listed, Outcome, Prepared
-from quorate.transactions.records import Decision, Record, Resolution
-from quorate.transactions.recovery import ASK_SECONDS, ROUNDS
-from quorate.transactions.sql.participant import DatabaseParticipant
+from quorate.transactions.participants.database import DatabaseParticipant
+from quorate.transactions.protocol.commit import DECISION_SECONDS, Part, decide, finish_once
+from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog
+from quorate.transactions.protocol.flow import Failed, Flow, ask, now, side_by_side
+from quorate.transactions.protocol.participant import Blocking, Branch, Listed, Outcome, Prepared
+from quorate.transactions.protocol.records import Decision, Record, Resolution
+from quorate.transactions.protocol.recovery import ASK_SECONDS, ROUNDS
 
 NOT_CONFIGURED = "there is no such participant in the configuration"
 

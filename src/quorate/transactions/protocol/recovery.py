@@ -18,12 +18,12 @@ from typing import Any
 
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol.decisions import GRACE_SECONDS
-from quorate.transactions.commit import Part, against, decide, finish_once
-from quorate.transactions.flow import Done, Failed, Flow, ask, now, side_by_side
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.log import TOO_LATE, DecisionLog
-from quorate.transactions.participant import Branch, Outcome, Prepared
-from quorate.transactions.records import Decision, Record, amended
+from quorate.transactions.protocol.commit import Part, against, decide, finish_once
+from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog
+from quorate.transactions.protocol.flow import Done, Failed, Flow, ask, now, side_by_side
+from quorate.transactions.protocol.participant import Branch, Outcome, Prepared
+from quorate.transactions.protocol.records import Decision, Record, amended
 
 KEEP_SECONDS = 60.0
 """How long after its deadline a finished decision is kept."""

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Any, Protocol
 
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.records import Decision, Record
+from quorate.transactions.protocol.records import Decision, Record
 
 TOO_LATE = "its time was up long ago, and its record is forgotten"
 

@@ -11,15 +11,15 @@ from typing import Any
 
 from sqlalchemy.util import await_only
 
-from quorate.transactions.commit import DECISION_SECONDS, decide
+from quorate.transactions.admin.operator import Carried, Operator
 from quorate.transactions.engine import Engine
 from quorate.transactions.errors import HeuristicOutcome, NotYetApplied
-from quorate.transactions.flow import Flow, ask, now, within
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.operate import Carried, Operator
-from quorate.transactions.participant import Branch, Prepared
-from quorate.transactions.records import Decision, Record
-from quorate.transactions.recovery import ASK_SECONDS
+from quorate.transactions.protocol.commit import DECISION_SECONDS, decide
+from quorate.transactions.protocol.flow import Flow, ask, now, within
+from quorate.transactions.protocol.participant import Branch, Prepared
+from quorate.transactions.protocol.records import Decision, Record
+from quorate.transactions.protocol.recovery import ASK_SECONDS
 
 REASON = "decided by hand, through SQLAlchemy"
 

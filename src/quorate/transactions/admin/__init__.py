@@ -1,0 +1,1 @@
+"""The operator's view of transactions, and manual resolution."""

@@ -1,0 +1,1 @@
+"""Two-phase commit and recovery, without I/O."""
