@@ -20,7 +20,7 @@ from tests.support.processes import wait_until
 from tests.support.raw import RawClient, create_body, path_watch_body
 from tests.unit.cli.test_up import Up
 
-from quorate.cli.datafolder import recorded_ports
+from quorate.cluster.data_dir import recorded_ports
 from quorate.kv.protocol import commands, wire
 
 CREATE, GET_DATA = 1, 4

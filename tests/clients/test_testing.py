@@ -22,8 +22,8 @@ from tests.support.processes import QUICK_JAVA, ROOT, wait_until
 from tests.support.raw import RawClient, create_body
 
 from quorate.cli.main import main
+from quorate.cluster.services import SERVICES
 from quorate.errors import UsageError
-from quorate.node.services import SERVICES
 from quorate.testing import Cluster, ClusterError
 from quorate.testing.parts import PARTS
 from quorate.zookeeper.protocol.constants import EPHEMERAL, PERSISTENT_WITH_TTL, Op

@@ -13,7 +13,7 @@ from tests.fuzz.ports import GUEST, cut, spoilt
 from tests.fuzz.recording import Streams, recorded
 from tests.fuzz.waves import Line, Steps, Target
 
-from quorate.cli.datafolder import CONTROL
+from quorate.cluster.data_dir import CONTROL
 from quorate.consensus.paxos.handshake import NONCE_SIZE, Greeting
 from quorate.consensus.paxos.host import HostSettings
 from quorate.kv.protocol import coordinator_auth, wire

@@ -11,7 +11,7 @@ from typing import Any
 
 from tests.support import soaking
 
-from quorate.cli.simulate import parse_seeds
+from quorate.cli.commands.simulate import parse_seeds
 from quorate.simulation.batch import Batch, RunSummary, Totals
 from quorate.simulation.protocols import load, location
 

@@ -2,7 +2,7 @@
 
 Python's own way is an exception wherever the program happens to be. In a callback (of an import, a weak reference, the garbage collector) such an
 exception is reported as ignored, and the program goes on. Here Ctrl-C ends the program on the spot, whatever it does; a command that has something to
-do before it ends says so with ``noted``. ``quorate up`` and the servers have handlers of their own (``supervisor``, ``runtime.loop``).
+do before it ends says so with ``noted``. ``quorate up`` and the servers have handlers of their own (``cluster.supervisor``, ``runtime.loop``).
 """
 
 import os

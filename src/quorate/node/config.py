@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from quorate.cluster.services import SERVICES
 from quorate.common import toml
 from quorate.common.toml import Table
 from quorate.consul.acl.access import OPEN, Access
@@ -10,7 +11,6 @@ from quorate.consul.acl.access import load as load_access
 from quorate.errors import ConfigError
 from quorate.kv import config as kv_config
 from quorate.kv.config import KvConfig, TlsConfig
-from quorate.node.services import SERVICES
 from quorate.registry import config as registry_config
 from quorate.registry.config import RegistryConfig, addresses
 

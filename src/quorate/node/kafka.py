@@ -15,8 +15,9 @@ from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.network.transports import Worlds
 from quorate.kafka.node import KafkaNode
 from quorate.kafka.security.oauthbearer import KeySource
-from quorate.node import exposure, kafkaoffers
-from quorate.node.exposure import OpenPort
+from quorate.node import kafka_export_offers
+from quorate.node import open_ports as exposure
+from quorate.node.open_ports import OpenPort
 from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import unusable
@@ -52,7 +53,7 @@ class KafkaProcess:
         self._unusable: dict[str, str] = {}
         """Log directories that cannot be created or locked, with the reasons."""
         self._locks = self._lock_folders()
-        shutil.rmtree(f"{config.metadata_dir}/{kafkaoffers.FOLDER}", ignore_errors=True)
+        shutil.rmtree(f"{config.metadata_dir}/{kafka_export_offers.FOLDER}", ignore_errors=True)
         self._serves = False
         self._metrics: Listener | None = None
         self._worlds = Worlds(env)
@@ -175,7 +176,7 @@ def _worlds(env: AsyncioEnvironment, config: ServerConfig) -> Worlds:
     if protocols.isdisjoint(("SSL", "SASL_SSL")):
         return Worlds(env)
     # most nodes do without, and start sooner then
-    from quorate.node.kafkatls import SecureWorlds
+    from quorate.node.kafka_tls import SecureWorlds
 
     return SecureWorlds(env, config)
 

@@ -27,11 +27,11 @@ from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, not_found
 from quorate.net.http.origin_check import Browsers
 from quorate.net.http.server import HttpServer
-from quorate.node import exposure
-from quorate.node.exposure import OpenPort
+from quorate.node import open_ports as exposure
+from quorate.node.open_ports import OpenPort
 from quorate.node.registry import HOSTS_SETTING, HTTP_CONNECTIONS, HTTP_IDLE_MS, RegistryPart, open_http
-from quorate.node.sessionchecks import SessionChecks
-from quorate.node.sessionqueries import SessionQueries
+from quorate.node.session_checks import SessionChecks
+from quorate.node.session_queries import SessionQueries
 from quorate.node.tls import NodeTls
 from quorate.registry.catalog.records import OWN_NODE
 from quorate.registry.config import RegistryConfig

@@ -12,6 +12,7 @@ from quorate.consul.catalog.backend import Backend
 from quorate.consul.http.router import Endpoint, Router
 from quorate.consul.query.prepared_queries import QueryFamily
 from quorate.consul.registry_endpoints import endpoints
+from quorate.dashboard.endpoints import Page
 from quorate.errors import UsageError
 from quorate.eureka.bodies import BODY_MAX
 from quorate.eureka.service import PREFIX as EUREKA
@@ -21,10 +22,9 @@ from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, not_found
 from quorate.net.http.origin_check import Browsers
 from quorate.net.http.server import HttpServer
-from quorate.node import exposure
-from quorate.node.exposure import OpenPort
-from quorate.node.names import Names
-from quorate.node.page.front import Page
+from quorate.node import open_ports
+from quorate.node.dns_listener import Names
+from quorate.node.open_ports import OpenPort
 from quorate.node.tls import NodeTls, checking
 from quorate.registry.config import RegistryConfig, split
 from quorate.registry.health.witnesses import PATHS
@@ -154,7 +154,7 @@ class RegistryProcess:
         except UsageError:
             self._tls.close()
             raise
-        exposure.tell(open_http(split(config.listen), tls, access, config))
+        open_ports.tell(open_http(split(config.listen), tls, access, config))
         env.tell_role(_ROLE)
 
     def stop(self, stopped: Callable[[], None]) -> None:

@@ -18,7 +18,7 @@ from quorate.errors import QuorateError
 from quorate.net.http.message import Request, Response, json_response, method_not_allowed, not_found
 from quorate.net.http.origin_check import Browsers
 from quorate.net.http.server import HttpServer
-from quorate.node import exposure
+from quorate.node import open_ports
 from quorate.runtime import loop
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.transactions.aio import Coordinator
@@ -53,7 +53,7 @@ class Watchman:
             self._listener = env.listen(
                 host, port, HttpServer(env, Browsers([host]).monitored(host, self._route)).accept
             )
-            exposure.tell([exposure.OpenPort(host, port, "read metrics and health", "--http on 127.0.0.1")])
+            open_ports.tell([open_ports.OpenPort(host, port, "read metrics and health", "--http on 127.0.0.1")])
         names = ", ".join(self._coordinator.engine.participants)
         log.info("looks after transactions of %s every %g s, at %s", config.space, self._every, names)
         self._task = env.loop.create_task(self._sweep_always())

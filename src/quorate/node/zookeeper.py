@@ -16,8 +16,8 @@ from quorate.errors import UsageError
 from quorate.net.http.message import Router
 from quorate.net.http.origin_check import Browsers
 from quorate.net.http.server import HttpServer
-from quorate.node import exposure
-from quorate.node.exposure import OpenPort
+from quorate.node import open_ports as exposure
+from quorate.node.open_ports import OpenPort
 from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk, SyncStatistics
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment

@@ -9,7 +9,7 @@
 pytest finds its fixtures by itself (``quorate.fixtures``): a test that takes ``zookeeper`` gets an ensemble, empty and whole.
 """
 
-from quorate.cli.supervised import ClusterError
+from quorate.cluster.control_client import ClusterError
 from quorate.testing.cluster import Cluster
 from quorate.testing.members import Member, Service
 

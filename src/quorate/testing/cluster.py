@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from types import TracebackType
 
-from quorate.cli.supervised import ClusterError
+from quorate.cluster.control_client import ClusterError
 from quorate.errors import UsageError
 from quorate.runtime.process.platform_check import require_linux
 from quorate.testing.kafka import Kafka

@@ -3,7 +3,7 @@
 import asyncio
 from typing import Any, Final
 
-from quorate.cli.supervised import ClusterError
+from quorate.cluster.control_client import ClusterError
 from quorate.common.environment import MILLISECOND
 from quorate.kafka.network.client_connection import ServerConnection
 from quorate.kafka.protocol import Api, ErrorCode, Message

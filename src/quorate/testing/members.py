@@ -4,8 +4,8 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Any, ClassVar, Final
 
-from quorate.cli.supervised import ClusterError, Supervised
-from quorate.testing.speaking import Speaker
+from quorate.cluster.control_client import ClusterError, Supervised
+from quorate.testing.blocking_client import Speaker
 
 _PATIENCE: Final = 20.0
 _PAUSE: Final = 0.002

@@ -2,11 +2,11 @@
 
 from typing import Final, TypeVar
 
-from quorate.cli.supervised import ClusterError, Supervised
+from quorate.cluster.control_client import ClusterError, Supervised
+from quorate.testing.blocking_client import Speaker
 from quorate.testing.kafka import Kafka
 from quorate.testing.members import Service
 from quorate.testing.redis import Redis, Sentinel
-from quorate.testing.speaking import Speaker
 from quorate.testing.store import Kv, Registry
 from quorate.testing.zookeeper import ZooKeeper
 

@@ -3,7 +3,7 @@
 import socket
 from typing import Final
 
-from quorate.cli.supervised import ClusterError
+from quorate.cluster.control_client import ClusterError
 from quorate.testing.members import Service
 
 _PATIENCE: Final = 20.0

@@ -8,7 +8,7 @@ from http.client import HTTPConnection
 from typing import Any, Final
 from urllib.parse import quote
 
-from quorate.cli.supervised import ClusterError
+from quorate.cluster.control_client import ClusterError
 from quorate.testing.members import Service
 
 _PATIENCE: Final = 20.0

@@ -2,7 +2,7 @@
 
 from typing import Any, Final
 
-from quorate.cli.supervised import ClusterError
+from quorate.cluster.control_client import ClusterError
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.testing.members import Service
 from quorate.zookeeper.client import Client, requests

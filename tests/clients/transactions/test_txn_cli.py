@@ -17,8 +17,8 @@ from tests.support.bank import INNODB_SECONDS, Bank, until
 from tests.support.kvcluster import KvCluster
 from tests.support.processes import free_ports
 
+from quorate.cli.commands.txn import needs_somebody
 from quorate.cli.main import main
-from quorate.cli.txn import needs_somebody
 from quorate.transactions.gtid import parse
 from quorate.transactions.protocol.flow import side_by_side
 from quorate.transactions.protocol.recovery import SweepReport

@@ -7,9 +7,9 @@ import os
 import sys
 from pathlib import Path
 
+from quorate.cluster.services import HOST, SERVICES, Service
+from quorate.cluster.services.table import Place, Question, until_the_end
 from quorate.common.environment import Connection
-from quorate.node.services import HOST, SERVICES, Service
-from quorate.node.services.table import Place, Question, until_the_end
 from quorate.runtime import loop
 from quorate.runtime.loop import Stopper
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment

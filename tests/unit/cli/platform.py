@@ -4,7 +4,7 @@ import os
 import sys
 from pathlib import Path
 
-from quorate.cli.supervisor import Child, Supervisor
+from quorate.cluster.supervisor import Child, Supervisor
 from quorate.errors import QuorateError
 
 

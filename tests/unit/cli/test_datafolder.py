@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from tests.support.processes import free_row
 
-from quorate.cli.datafolder import LOCK, MARKER, PORTS_SPANNED, DataFolder, Ports, recorded_ports
+from quorate.cluster.data_dir import LOCK, MARKER, PORTS_SPANNED, DataFolder, Ports, recorded_ports
 from quorate.errors import UsageError
 from quorate.kv import config as kv_config
 from quorate.sentinel.config import file as sentinel_conf
@@ -257,7 +257,7 @@ def test_members_left_behind_are_waited_for(tmp_path: Path, monkeypatch: pytest.
         waits.append(seconds)
         heir.communicate()
 
-    monkeypatch.setattr("quorate.cli.datafolder.time.sleep", wait)
+    monkeypatch.setattr("quorate.cluster.data_dir.time.sleep", wait)
     try:
         closed(opened(tmp_path))
         assert len(waits) == 1

@@ -99,10 +99,17 @@ def test_a_command_loads_no_other_command() -> None:
     """Start-up time: a member must not pay for what it does not use."""
     member = imported("zookeeper", "/dev/null/zoo.cfg")
     assert "quorate.zookeeper.config.parser" in member
-    assert not member & {"quorate.cli.up", "quorate.cli.status", "ctypes", "subprocess", "json", "difflib"}
+    assert not member & {
+        "quorate.cli.commands.up",
+        "quorate.cli.commands.status",
+        "ctypes",
+        "subprocess",
+        "json",
+        "difflib",
+    }
     status = imported("status", "localhost:x")
-    assert "quorate.cli.status" in status
-    assert not status & {"quorate.cli.up", "quorate.cli.zookeeper", "asyncio", "uvloop"}
+    assert "quorate.cli.commands.status" in status
+    assert not status & {"quorate.cli.commands.up", "quorate.cli.commands.zookeeper", "asyncio", "uvloop"}
 
 
 def test_a_unit_for_systemd(tmp_path: Path) -> None:

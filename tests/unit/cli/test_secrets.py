@@ -9,7 +9,7 @@ import psutil
 import pytest
 from tests.support.processes import ServerProcess
 
-from quorate.cli import registry
+from quorate.cli.commands import registry
 from quorate.cli.main import main
 
 SECRET = "s3cr3t"

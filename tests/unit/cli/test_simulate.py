@@ -14,8 +14,8 @@ import pytest
 from tests.unit.simulation.lockservice import FORGETFUL, LOCATION, SIMULATION
 
 from quorate.cli import main as program
+from quorate.cli.commands.simulate import parse_seeds
 from quorate.cli.interrupts import INTERRUPTED
-from quorate.cli.simulate import parse_seeds
 from quorate.errors import UsageError
 from quorate.simulation.protocols import PROTOCOLS
 

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from quorate.cli import status
-from quorate.cli.asking import MAX_REPLY_BYTES
-from quorate.cli.datafolder import DataFolder
-from quorate.node.services.zookeeper import fields
+from quorate.cli.commands import status
+from quorate.cluster.data_dir import DataFolder
+from quorate.cluster.services.zookeeper import fields
+from quorate.cluster.status import MAX_REPLY_BYTES
 
 SRVR = """Zookeeper version: 3.8.0, built on 2022-02-25 08:49 UTC
 Latency min/avg/max: 0/1.5/12
@@ -180,7 +180,7 @@ def test_a_folder_that_is_about_to_be_made_is_waited_for(
             made.write(["zookeeper"])
             os.close(made.lock)
 
-        monkeypatch.setattr("quorate.cli.status.time.sleep", make)
+        monkeypatch.setattr("quorate.cli.commands.status.time.sleep", make)
         assert status.run(argparse.Namespace(**PLAIN, members=[], data_dir=folder, wait=60.0, timeout=10.0)) == 0
     assert [line.split()[0] for line in capsys.readouterr().out.splitlines()] == ["member", address]
 

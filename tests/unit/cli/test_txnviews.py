@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.cli import txnviews
+from quorate.cli import txn_format
 from quorate.transactions.admin.operator import NOT_CONFIGURED, Carried, Examined, Found
 from quorate.transactions.admin.survey import Foreign, Survey, TransactionStatus, why_foreign_name
 from quorate.transactions.gtid import Gtid, parse
@@ -30,7 +30,7 @@ def record(decision: Decision, **more: object) -> Record:
     [(-1, "0s"), (0.9, "0s"), (59.9, "59s"), (60, "1m00s"), (3599, "59m59s"), (7860, "2h11m"), (86400, "1d00h"), (400000, "4d15h")],
 )  # fmt: skip
 def test_ages(seconds: float, shown: str) -> None:
-    assert txnviews.age(seconds) == shown
+    assert txn_format.age(seconds) == shown
 
 
 def some_transactions() -> Survey:
@@ -48,7 +48,7 @@ def test_the_list() -> None:
     survey = some_transactions()
     survey.foreign = [Foreign("orders", Prepared("theirs", None, 61.0, "bob"), "not ours")]
     survey.unreachable = {"gone": "connection refused"}
-    assert txnviews.survey_text(survey, False) == (
+    assert txn_format.survey_text(survey, False) == (
         "transaction                            age    decision   decided    by          prepared at                state\n"
         f"{TEXT}  2m05s  undecided  -          -           orders, stock (connected)  undecided, its time is up\n"
         f"{TEXT}  2m05s  commit     2m04s ago  web1:17:ab  -                          heuristic: orders rolled back\n"
@@ -59,8 +59,8 @@ def test_the_list() -> None:
         "unreachable  why\n"
         "gone         connection refused\n"
     )
-    assert txnviews.survey_text(survey, True).splitlines()[3].endswith("finished")
-    found = txnviews.survey_json(survey, True)
+    assert txn_format.survey_text(survey, True).splitlines()[3].endswith("finished")
+    found = txn_format.survey_json(survey, True)
     assert [one["state"] for one in found["transactions"]] == [
         "undecided, its time is up",
         "heuristic: orders rolled back",
@@ -75,11 +75,11 @@ def test_the_list() -> None:
 def test_without_the_log_no_decision_is_known() -> None:
     survey = some_transactions()
     survey.log_error = "the store does not answer"
-    text = txnviews.survey_text(survey, False)
+    text = txn_format.survey_text(survey, False)
     assert "  unknown   -          -  " in text
     assert "undecided" not in text
     assert text.endswith("the decision log cannot be read, so no decision is known: the store does not answer\n")
-    assert txnviews.survey_json(survey, False)["transactions"][0]["decision"] == "unknown"
+    assert txn_format.survey_json(survey, False)["transactions"][0]["decision"] == "unknown"
 
 
 def test_states() -> None:
@@ -114,7 +114,7 @@ def test_one_in_full() -> None:
     gone.error = NOT_CONFIGURED
     examined.branches = [orders, stock, gone]
     examined.unreachable = {"other": "refused"}
-    text = txnviews.examined_text(examined)
+    text = txn_format.examined_text(examined)
     assert f"transaction  {TEXT}\nspace        shop\n" in text
     assert "decision     commit\n" in text
     assert "by           web1:17:ab\nreason       -\nfollowed     not known everywhere\n" in text
@@ -125,18 +125,18 @@ def test_one_in_full() -> None:
     assert "locks at orders (mostly): accounts RowExclusiveLock\n" in text
     assert "waiting session  for    on     statement\n99 (bob)         1m05s  a row  update accounts\n" in text
     assert "unreachable  why\nother        refused\n" in text
-    found = txnviews.examined_json(examined)
+    found = txn_format.examined_json(examined)
     assert found["branches"][0]["blocking"]["waiters"][0]["seconds"] == 65.0
     assert [one["outcome"] for one in found["branches"]] == ["prepared", "rolled back", None]
 
 
 def test_what_was_carried_out() -> None:
     carried = Carried(record(Decision.COMMIT))
-    assert txnviews.carried_text(carried).endswith("nothing is prepared anywhere\n")
+    assert txn_format.carried_text(carried).endswith("nothing is prepared anywhere\n")
     carried.ended = {"orders": Outcome.COMMITTED, "stock": Outcome.ABORTED}
     carried.waiting = {"gone": "refused"}
     assert carried.against() == {"stock": "rolled back"}
-    assert txnviews.carried_text(carried) == (
+    assert txn_format.carried_text(carried) == (
         f"transaction {TEXT} is decided: commit, by web1:17:ab\n"
         "participant  its branch\n"
         "orders       committed\n"
@@ -147,13 +147,13 @@ def test_what_was_carried_out() -> None:
 
 def test_a_report() -> None:
     report = SweepReport()
-    assert txnviews.report_text(report) == "nothing to do\n"
+    assert txn_format.report_text(report) == "nothing to do\n"
     report.committed = [("g", "orders")]
     report.heuristic = [("h", "stock", "rolled back")]
     report.unresolved = [("h", "stock", "rolled back"), ("i", "stock", "committed")]
     report.foreign = [("orders", "theirs")]
     report.forgotten = 3
-    assert txnviews.report_text(report) == (
+    assert txn_format.report_text(report) == (
         "what                              transaction  participant\n"
         "committed                         g            orders\n"
         "rolled back against its decision  h            stock\n"
@@ -162,7 +162,7 @@ def test_a_report() -> None:
         "\n"
         "3 finished decisions were forgotten\n"
     )
-    assert len(txnviews.report_json(report)["heuristic"]) == 2
+    assert len(txn_format.report_json(report)["heuristic"]) == 2
 
 
 def test_whose_a_branch_is() -> None:

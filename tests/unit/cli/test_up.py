@@ -23,7 +23,7 @@ from kazoo.client import KazooClient
 from tests.support.authority import issue
 from tests.support.processes import wait_until
 
-from quorate.cli.datafolder import CONTROL, MARKER
+from quorate.cluster.data_dir import CONTROL, MARKER
 from quorate.kv.client.sync import Client
 from quorate.simulation import protocols
 
@@ -245,7 +245,9 @@ def test_only_a_platform_for_faults_is_reset(up: Callable[..., Up], tmp_path: Pa
 
 
 def test_without_any_redis_the_others_are_started(tmp_path: Path) -> None:
-    hidden = "from quorate.node.services import redis; redis._PACKAGE, redis._PROGRAMS = 'missing', ('missing',) * 2;"
+    hidden = (
+        "from quorate.cluster.services import redis; redis._PACKAGE, redis._PROGRAMS = 'missing', ('missing',) * 2;"
+    )
     program = ("-c", f"import sys; {hidden} from quorate.cli.main import main; sys.exit(main())")
     words = ("--data-dir", str(tmp_path / "data"), "--services", "sentinel,redis", "--nodes", "1")
     running = Up(*words, program=program)

@@ -3,7 +3,7 @@
 import pytest
 
 from quorate.errors import UsageError
-from quorate.node.kafkaoffers import Offer, choose
+from quorate.node.kafka_export_offers import Offer, choose
 
 OFFERS = [Offer(9, 500, 1, 0), Offer(10, 100, 2, 0xAB), Offer(10, 99, 3, 0), Offer(11, 1, 4, 0)]
 NAMES = [*(offer.name for offer in OFFERS), "notes.txt"]

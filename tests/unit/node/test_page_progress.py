@@ -2,9 +2,9 @@
 
 import pytest
 
-from quorate.node.page.progress import epoch, lag, progress_of
-from quorate.node.services import SERVICES
-from quorate.node.services.table import Progress, Service
+from quorate.cluster.services import SERVICES
+from quorate.cluster.services.table import Progress, Service
+from quorate.dashboard.progress import epoch, lag, progress_of
 
 ADDRESS = ("10.0.0.1", 1)
 

@@ -5,13 +5,13 @@ from functools import cache
 from importlib import resources
 from typing import Final
 
+from quorate.cluster.services.table import Address
 from quorate.common.environment import Environment
 from quorate.consul.catalog.backend import Backend
 from quorate.consul.http.responses import Refusal
+from quorate.dashboard.members import Members
+from quorate.dashboard.services import Services
 from quorate.net.http.message import Pending, Request, Response, method_not_allowed
-from quorate.node.page.members import Members
-from quorate.node.page.services import Services
-from quorate.node.services.table import Address
 
 _PAGES: Final = ("/", "/ui", "/ui/")
 """Consul's users look at the latter."""
@@ -54,4 +54,4 @@ class Page:
 
 @cache
 def _html() -> bytes:
-    return resources.files("quorate.node.page").joinpath("page.html").read_bytes()
+    return resources.files("quorate.dashboard").joinpath("page.html").read_bytes()

@@ -21,11 +21,11 @@ from contextlib import nullcontext
 from types import MappingProxyType
 from typing import NamedTuple
 
-from quorate.cli.asking import Asker
-from quorate.cli.control import Control
 from quorate.cli.table import table
+from quorate.cluster.control import Control
+from quorate.cluster.services import Question
+from quorate.cluster.status import Asker
 from quorate.errors import QuorateError
-from quorate.node.services import Question
 from quorate.runtime.process import pdeathsig
 from quorate.runtime.process.sd_notify import ELECTING, FAULTS, SOCKET, WATCHDOG
 

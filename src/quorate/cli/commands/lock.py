@@ -14,7 +14,7 @@ import sys
 from typing import Final
 
 from quorate.cli import duration
-from quorate.cli.registry import address_of, connection_arguments, token_of
+from quorate.cli.commands.registry import address_of, connection_arguments, token_of
 from quorate.cli.tls import context
 from quorate.errors import QuorateError, UsageError
 from quorate.registry.client.aio import Client

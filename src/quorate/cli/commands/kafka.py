@@ -50,7 +50,7 @@ def run(arguments: argparse.Namespace) -> int:
         log.warning("%s", warning)
     # imported here, so that a mistake in the file is told without loading a server
     if arguments.export:
-        from quorate.node.kafkaexport import export
+        from quorate.node.kafka_export import export
 
         sys.stdout.write(f"{export(config)}\n")
         return 0

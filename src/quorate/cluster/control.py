@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from quorate.errors import UsageError
 
 if TYPE_CHECKING:
-    from quorate.cli.supervisor import Child
+    from quorate.cluster.supervisor import Child
 
 _LINE_MAX: Final = 1 << 16
 _PATIENCE: Final = 20.0

@@ -4,7 +4,7 @@ import selectors
 import socket
 import ssl
 
-from quorate.cli.asking import Asked, Asker
+from quorate.cluster.status import Asked, Asker
 
 
 class TlsAsker(Asker):

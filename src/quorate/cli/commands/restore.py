@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
-from quorate.cli.backup import opened, sync, write
+from quorate.cli.commands.backup import opened, sync, write
 from quorate.consensus import watermark
 from quorate.consensus.paxos import journal, offline, snapshots
 from quorate.consensus.paxos.members import PEER

@@ -9,9 +9,9 @@ import sys
 from collections.abc import Iterator, Sequence
 from importlib.util import find_spec
 
+from quorate.cluster.services.sentinel import elected, whole
+from quorate.cluster.services.table import HOST, Address, Measure, Place, Progress, Question, Service
 from quorate.errors import UsageError
-from quorate.node.services.sentinel import elected, whole
-from quorate.node.services.table import HOST, Address, Measure, Place, Progress, Question, Service
 
 _FILE = "redis.conf"
 _NOTE = "program"

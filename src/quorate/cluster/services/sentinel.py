@@ -8,7 +8,7 @@ import re
 from collections.abc import Mapping, Sequence
 from functools import partial
 
-from quorate.node.services.table import HOST, Address, Measure, Place, Progress, Question, Service, number_after
+from quorate.cluster.services.table import HOST, Address, Measure, Place, Progress, Question, Service, number_after
 
 MASTER = "mymaster"
 """The name that Redis's own documentation uses."""

@@ -9,7 +9,7 @@ import os
 import sys
 from collections.abc import Sequence
 
-from quorate.cli import logs, redislogs
+from quorate.cli import logs, redis_logs
 from quorate.errors import QuorateError, UsageError
 from quorate.runtime.disk.secret_files import hide_arguments, serve_privately
 from quorate.sentinel.config import file as conffile
@@ -42,7 +42,7 @@ def run(arguments: argparse.Namespace) -> int:
     os.chdir(config.directory)
     if config.daemonize:
         _leave_the_terminal()
-    redislogs.configure(config)
+    redis_logs.configure(config)
     serve_privately(file.path)
     log = logging.getLogger(__name__)
     for warning in config.warnings:

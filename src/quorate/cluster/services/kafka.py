@@ -4,8 +4,8 @@ import struct
 from collections.abc import Mapping, Sequence
 from struct import Struct
 
+from quorate.cluster.services.table import HOST, Address, Measure, Place, Progress, Question, Service
 from quorate.common.properties import escape
-from quorate.node.services.table import HOST, Address, Measure, Place, Progress, Question, Service
 
 _FILE = "server.properties"
 _METADATA = bytes((0, 0, 0, 14, 0, 3, 0, 1, 0, 0, 0, 1, 255, 255, 255, 255, 255, 255))

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from quorate.cli import logs, txnviews
+from quorate.cli import logs, txn_format
 from quorate.common.toml import is_address
 from quorate.errors import ConfigError, QuorateError, UsageError
 from quorate.kv.config import split
@@ -111,9 +111,9 @@ def _list(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
     engine = coordinator.engine
     found = coordinator.shell.run(survey(engine.participants, engine.log, engine.space))
     if arguments.json:
-        _print_json(txnviews.survey_json(found, arguments.all))
+        _print_json(txn_format.survey_json(found, arguments.all))
     else:
-        sys.stdout.write(txnviews.survey_text(found, arguments.all))
+        sys.stdout.write(txn_format.survey_text(found, arguments.all))
     return 1 if found.unreachable or found.log_error else 0
 
 
@@ -125,9 +125,9 @@ def _show(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
             f"nobody knows of transaction {examined.gtid}: it never was, or it is finished and its record is forgotten"
         )
     if arguments.json:
-        _print_json(txnviews.examined_json(examined))
+        _print_json(txn_format.examined_json(examined))
     else:
-        sys.stdout.write(txnviews.examined_text(examined))
+        sys.stdout.write(txn_format.examined_text(examined))
     return 1 if examined.unreachable or any(found.error for found in examined.branches) else 0
 
 
@@ -138,25 +138,25 @@ def _resolve(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
     if arguments.acknowledge:
         record = coordinator.shell.run(operator.acknowledge(gtid, reason))
         if arguments.json:
-            _print_json(txnviews.acknowledged_json(record))
+            _print_json(txn_format.acknowledged_json(record))
         else:
             told = ", ".join(f"{name} {what}" for name, what in sorted(record.heuristic.items()))
             sys.stdout.write(f"transaction {gtid} is closed: {told}; acknowledged by {operator.by}\n")
         return 0
     carried = coordinator.shell.run(operator.commit(gtid) if arguments.commit else operator.abort(gtid, reason))
     if arguments.json:
-        _print_json(txnviews.carried_json(carried))
+        _print_json(txn_format.carried_json(carried))
     else:
-        sys.stdout.write(txnviews.carried_text(carried))
+        sys.stdout.write(txn_format.carried_text(carried))
     return 1 if carried.waiting or carried.against() else 0
 
 
 def _sweep(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
     report = coordinator.sweep()
     if arguments.json:
-        _print_json(txnviews.report_json(report))
+        _print_json(txn_format.report_json(report))
     else:
-        sys.stdout.write(txnviews.report_text(report))
+        sys.stdout.write(txn_format.report_text(report))
     return 1 if needs_somebody(report, time.time()) else 0
 
 
@@ -166,7 +166,7 @@ def needs_somebody(report: SweepReport, now: float) -> bool:
     for text, _, _ in report.in_doubt:
         gtid = parse(text)
         late = late or (gtid is not None and now > gtid.deadline + GRACE_SECONDS)
-    return bool(late or report.unreachable or report.unknown or txnviews.heuristics(report))
+    return bool(late or report.unreachable or report.unknown or txn_format.heuristics(report))
 
 
 def _serve(config: Config, arguments: argparse.Namespace) -> int:

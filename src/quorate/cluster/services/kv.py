@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from struct import Struct
 
-from quorate.node.services.table import (
+from quorate.cluster.services.table import (
     HOST,
     Address,
     Measure,

@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import Final
 
+from quorate.cluster.services.table import Address, Progress, Service
 from quorate.errors import RemoteProtocolError
-from quorate.node.services.table import Address, Progress, Service
 
 UNKNOWN: Final = "-"
 

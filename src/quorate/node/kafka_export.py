@@ -3,7 +3,7 @@
 Apache's log of the metadata and ours lie in the same folder, ``__cluster_metadata-0``, ours below ``quorate``. An export puts a snapshot in Apache's place, and then takes ours away. Both kinds of node start on what is left.
 If it is cut short, our log is still there, and the next export begins anew.
 
-All controllers export the same snapshot (``kafkaoffers``).
+All controllers export the same snapshot (``kafka_export_offers``).
 """
 
 import asyncio
@@ -26,7 +26,7 @@ from quorate.kafka.metadata.snapshot import Restorer
 from quorate.kafka.quorum import kraft_import
 from quorate.kafka.quorum.member import FOLDER
 from quorate.kafka.quorum.voters import GROUP
-from quorate.node import kafkaoffers
+from quorate.node import kafka_export_offers
 from quorate.node.kafka import lock
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import act_for_owner
@@ -78,19 +78,21 @@ def export(config: ServerConfig) -> str:
 
 def _agree(
     disk: FileDisk, loop: asyncio.AbstractEventLoop, config: ServerConfig, image: Image, epoch: int
-) -> tuple[kafkaoffers.Offer, bytes]:
+) -> tuple[kafka_export_offers.Offer, bytes]:
     """Write this controller's offer. Returns the chosen offer and its snapshot. Raises UsageError, StorageError."""
-    folder = kafkaoffers.FOLDER
+    folder = kafka_export_offers.FOLDER
     # without a time, so that each run writes the same offer
     snapshot = b"".join(checkpoint(image, epoch, 0))
-    own = kafkaoffers.Offer(epoch, image.offset + 1, config.node_id, kafkaoffers.checksum(image.cluster_id, snapshot))
+    own = kafka_export_offers.Offer(
+        epoch, image.offset + 1, config.node_id, kafka_export_offers.checksum(image.cluster_id, snapshot)
+    )
     disk.make_folder(folder)
     path = f"{folder}/{own.name}"
     _carry_out(disk, loop, [Remove(path), Write(path, 0, [snapshot]), Sync(path)])
-    chosen = kafkaoffers.choose(disk.list(folder), config.voters, f"{config.metadata_dir}/{folder}")
+    chosen = kafka_export_offers.choose(disk.list(folder), config.voters, f"{config.metadata_dir}/{folder}")
     path = f"{folder}/{chosen.name}"
     snapshot = disk.read(path, 0, disk.size(path))
-    if kafkaoffers.checksum(image.cluster_id, snapshot) != chosen.checksum:
+    if kafka_export_offers.checksum(image.cluster_id, snapshot) != chosen.checksum:
         raise UsageError(
             f"{config.metadata_dir}/{path}: wrong checksum, expected a complete copy of an offer of cluster {image.cluster_id}"
         )

@@ -1,4 +1,4 @@
-"""Asks members how they do, many at once, over one selector and without threads: the questions of the service table (``node.services``)."""
+"""Asks members how they do, many at once, over one selector and without threads: the questions of the service table (``cluster.services``)."""
 
 import os
 import selectors
@@ -6,7 +6,7 @@ import socket
 import time
 from collections.abc import Callable
 
-from quorate.node.services import Question
+from quorate.cluster.services import Question
 
 MAX_REPLY_BYTES = 1 << 20
 

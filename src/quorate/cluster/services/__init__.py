@@ -4,8 +4,8 @@ A service that is added here is started, watched, shown and asked after like the
 for the time that a platform needs to start counts.
 """
 
-from quorate.node.services import kafka, kv, redis, sentinel, zookeeper
-from quorate.node.services.table import HOST, Place, Question, Service
+from quorate.cluster.services import kafka, kv, redis, sentinel, zookeeper
+from quorate.cluster.services.table import HOST, Place, Question, Service
 
 SERVICES: dict[str, Service] = {
     row.name: row for row in (zookeeper.SERVICE, kv.SERVICE, sentinel.SERVICE, redis.SERVICE, kafka.SERVICE)

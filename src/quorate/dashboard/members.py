@@ -8,11 +8,11 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
+from quorate.cluster.services import SERVICES, Question, Service
+from quorate.cluster.services.table import Address
 from quorate.common.environment import MILLISECOND, Connection, Environment
+from quorate.dashboard.progress import epoch, lag, progress_of
 from quorate.net.http.message import Pending, Response
-from quorate.node.page.progress import epoch, lag, progress_of
-from quorate.node.services import SERVICES, Question, Service
-from quorate.node.services.table import Address
 
 FRESH: Final = 1000 * MILLISECOND
 PATIENCE_MS: Final = 2000

@@ -12,11 +12,11 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from quorate.cli import tls
-from quorate.cli.asking import Asker
-from quorate.cli.datafolder import recorded_ports
 from quorate.cli.table import table
+from quorate.cluster.data_dir import recorded_ports
+from quorate.cluster.services import HOST, SERVICES, Service
+from quorate.cluster.status import Asker
 from quorate.errors import UsageError
-from quorate.node.services import HOST, SERVICES, Service
 from quorate.zookeeper.config.parser import parse_address
 
 if TYPE_CHECKING:
@@ -192,6 +192,6 @@ def _put(
 def _asker(selector: selectors.BaseSelector, context: "ssl.SSLContext | None") -> Asker:
     if context is None:
         return Asker(selector)
-    from quorate.cli.askingtls import TlsAsker
+    from quorate.cluster.status_tls import TlsAsker
 
     return TlsAsker(selector, context)

@@ -28,8 +28,6 @@ _COMMANDS = {
     "simulate": "run a protocol with faults in virtual time, from seeds",
     "explore": "visit every state of a small ensemble, and draw the way to one that must not be",
 }
-_ELSEWHERE = {"fault": "quorate.testing.fault"}
-"""The modules of commands that are not in this package."""
 
 
 class Command(Protocol):
@@ -63,5 +61,5 @@ def run(words: Sequence[str]) -> int:
 
 
 def _load(name: str) -> Command:
-    module: Command = import_module(_ELSEWHERE.get(name, f"quorate.cli.{name}"))
+    module: Command = import_module(f"{__name__}.{name}")
     return module

@@ -1,4 +1,4 @@
-"""A running ``quorate up`` as other processes see it: asks its supervisor for faults, and for how its members do (``cli.control`` answers)."""
+"""A running ``quorate up`` as other processes see it: asks its supervisor for faults, and for how its members do (``cluster.control`` answers)."""
 
 import json
 import os
@@ -7,7 +7,7 @@ import threading
 import time
 from typing import Any
 
-from quorate.cli.datafolder import CONTROL
+from quorate.cluster.data_dir import CONTROL
 from quorate.errors import QuorateError, UsageError
 
 _QUESTIONS = ("members", "serve", "may_reset")

@@ -16,7 +16,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
-from quorate.cli.member import Cluster, Connection, sockets
+from quorate.cli.commands.member import Cluster, Connection, sockets
 from quorate.common.disk import Done, Operation
 from quorate.consensus.paxos import snapshots
 from quorate.consensus.paxos.snapshot_transfer import CHUNK

@@ -2,9 +2,9 @@
 
 Layout, version 3::
 
-    quorate.json              marks the folder as ours; layout version, ports of every member of every service, services that the last `up` started
+    quorate.json              marks the folder as ours; layout version, ports of every member of every service, services that the last `cli.commands.up` started
     cluster.key               by which members know each other
-    .quorate.lock             locked while an `up` or a member of it runs; holds the process id of the `up`
+    .quorate.lock             locked while an `cli.commands.up` or a member of it runs; holds the process id of the `cli.commands.up`
     <service>/<n>/            a member's folder: its configuration, its data, and its log in the file `log`
 
 Versions 1 and 2 named the ports differently and are taken over. A service that the folder does not know yet gets free ports.
@@ -24,8 +24,8 @@ from collections.abc import Iterable
 from typing import Any
 
 from quorate import __version__
+from quorate.cluster.services import HOST, SERVICES, Place
 from quorate.errors import UnavailableError, UsageError
-from quorate.node.services import HOST, SERVICES, Place
 from quorate.runtime.disk.secret_files import make_key, unusable
 
 LAYOUT = 3
@@ -328,7 +328,7 @@ def _taken(port: int) -> str:
 
 
 def _owner(lock: int) -> int:
-    """The live process that holds the lock as its `up`; 0 if there is none."""
+    """The live process that holds the lock as its `cli.commands.up`; 0 if there is none."""
     text = os.pread(lock, 32, 0).strip()
     if not text.isdigit():
         return 0

@@ -3,8 +3,7 @@
 from collections.abc import Mapping, Sequence
 from functools import partial
 
-from quorate.common.properties import escape
-from quorate.node.services.table import (
+from quorate.cluster.services.table import (
     HOST,
     Address,
     Measure,
@@ -15,6 +14,7 @@ from quorate.node.services.table import (
     number_after,
     until_the_end,
 )
+from quorate.common.properties import escape
 
 _FILE = "zoo.cfg"
 _SESSION_COUNTS = ("zk_global_sessions", "zk_local_sessions")
