@@ -8,7 +8,7 @@ from tests.support.trees import Tree
 
 from quorate.common.disk import Done, File, Operation
 from quorate.simulation.zookeeper.requests import described
-from quorate.verification import zookeeper
+from quorate.verification.checkers import zookeeper
 from quorate.verification.history import History
 from quorate.zookeeper.client.requests import unpack_stat
 from quorate.zookeeper.persistence.txn_log import LogReader, log_files

@@ -1,4 +1,4 @@
-"""Clients that load a Kafka cluster while it is hurt, and write down what they saw for ``quorate.verification.kafka``."""
+"""Clients that load a Kafka cluster while it is hurt, and write down what they saw for ``quorate.verification.checkers.kafka``."""
 
 import contextlib
 import json
@@ -18,7 +18,7 @@ from tests.support.kafka import Cluster, java
 from tests.support.kafkawire import Wire
 from tests.support.processes import wait_until
 
-from quorate.verification import kafka as checker
+from quorate.verification.checkers import kafka as checker
 from quorate.verification.history import History
 
 PATIENCE = 90

@@ -21,7 +21,7 @@ from tests.support.processes import wait_until
 from tests.support.raw import RawClient, create_body
 from tests.support.trees import Tree, assert_equal_trees
 
-from quorate.verification import zookeeper
+from quorate.verification.checkers import zookeeper
 from quorate.verification.history import History, Operation
 from quorate.zookeeper.protocol.constants import Op
 

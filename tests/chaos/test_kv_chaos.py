@@ -33,7 +33,7 @@ from tests.support.namespaces import Network, network_or_skip
 from tests.support.processes import wait_until
 
 from quorate.kv.client.aio import Client
-from quorate.verification import checkers
+from quorate.verification.checkers import table
 
 ROUNDS = int(os.environ.get("QUORATE_CHAOS_ROUNDS", "10"))
 ROUND_SECONDS = 5.0
@@ -210,7 +210,7 @@ def torture(chaos: Chaos, failures: list[Callable[[Chaos, int, int], None]], rou
 def judge(chaos: Chaos) -> None:
     cluster, load = chaos.cluster, chaos.load
     for history in (load.registers, load.transactions):
-        report = checkers.judge(history)
+        report = table.judge(history)
         assert report.outcome == "ok", f"{report.summary}\n{report.details}"
         active = {op.process for op in history.operations if op.outcome == "ok"}
         assert len(active) == 4
@@ -313,6 +313,6 @@ def test_a_lost_reply_never_doubles_an_increment(tmp_path: Path, report: list[st
         assert increments.unknown == dict.fromkeys(Increments.KEYS, 0)
         wrong = asyncio.run(counters(load)) + judge_watches(load)
         assert not wrong, "\n".join(wrong[:20])
-        verdict = checkers.judge(load.registers)
+        verdict = table.judge(load.registers)
         assert verdict.outcome == "ok", f"{verdict.summary}\n{verdict.details}"
     report.append(f"kv, {cuts} replies lost, {sum(increments.counted.values())} increments, each once")

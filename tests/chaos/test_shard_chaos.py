@@ -26,7 +26,7 @@ from tests.support.shards import SHARDS
 
 from quorate.errors import QuorateError
 from quorate.transactions.sync import Coordinator
-from quorate.verification import list_append
+from quorate.verification.checkers import list_append
 from quorate.verification.history import History, Operation
 
 SECONDS = float(os.environ.get("QUORATE_CHAOS_SECONDS", "15"))

@@ -1,6 +1,6 @@
 """Clients that read and write while servers die: each in its own thread, with its own sessions, recording into one history.
 
-The history is in the words of ``quorate.verification.zookeeper``: one process a session, every request and every change of the
+The history is in the words of ``quorate.verification.checkers.zookeeper``: one process a session, every request and every change of the
 connection. A connection that breaks or says nothing for PATIENCE seconds leaves the outcome of what was asked unknown; the
 session then goes on at another member, as a client library's would.
 """

@@ -17,7 +17,7 @@ from quorate.simulation.network import Conditions, Network
 from quorate.simulation.result import Violation
 from quorate.simulation.scheduler import Stream
 from quorate.simulation.world import World
-from quorate.verification.agreement import BrokenPromise
+from quorate.verification.checkers.log_agreement import BrokenPromise
 
 
 class Life(Protocol):

@@ -14,7 +14,7 @@ A history in a file is JSON lines, in the order in which things happened, so tha
     {"type": "ok", "id": 0, "result": null, "time": 1900}
 
 ``type`` of an ending is ``ok``, ``fail`` or ``unknown``; ``id`` numbers the invocations. ``model`` and ``key`` are left out
-where there is none. What JSON cannot hold is written as its ``repr``. ``reading`` reads it back.
+where there is none. What JSON cannot hold is written as its ``repr``. ``history_reader`` reads it back.
 """
 
 import json
@@ -40,7 +40,7 @@ _SECOND = 1_000_000_000
 class Operation:
     """One call of one client. ``process`` is sequential: it has one operation open at a time unless the checker says otherwise.
 
-    ``name`` and the shapes of ``value`` and ``result`` are the model's (see ``models``); ``key`` is what a model can be
+    ``name`` and the shapes of ``value`` and ``result`` are the model's (see ``checkers.models``); ``key`` is what a model can be
     split by, None if there is none.
     """
 
@@ -66,7 +66,7 @@ class Operation:
 class History:
     """Operations in the order of their invocations.
 
-    ``model`` names what the history is to be judged by (see ``checkers``), None if that is left to whoever checks it.
+    ``model`` names what the history is to be judged by (see ``checkers.table``), None if that is left to whoever checks it.
     ``stream`` gets each line of the file format as it happens; the caller closes it.
     """
 

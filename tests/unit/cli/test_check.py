@@ -8,7 +8,7 @@ import pytest
 from tests.unit.verification.workload import generate
 
 from quorate.cli.main import main
-from quorate.verification.checkers import CHECKERS, Options, findings, judge
+from quorate.verification.checkers.table import CHECKERS, Options, findings, judge
 from quorate.verification.history import History
 
 EDN = """\

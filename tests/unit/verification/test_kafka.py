@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from quorate.errors import UsageError
-from quorate.verification import checkers
+from quorate.verification.checkers import table
+from quorate.verification.checkers.kafka import check
 from quorate.verification.history import History, Operation
-from quorate.verification.kafka import check
-from quorate.verification.reading import read_history
+from quorate.verification.history_reader import read_history
 
 P = "t-0"
 
@@ -221,7 +221,7 @@ def test_quorate_check_knows_it(script: Script, tmp_path: Path) -> None:
     script.assign()
     script.poll((0, "a"), (1, "b"), end=True)
     script.history.write(tmp_path / "history")
-    report = checkers.judge(read_history(tmp_path / "history"))
+    report = table.judge(read_history(tmp_path / "history"))
     assert (report.outcome, report.details) == (
         "violation",
         "aborted read: c read 'b' in 't-0', whose send by p failed\n",

@@ -8,12 +8,12 @@ import pytest
 from tests.unit.verification import brute
 from tests.unit.verification.workload import KINDS, generate
 
-from quorate.verification import linearizability
-from quorate.verification.fifo import Queue
+from quorate.verification.checkers import linearizability
+from quorate.verification.checkers.fifo import Queue
+from quorate.verification.checkers.linearizability import Verdict, check
+from quorate.verification.checkers.lock import Lock
+from quorate.verification.checkers.models import KeyValue, Model, Register
 from quorate.verification.history import Completion, History, Operation
-from quorate.verification.linearizability import Verdict, check
-from quorate.verification.lock import Lock
-from quorate.verification.models import KeyValue, Model, Register
 from quorate.verification.values import ANY
 
 

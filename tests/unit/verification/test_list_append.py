@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from quorate.errors import UsageError
-from quorate.verification import checkers
+from quorate.verification.checkers import table
+from quorate.verification.checkers.list_append import check
 from quorate.verification.history import History
-from quorate.verification.list_append import check
-from quorate.verification.reading import parse_history
+from quorate.verification.history_reader import parse_history
 
 Step = tuple[str, str, Any]
 
@@ -196,7 +196,7 @@ def test_jepsen_s_histories_are_read() -> None:
     {:type :invoke, :process 1, :f :txn, :value [[:r 5 nil] [:r 6 nil]], :time 3, :index 2}
     {:type :ok, :process 1, :f :txn, :value [[:r 5 nil] [:r 6 nil]], :time 4, :index 3}
     """
-    report = checkers.judge(parse_history(text, "history.edn"), "list-append")
+    report = table.judge(parse_history(text, "history.edn"), "list-append")
     assert report.outcome == "violation"
     assert "transaction 0 (0) ended before transaction 1 (1) began" in report.details
 

@@ -6,14 +6,14 @@ from typing import Any
 import pytest
 
 from quorate.errors import UsageError
-from quorate.verification.fifo import Queue
+from quorate.verification.checkers.fifo import Queue
+from quorate.verification.checkers.linearizability import Verdict, check
+from quorate.verification.checkers.lock import Lock
+from quorate.verification.checkers.models import KeyValue, Model, Register
+from quorate.verification.checkers.registers import Registers
+from quorate.verification.checkers.znode import Znode
 from quorate.verification.history import Completion, History, Operation
-from quorate.verification.linearizability import Verdict, check
-from quorate.verification.lock import Lock
-from quorate.verification.models import KeyValue, Model, Register
-from quorate.verification.registers import Registers
 from quorate.verification.values import ANY
-from quorate.verification.znode import Znode
 
 Line = tuple[Any, ...]
 """(process, name, value, result), and outcome where it is not ok. One after another in time."""

@@ -8,10 +8,10 @@ import pytest
 from tests.unit.verification.workload import generate
 
 from quorate.errors import UsageError
+from quorate.verification.checkers.linearizability import check
+from quorate.verification.checkers.models import KeyValue, Register
 from quorate.verification.history import NEVER, History
-from quorate.verification.linearizability import check
-from quorate.verification.models import KeyValue, Register
-from quorate.verification.reading import parse_history, read_history
+from quorate.verification.history_reader import parse_history, read_history
 
 JEPSEN_REGISTER = """\
 {:process 0, :type :invoke, :f :write, :value 3, :time 10, :index 0}

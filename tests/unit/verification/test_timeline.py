@@ -5,10 +5,10 @@ from itertools import count
 
 from tests.unit.verification.workload import generate
 
+from quorate.verification.checkers.linearizability import Failure, check
+from quorate.verification.checkers.models import Model, Register
+from quorate.verification.checkers.timeline import html_page, text_report
 from quorate.verification.history import History
-from quorate.verification.linearizability import Failure, check
-from quorate.verification.models import Model, Register
-from quorate.verification.timeline import html_page, text_report
 
 EXPECTED = """\
 Until c's read → 1 ended there is an order of the operations; up to that end there is none.

@@ -9,9 +9,9 @@ import pytest
 
 from quorate.simulation.zookeeper import options as swarm
 from quorate.simulation.zookeeper.run import Run
+from quorate.verification.checkers.zookeeper import Replay, check, differences
+from quorate.verification.checkers.zookeeper.order import zxid_of
 from quorate.verification.history import History, Operation
-from quorate.verification.zookeeper import Replay, check, differences
-from quorate.verification.zookeeper.order import zxid_of
 from quorate.zookeeper.protocol.txns import Create, CreateSession, Error, SetData, Txn, unpack_txn
 
 Log = list[tuple[int, Txn]]

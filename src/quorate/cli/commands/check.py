@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from quorate.errors import UsageError
-from quorate.verification.checkers import CHECKERS, Options, judge
-from quorate.verification.reading import read_history
+from quorate.verification.checkers.table import CHECKERS, Options, judge
+from quorate.verification.history_reader import read_history
 from quorate.verification.values import ANY
 
 _DEFAULT_TIME_LIMIT = 60.0

@@ -12,9 +12,9 @@ from typing import Final
 
 from quorate.cli.duration import seconds
 from quorate.errors import UsageError
-from quorate.verification.explorer import Explorer
-from quorate.verification.spaces.zab import Bounds, ZabSpace
-from quorate.verification.spaces.zab_story import tell
+from quorate.verification.explorer.explorer import Explorer
+from quorate.verification.explorer.zab import Bounds, ZabSpace
+from quorate.verification.explorer.zab_trace_format import tell
 
 _WHY: Final = {
     "states": "no violation in what was visited; --max-states ended it",

@@ -11,5 +11,5 @@
 ``faults``
     what goes wrong only with Kafka: wiped disks, rolling restarts, reassignments;
 ``run``
-    a run, judged by the rules of Jepsen's Kafka checker (``verification.kafka``).
+    a run, judged by the rules of Jepsen's Kafka checker (``verification.checkers.kafka``).
 """

@@ -18,8 +18,8 @@ from quorate.simulation.kafka.transactions import TRANSACTIONS, CommittedReader,
 from quorate.simulation.kafka.world import World
 from quorate.simulation.result import Result
 from quorate.simulation.scheduler import MILLISECOND, SECOND
+from quorate.verification.checkers.kafka import check
 from quorate.verification.history import History
-from quorate.verification.kafka import check
 
 EVENTS_MAX: Final = 600_000
 """Of the phase with faults; a run that needs more is cut short, not failed."""

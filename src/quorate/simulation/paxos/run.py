@@ -17,7 +17,7 @@ from quorate.simulation.paxos.holders import LONGEST, Holders
 from quorate.simulation.paxos.world import World
 from quorate.simulation.result import Result
 from quorate.simulation.scheduler import SECOND, Stream
-from quorate.verification import checkers
+from quorate.verification.checkers import table
 from quorate.verification.history import History
 
 EVENTS_MAX = 60_000
@@ -147,7 +147,7 @@ class Run(run.Run[World]):
         unknown = Counter(op.key for op in operations if op.outcome == "unknown" and op.name != "get")
         decidable = History(model="kv")
         decidable.operations = [op for op in operations if unknown[op.key] <= judging.SEARCHED]
-        report = checkers.judge(decidable)
+        report = table.judge(decidable)
         if report.outcome == "violation":
             self.world.violate(f"history: {report.summary}")
             self.world.trace.note(self.world.scheduler.now, kinds.FAILURE, "", text=report.details)

@@ -10,7 +10,7 @@ from quorate.simulation.scheduler import SECOND
 from quorate.simulation.shards import options as swarm
 from quorate.simulation.shards.processes import Process
 from quorate.transactions.protocol.flow import Done, Failed
-from quorate.verification import list_append
+from quorate.verification.checkers import list_append
 from quorate.verification.history import History
 
 if TYPE_CHECKING:

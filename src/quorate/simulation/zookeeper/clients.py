@@ -9,8 +9,8 @@ from quorate.simulation.scheduler import MILLISECOND, Stream
 from quorate.simulation.zookeeper.client import Client
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
 from quorate.simulation.zookeeper.workload import Workload
+from quorate.verification.checkers.zookeeper.order import WRITES
 from quorate.verification.history import History, Operation
-from quorate.verification.zookeeper.order import WRITES
 
 if TYPE_CHECKING:
     from quorate.simulation.zookeeper.world import World

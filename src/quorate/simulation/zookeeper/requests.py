@@ -1,4 +1,4 @@
-"""A client's requests and replies in the words of a history, which quorate.verification.zookeeper judges."""
+"""A client's requests and replies in the words of a history, which quorate.verification.checkers.zookeeper judges."""
 
 from collections.abc import Mapping
 from typing import Any, Final

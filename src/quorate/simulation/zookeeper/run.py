@@ -14,7 +14,7 @@ from quorate.simulation.zookeeper.clients import Clients
 from quorate.simulation.zookeeper.faults import Nemesis
 from quorate.simulation.zookeeper.requests import described
 from quorate.simulation.zookeeper.world import World
-from quorate.verification import zookeeper as guarantees
+from quorate.verification.checkers import zookeeper as guarantees
 from quorate.zookeeper.client.requests import unpack_stat
 from quorate.zookeeper.protocol.txns import unpack_txn
 

@@ -13,7 +13,7 @@ from quorate.simulation.describing import Describer, Kind
 from quorate.simulation.machine import SimulatedEnvironment
 from quorate.simulation.zookeeper.disks import MemberDisks
 from quorate.simulation.zookeeper.member import CLIENT_PORT, ELECTION_PORT, QUORUM_PORT, Life, Promises, address_of
-from quorate.verification.agreement import LogAgreement
+from quorate.verification.checkers.log_agreement import LogAgreement
 from quorate.zookeeper.tree.data_tree import DataTree
 
 if TYPE_CHECKING:

@@ -8,10 +8,10 @@ import pytest
 from tests.unit.verification.explorer.mutants import MUTANTS, mutated
 
 from quorate.cli.main import main
-from quorate.verification.counterexample import Counterexample, Row
-from quorate.verification.explorer import Explorer
-from quorate.verification.spaces.zab import Bounds, ZabSpace
-from quorate.verification.spaces.zab_story import tell
+from quorate.verification.explorer.counterexample import Counterexample, Row
+from quorate.verification.explorer.explorer import Explorer
+from quorate.verification.explorer.zab import Bounds, ZabSpace
+from quorate.verification.explorer.zab_trace_format import tell
 
 
 def example() -> Counterexample:

@@ -2,7 +2,7 @@
 
 from tests.unit.verification.explorer.paxos import Paxos
 
-from quorate.verification.explorer import Explorer
+from quorate.verification.explorer.explorer import Explorer
 
 
 class Grid:

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from quorate.consensus.zab.messages import ZabEntry
-from quorate.verification.spaces.zab_invariants import INVARIANTS, Record, broken
-from quorate.verification.spaces.zab_node import FOLLOWING, LEADING, LOOKING, Entries, View
+from quorate.verification.explorer.zab_invariants import INVARIANTS, Record, broken
+from quorate.verification.explorer.zab_node import FOLLOWING, LEADING, LOOKING, Entries, View
 
 
 def entries(*names: str) -> Entries:

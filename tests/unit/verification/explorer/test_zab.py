@@ -11,10 +11,10 @@ from tests.unit.verification.explorer.mutants import CRASH, MUTANTS, QUIET, muta
 
 from quorate.consensus.zab.messages import Diff, Snap, Trunc
 from quorate.errors import UsageError
-from quorate.verification.explorer import Exploration, Explorer
-from quorate.verification.spaces.zab import Action, Bounds, Effect, Event, World, ZabSpace, freeze
-from quorate.verification.spaces.zab_node import Node
-from quorate.verification.spaces.zab_story import tell
+from quorate.verification.explorer.explorer import Exploration, Explorer
+from quorate.verification.explorer.zab import Action, Bounds, Effect, Event, World, ZabSpace, freeze
+from quorate.verification.explorer.zab_node import Node
+from quorate.verification.explorer.zab_trace_format import tell
 
 
 def explore(space: ZabSpace, max_states: int = 0) -> Exploration[World, Action]:
@@ -60,8 +60,8 @@ def test_a_leader_that_keeps_no_entries_sends_snapshots() -> None:
 
 def test_counts_do_not_depend_on_hash_seeds() -> None:
     program = (
-        "from quorate.verification.explorer import Explorer\n"
-        "from quorate.verification.spaces.zab import Bounds, ZabSpace\n"
+        "from quorate.verification.explorer.explorer import Explorer\n"
+        "from quorate.verification.explorer.zab import Bounds, ZabSpace\n"
         "space = ZabSpace(Bounds(3, transactions=1, crashes=1, epochs=1))\n"
         "found = Explorer(space).run()\n"
         "print(found.generated, found.levels, space.local_steps, len(space.nets))\n"

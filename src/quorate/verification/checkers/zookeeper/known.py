@@ -6,10 +6,10 @@ Every Stat names the transaction that made the node what it is, so that reads ca
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from quorate.verification.checkers.zookeeper.order import WRITES, told, zxid_of
+from quorate.verification.checkers.zookeeper.tree import parent_of
+from quorate.verification.checkers.zookeeper.watches import Changes
 from quorate.verification.history import NEVER, History, Operation
-from quorate.verification.zookeeper.order import WRITES, told, zxid_of
-from quorate.verification.zookeeper.tree import parent_of
-from quorate.verification.zookeeper.watches import Changes
 
 
 class Known:

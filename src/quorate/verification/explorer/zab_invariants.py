@@ -10,7 +10,7 @@ truncation takes it away. LogOrder is ours: a disk holds an unbroken history.
 from collections.abc import Callable, Iterable, Sequence
 
 from quorate.consensus.zab.messages import ZabEntry, epoch_of
-from quorate.verification.spaces.zab_node import LEADING, Entries, View
+from quorate.verification.explorer.zab_node import LEADING, Entries, View
 
 
 class Record:

@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from typing import Any
 
+from quorate.verification.checkers.kafka.findings import Findings
+from quorate.verification.checkers.kafka.partition import Partition
 from quorate.verification.history import Operation
-from quorate.verification.kafka.findings import Findings
-from quorate.verification.kafka.partition import Partition
 from quorate.verification.values import freeze, show
 
 

@@ -22,8 +22,8 @@ from typing import Any, Final
 
 from quorate.consensus.zab.messages import Message
 from quorate.errors import QuorateError, UsageError
-from quorate.verification.spaces.zab_invariants import Record, broken
-from quorate.verification.spaces.zab_node import DOWN, LEADING, LOOKING, Node, View
+from quorate.verification.explorer.zab_invariants import Record, broken
+from quorate.verification.explorer.zab_node import DOWN, LEADING, LOOKING, Node, View
 
 CLOSE: Final = 0
 """In a queue: the other side is gone, nothing follows."""
@@ -107,7 +107,7 @@ class _Step:
 
 
 class ZabSpace:
-    """See the module's text. ``quorate.verification.explorer.Space`` of World and Action."""
+    """See the module's text. ``quorate.verification.explorer.explorer.Space`` of World and Action."""
 
     def __init__(self, bounds: Bounds) -> None:
         self.bounds = bounds

@@ -27,10 +27,10 @@ are strings; a Stat is ``{"czxid", "mzxid", "pzxid", "version", "cversion", "ave
 ``{"type": "created" | "deleted" | "changed" | "child"}``), ``disconnected`` and ``expired``.
 """
 
+from quorate.verification.checkers.zookeeper import order, watches
+from quorate.verification.checkers.zookeeper.known import Known
+from quorate.verification.checkers.zookeeper.replay import Log, Replay, differences
 from quorate.verification.history import History
-from quorate.verification.zookeeper import order, watches
-from quorate.verification.zookeeper.known import Known
-from quorate.verification.zookeeper.replay import Log, Replay, differences
 
 __all__ = ["Log", "Replay", "check", "differences"]
 

@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from html import escape
 from typing import Any, Final
 
+from quorate.verification.checkers.linearizability import Failure
+from quorate.verification.checkers.models import Call
 from quorate.verification.history import NEVER, Operation
-from quorate.verification.linearizability import Failure
-from quorate.verification.models import Call
 from quorate.verification.values import show
 
 _LAST_STATES: Final = 8

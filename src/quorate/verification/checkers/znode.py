@@ -14,8 +14,8 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from quorate.errors import UsageError
+from quorate.verification.checkers.models import REFUSED, Call, Model
 from quorate.verification.history import History, Operation
-from quorate.verification.models import REFUSED, Call, Model
 from quorate.verification.values import ANY, freeze, show
 
 NO_NODE: Final = -101

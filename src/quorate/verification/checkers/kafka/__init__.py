@@ -17,10 +17,10 @@ The operations of a history, all of JSON. A partition is any name, such as ``"to
 Source: the comments of jepsen.tests.kafka (Jepsen 0.3) for the names and meanings of the anomalies.
 """
 
+from quorate.verification.checkers.kafka import consumers, producers
+from quorate.verification.checkers.kafka.findings import Findings
+from quorate.verification.checkers.kafka.partition import partitions_of
 from quorate.verification.history import History
-from quorate.verification.kafka import consumers, producers
-from quorate.verification.kafka.findings import Findings
-from quorate.verification.kafka.partition import partitions_of
 
 __all__ = ["check"]
 

@@ -21,8 +21,8 @@ import time
 from collections.abc import Callable
 from typing import Any, Final, Literal
 
+from quorate.verification.checkers.models import REFUSED, Call, Model
 from quorate.verification.history import History
-from quorate.verification.models import REFUSED, Call, Model
 
 Conclusion = Literal["ok", "violation", "unknown"]
 

@@ -4,9 +4,9 @@ from bisect import bisect_left
 from typing import Any
 
 from quorate.errors import UsageError
+from quorate.verification.checkers.kafka.findings import Findings
+from quorate.verification.checkers.kafka.partition import Partition, records
 from quorate.verification.history import History
-from quorate.verification.kafka.findings import Findings
-from quorate.verification.kafka.partition import Partition, records
 from quorate.verification.values import show
 
 

@@ -7,10 +7,10 @@ state before it, a read was taken from the state after the last transaction that
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from quorate.verification.checkers.zookeeper.order import WRITES, told, zxid_of
+from quorate.verification.checkers.zookeeper.tree import CannotApply, Node, Tree, parent_of, sequential_name
+from quorate.verification.checkers.zookeeper.watches import Changes
 from quorate.verification.history import History, Operation
-from quorate.verification.zookeeper.order import WRITES, told, zxid_of
-from quorate.verification.zookeeper.tree import CannotApply, Node, Tree, parent_of, sequential_name
-from quorate.verification.zookeeper.watches import Changes
 from quorate.zookeeper.protocol.constants import Code
 from quorate.zookeeper.protocol.txns import (
     CloseSession,

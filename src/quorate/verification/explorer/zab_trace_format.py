@@ -25,11 +25,11 @@ from quorate.consensus.zab.replica import (
     Truncate,
     WriteRequest,
 )
-from quorate.verification.counterexample import Counterexample, Row
-from quorate.verification.explorer import Trace
-from quorate.verification.spaces.zab import CLOSE, GONE, Action, Queue, World, ZabSpace
-from quorate.verification.spaces.zab_invariants import text
-from quorate.verification.spaces.zab_node import DOWN, View
+from quorate.verification.explorer.counterexample import Counterexample, Row
+from quorate.verification.explorer.explorer import Trace
+from quorate.verification.explorer.zab import CLOSE, GONE, Action, Queue, World, ZabSpace
+from quorate.verification.explorer.zab_invariants import text
+from quorate.verification.explorer.zab_node import DOWN, View
 
 Traffic = dict[tuple[int, int], Queue]
 """By a link's number and way (0 to the leader, 1 to the learner), what is under way."""

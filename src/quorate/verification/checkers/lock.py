@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from typing import Any
 
+from quorate.verification.checkers.models import REFUSED, Call, Model
 from quorate.verification.history import Operation
-from quorate.verification.models import REFUSED, Call, Model
 
 _ACQUIRE, _HELD, _RELEASE, _NOT_HELD, _LOST = range(5)
 

@@ -14,9 +14,9 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import Final
 
+from quorate.verification.checkers.zookeeper.order import REQUESTS, by_end, told, zxid_of
+from quorate.verification.checkers.zookeeper.tree import parent_of
 from quorate.verification.history import NEVER, History, Operation
-from quorate.verification.zookeeper.order import REQUESTS, by_end, told, zxid_of
-from quorate.verification.zookeeper.tree import parent_of
 
 _KINDS: Final = {"get": "data", "exists": "data", "children": "children"}
 _HEARS: Final = {

@@ -4,8 +4,8 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from quorate.errors import UsageError
+from quorate.verification.checkers.kafka.findings import Findings
 from quorate.verification.history import NEVER, History, Operation
-from quorate.verification.kafka.findings import Findings
 from quorate.verification.values import freeze, show
 
 

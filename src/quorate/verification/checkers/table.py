@@ -9,16 +9,16 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorate.errors import UsageError
-from quorate.verification import kafka, linearizability, list_append, zookeeper
-from quorate.verification.fifo import Queue
+from quorate.verification.checkers import kafka, linearizability, list_append, zookeeper
+from quorate.verification.checkers.fifo import Queue
+from quorate.verification.checkers.linearizability import Conclusion
+from quorate.verification.checkers.lock import Lock
+from quorate.verification.checkers.models import KeyValue, Model, Register
+from quorate.verification.checkers.registers import Registers
+from quorate.verification.checkers.timeline import html_page, text_report
+from quorate.verification.checkers.znode import Znode
 from quorate.verification.history import History
-from quorate.verification.linearizability import Conclusion
-from quorate.verification.lock import Lock
-from quorate.verification.models import KeyValue, Model, Register
-from quorate.verification.registers import Registers
-from quorate.verification.timeline import html_page, text_report
 from quorate.verification.values import ANY, show
-from quorate.verification.znode import Znode
 
 
 class Options:

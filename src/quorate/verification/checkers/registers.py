@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from quorate.errors import UsageError
+from quorate.verification.checkers.models import REFUSED, Call, Model
 from quorate.verification.history import Operation
-from quorate.verification.models import REFUSED, Call, Model
 from quorate.verification.values import freeze, show
 
 _READS, _WRITES = range(2)

@@ -1,0 +1,1 @@
+"""Checkers that compare a history with a consistency model."""
