@@ -10,8 +10,8 @@ from contextlib import AbstractContextManager, contextmanager
 from importlib import import_module
 from typing import Any, NamedTuple
 
-from quorate.simulation.result import Result
-from quorate.simulation.run import Runs
+from quorate.simulation.engine.result import Result
+from quorate.simulation.engine.run import Runs
 
 
 class Patch(NamedTuple):
@@ -36,7 +36,7 @@ def patched(*patches: Patch) -> Iterator[None]:
 
 
 class Bug:
-    """``quorate.simulation.result.Simulation`` of a protocol with one bug in it."""
+    """``quorate.simulation.engine.result.Simulation`` of a protocol with one bug in it."""
 
     def __init__(
         self,

@@ -27,8 +27,8 @@ from quorate.kafka.replication.partition import Partition
 from quorate.kafka.replication.progress import Progress
 from quorate.kafka.replication.replica import PartitionReplica
 from quorate.kafka.replication.unclean_recovery import Recovery
+from quorate.simulation.engine.scheduler import SECOND
 from quorate.simulation.kafka.run import SIMULATION
-from quorate.simulation.scheduler import SECOND
 
 _fetched = Leadership.fetched
 _shrink = Leadership.shrink

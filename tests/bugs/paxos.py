@@ -40,8 +40,8 @@ from quorate.kv.server.expiry import Expiry
 from quorate.kv.server.service import KvService
 from quorate.kv.store.snapshot import snapshot
 from quorate.kv.store.state_machine import LEASE, Machine
+from quorate.simulation.engine.scheduler import MILLISECOND
 from quorate.simulation.paxos.run import SIMULATION
-from quorate.simulation.scheduler import MILLISECOND
 
 _LEASED: Final = {"heartbeat": 20 * MILLISECOND, "election_timeout": 160 * MILLISECOND, "lease": 160 * MILLISECOND}
 _UNLEASED: Final = {"lease": 0}

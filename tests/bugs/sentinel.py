@@ -18,7 +18,7 @@ from quorate.sentinel.monitor.persistence import State
 from quorate.sentinel.monitor.strict import Strict
 from quorate.sentinel.monitor.switchover import Switchover
 from quorate.sentinel.monitor.tilt import Tilt
-from quorate.simulation.scheduler import SECOND
+from quorate.simulation.engine.scheduler import SECOND
 from quorate.simulation.sentinel.run import SIMULATION
 
 _record = persistence.record

@@ -13,7 +13,7 @@ from quorate.kv.server import service as services
 from quorate.kv.store.intents import Intent, Locks, Outcomes
 from quorate.kv.store.snapshot import snapshot
 from quorate.kv.store.state_machine import Machine
-from quorate.simulation.scheduler import MILLISECOND
+from quorate.simulation.engine.scheduler import MILLISECOND
 from quorate.simulation.shards.run import SIMULATION
 from quorate.transactions.participants.kv import Kv
 from quorate.transactions.protocol.flow import Failed, Flow, side_by_side

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from tests.bugs import Bug, Catalogue, Patch
 
-from quorate.simulation.scheduler import MILLISECOND, SECOND
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.transactions.run import SIMULATION
 from quorate.simulation.transactions.servers import PREPARED, Server
 from quorate.transactions.drivers.session import SqlError

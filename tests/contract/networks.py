@@ -19,10 +19,10 @@ from quorate.common.environment import Connection, Environment, Listener
 from quorate.errors import RemoteProtocolError
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.simulation.disk.device import VirtualDisk
-from quorate.simulation.disk.files import VirtualFiles
-from quorate.simulation.network import _FIN, End
-from quorate.simulation.scheduler import MILLISECOND, Stream
+from quorate.simulation.engine.disk.device import VirtualDisk
+from quorate.simulation.engine.disk.files import VirtualFiles
+from quorate.simulation.engine.network import _FIN, End
+from quorate.simulation.engine.scheduler import MILLISECOND, Stream
 
 FLOOD = 3 << 20
 """More bytes than the socket buffers and the high-water mark together."""

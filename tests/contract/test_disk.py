@@ -28,9 +28,9 @@ from quorate.common.disk import (
 )
 from quorate.errors import StorageError
 from quorate.runtime.disk.file_disk import FileDisk
-from quorate.simulation.disk.device import VirtualDisk
-from quorate.simulation.disk.files import VirtualFiles
-from quorate.simulation.scheduler import MILLISECOND, Scheduler, Stream
+from quorate.simulation.engine.disk.device import VirtualDisk
+from quorate.simulation.engine.disk.files import VirtualFiles
+from quorate.simulation.engine.scheduler import MILLISECOND, Scheduler, Stream
 
 MODES: dict[str, dict[str, Any]] = {"kernel": {}, "thread": {"asynchronous": False}, "unsynced": {"sync": False}}
 """The ways in which ``FileDisk`` carries out a batch."""

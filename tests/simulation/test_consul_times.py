@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 from tests.support.virtualconsul import MEMBERS, VirtualConsul
 
-from quorate.simulation.scheduler import SECOND
+from quorate.simulation.engine.scheduler import SECOND
 
 
 @pytest.fixture

@@ -24,7 +24,7 @@ from quorate.common.disk import Truncate
 from quorate.kafka.metadata.image import BROKER, TOPIC
 from quorate.kafka.protocol import Api, Message
 from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, batches, build, records
-from quorate.simulation.scheduler import SECOND
+from quorate.simulation.engine.scheduler import SECOND
 
 log = logging.getLogger(__name__)
 

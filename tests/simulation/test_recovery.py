@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from quorate.simulation.scheduler import MICROSECOND, MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND, Stream
 from quorate.simulation.zookeeper import options as swarm
 from quorate.simulation.zookeeper.client import Client
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of

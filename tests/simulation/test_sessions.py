@@ -6,7 +6,7 @@ from random import Random
 import pytest
 from tests.simulation.test_recovery import ignore, quiet
 
-from quorate.simulation.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
 from quorate.simulation.zookeeper.client import Client
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
 from quorate.verification.history import NEVER, History

@@ -11,12 +11,12 @@ from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.node import KafkaNode
 from quorate.kafka.protocol import Api, Message, decode_response, encode_request
 from quorate.kafka.protocol.frames import Frames
-from quorate.simulation.disk.device import VirtualDisk
-from quorate.simulation.disk.files import VirtualFiles
-from quorate.simulation.machine import Machine, SimulatedEnvironment
-from quorate.simulation.network import Conditions, Network
-from quorate.simulation.scheduler import MILLISECOND, SECOND, Scheduler, Stream
-from quorate.simulation.trace import Trace
+from quorate.simulation.engine.disk.device import VirtualDisk
+from quorate.simulation.engine.disk.files import VirtualFiles
+from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
+from quorate.simulation.engine.network import Conditions, Network
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Scheduler, Stream
+from quorate.simulation.engine.trace import Trace
 
 PORT = 9092
 CONTROLLER_PORT = 9093

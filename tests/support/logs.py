@@ -11,9 +11,9 @@ from quorate.kafka.log import Identity, LogDirectory, LogSettings, PartitionLog,
 from quorate.kafka.log.schedule import Schedule
 from quorate.kafka.protocol import KafkaError
 from quorate.kafka.protocol.batches import Batch, Record, batches, build, check_crc, records
-from quorate.simulation.disk.device import VirtualDisk
-from quorate.simulation.disk.files import VirtualFiles
-from quorate.simulation.scheduler import MILLISECOND, Scheduler, Stream
+from quorate.simulation.engine.disk.device import VirtualDisk
+from quorate.simulation.engine.disk.files import VirtualFiles
+from quorate.simulation.engine.scheduler import MILLISECOND, Scheduler, Stream
 
 START_MS = 1_700_000_000_000
 TOPIC_ID = bytes(range(16))

@@ -12,7 +12,7 @@ from typing import Any
 from tests.support import soaking
 
 from quorate.cli.commands.simulate import parse_seeds
-from quorate.simulation.batch import Batch, RunSummary, Totals
+from quorate.simulation.engine.batch import Batch, RunSummary, Totals
 from quorate.simulation.protocols import load, location
 
 FOUND = Path(__file__).parents[1] / "simulation" / "found.jsonl"

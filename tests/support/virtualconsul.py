@@ -15,9 +15,9 @@ from quorate.kv.server.forward import Forwarder
 from quorate.kv.server.server import Front
 from quorate.kv.server.service import KvService
 from quorate.net.http.message import Pending, Request, Response
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.paxos.options import complete
 from quorate.simulation.paxos.world import World
-from quorate.simulation.scheduler import MILLISECOND, SECOND
 
 CLIENTS = 7002
 MEMBERS = (1, 2, 3)

@@ -5,7 +5,7 @@ from importlib import import_module
 from typing import Final
 
 from quorate.errors import UsageError
-from quorate.simulation.result import Simulation
+from quorate.simulation.engine.result import Simulation
 
 PROTOCOLS: Final[dict[str, str]] = {
     "zab": "quorate.simulation.zookeeper.run:SIMULATION",

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from quorate.simulation.scheduler import MICROSECOND, MILLISECOND
+from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND
 
 SLOW_WRITES: Final = {
     "tick": 50 * MILLISECOND,

@@ -7,12 +7,12 @@ from typing import Any
 from tests.unit.cli.greeter import Greeting
 
 from quorate.common.environment import Connection
-from quorate.simulation import nemesis, run, swarm
-from quorate.simulation.cluster import Cluster
-from quorate.simulation.disk.volumes import Volumes
-from quorate.simulation.machine import SimulatedEnvironment
-from quorate.simulation.result import Result
-from quorate.simulation.scheduler import MILLISECOND, SECOND
+from quorate.simulation.engine import nemesis, run, swarm
+from quorate.simulation.engine.cluster import Cluster
+from quorate.simulation.engine.disk.volumes import Volumes
+from quorate.simulation.engine.machine import SimulatedEnvironment
+from quorate.simulation.engine.result import Result
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 
 PORT = 70
 BEAT = 100 * MILLISECOND

@@ -10,7 +10,7 @@ from tests.unit.kafka.asking import batch, create, leader_of, produce
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
 from quorate.kafka.protocol.fetch import write_fetch
 from quorate.kafka.replication import replica_fetcher
-from quorate.simulation.scheduler import MILLISECOND
+from quorate.simulation.engine.scheduler import MILLISECOND
 
 
 def three_nodes() -> tuple[Nodes, Client]:

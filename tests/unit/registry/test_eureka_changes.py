@@ -6,7 +6,7 @@ from quorate.eureka.applications import RECENT, Applications
 from quorate.net.backlog import Backlog
 from quorate.registry.catalog.catalog import Catalogue
 from quorate.registry.catalog.records import Instance
-from quorate.simulation.scheduler import Scheduler
+from quorate.simulation.engine.scheduler import Scheduler
 
 
 def test_old_changes_are_dropped_though_no_client_asks_for_them() -> None:

@@ -1,7 +1,7 @@
 """Which leases end while heartbeats stay away, by a clock of the test's own."""
 
 from quorate.registry.health.self_preservation import Preservation
-from quorate.simulation.scheduler import SECOND
+from quorate.simulation.engine.scheduler import SECOND
 
 
 class Clock:

@@ -6,8 +6,8 @@ from typing import Any
 from quorate.sentinel.monitor.instances import Master
 from quorate.sentinel.monitor.monitor import Monitor
 from quorate.sentinel.protocol.resp import Value
-from quorate.simulation import trace as kinds
-from quorate.simulation.scheduler import MICROSECOND, MILLISECOND, SECOND
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND
 from quorate.simulation.sentinel import options
 from quorate.simulation.sentinel.redis import Server
 from quorate.simulation.sentinel.world import FIRST_SERVER, MASTER, World

@@ -5,7 +5,7 @@ from tests.unit.sentinel.scenario import FIRST, Scenario
 
 from quorate.sentinel.monitor.election import FORCED_ROUND, LEAP
 from quorate.sentinel.monitor.epochs import highest_epoch
-from quorate.simulation.scheduler import MILLISECOND, SECOND
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 
 ALL = (1, 2, 3)
 FIELDS = ("vote", "current", "config")

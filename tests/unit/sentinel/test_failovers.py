@@ -4,7 +4,7 @@ import pytest
 from tests.unit.sentinel.scenario import FIRST, Scenario
 
 from quorate.sentinel.monitor.instances import FORCE_FAILOVER
-from quorate.simulation.scheduler import MILLISECOND, SECOND
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 
 LEADER = [
     "+new-epoch",

@@ -4,7 +4,7 @@ import pytest
 from tests.unit.sentinel.scenario import FIRST, Scenario
 
 from quorate.sentinel.monitor.instances import S_DOWN
-from quorate.simulation.scheduler import MILLISECOND, SECOND
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.sentinel.world import address_of, name_of
 
 TIMEOUT = 10 * SECOND

@@ -5,7 +5,7 @@ from tests.unit.sentinel.scenario import FIRST, Scenario
 
 from quorate.sentinel.monitor.strict import NOWHERE
 from quorate.sentinel.monitor.switchover import FENCED
-from quorate.simulation.scheduler import MILLISECOND, SECOND
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 
 
 def lost(scenario: Scenario) -> list[bytes]:

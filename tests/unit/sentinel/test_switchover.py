@@ -6,7 +6,7 @@ import pytest
 from tests.unit.sentinel.scenario import FIRST, Scenario
 
 from quorate.sentinel.monitor.versions import can_copy
-from quorate.simulation.scheduler import MILLISECOND, SECOND
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 
 REPLICAS = (FIRST + 1, FIRST + 2)
 

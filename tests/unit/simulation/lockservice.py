@@ -9,10 +9,10 @@ from collections.abc import Mapping
 from typing import Any
 
 from quorate.errors import UsageError
-from quorate.simulation import trace as kinds
-from quorate.simulation.result import Result
-from quorate.simulation.scheduler import MILLISECOND, Scheduler, Stream
-from quorate.simulation.trace import Trace
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.result import Result
+from quorate.simulation.engine.scheduler import MILLISECOND, Scheduler, Stream
+from quorate.simulation.engine.trace import Trace
 
 FAULTS = ("crash", "cut", "pause")
 HOLD = 20 * MILLISECOND
@@ -155,7 +155,7 @@ class _Run:
 
 
 class LockService:
-    """quorate.simulation.result.Simulation, with a bug or without."""
+    """quorate.simulation.engine.result.Simulation, with a bug or without."""
 
     def __init__(self, bug: str = "") -> None:
         self.bug = bug

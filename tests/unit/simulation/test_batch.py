@@ -8,8 +8,8 @@ import pytest
 from tests.unit.simulation.lockservice import FORGETFUL, LOCATION, SIMULATION, LockService
 
 from quorate.errors import QuorateError, UsageError
-from quorate.simulation.batch import Batch, RunSummary, Totals
-from quorate.simulation.result import Result
+from quorate.simulation.engine.batch import Batch, RunSummary, Totals
+from quorate.simulation.engine.result import Result
 
 BUGGY = range(1, 61)
 """Seeds of which some fail with a forgetful service, and some do not."""

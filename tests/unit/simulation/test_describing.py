@@ -31,7 +31,7 @@ from quorate.consensus.zab.messages import (
     ZabEntry,
 )
 from quorate.consensus.zab.wire import SNAPSHOT_SIGNATURE, encode, encode_notification, greeting
-from quorate.simulation.describing import Describer, Kind
+from quorate.simulation.zookeeper.trace_format import Describer, Kind
 from quorate.zookeeper.persistence.snapshot import snapshot_stream
 from quorate.zookeeper.protocol.acl import OPEN_ACL, pack_acl
 from quorate.zookeeper.protocol.constants import Code, Event, Op

@@ -6,10 +6,10 @@ import pytest
 
 from quorate.common.disk import Allocate, Disk, LogDisk, MakeFolder, Operation, Remove, Rename, Sync, Truncate, Write
 from quorate.errors import LocalProtocolError, StorageError
-from quorate.simulation.disk.device import VirtualDisk
-from quorate.simulation.disk.files import VirtualFiles
-from quorate.simulation.disk.survival import EXTEND, RESIZE, SECTOR, WRITE, Change, survivors
-from quorate.simulation.scheduler import MILLISECOND, Scheduler, Stream
+from quorate.simulation.engine.disk.device import VirtualDisk
+from quorate.simulation.engine.disk.files import VirtualFiles
+from quorate.simulation.engine.disk.power_loss import EXTEND, RESIZE, SECTOR, WRITE, Change, survivors
+from quorate.simulation.engine.scheduler import MILLISECOND, Scheduler, Stream
 
 SEEDS = range(200)
 

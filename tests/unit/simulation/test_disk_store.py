@@ -15,10 +15,10 @@ from tests.unit.zookeeper.folders import apply, create
 from quorate.common.disk import Done, Write
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import StorageError
-from quorate.simulation.disk.device import VirtualDisk
-from quorate.simulation.disk.files import VirtualFiles
-from quorate.simulation.machine import SimulatedEnvironment
-from quorate.simulation.scheduler import MICROSECOND, MILLISECOND, Stream
+from quorate.simulation.engine.disk.device import VirtualDisk
+from quorate.simulation.engine.disk.files import VirtualFiles
+from quorate.simulation.engine.machine import SimulatedEnvironment
+from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, Stream
 from quorate.zookeeper.persistence.recovery import Recovery
 from quorate.zookeeper.persistence.store import Store, StoreSettings
 from quorate.zookeeper.persistence.txn_log import HEADER, SECTOR

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 from tests.unit.simulation.lockservice import FORGETFUL
 
-from quorate.simulation import trace as kinds
-from quorate.simulation.drawing import page, strikes
-from quorate.simulation.result import Result
-from quorate.simulation.trace import Event
-from quorate.simulation.tracefile import lines
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.result import Result
+from quorate.simulation.engine.trace import Event
+from quorate.simulation.engine.trace_file import lines
+from quorate.simulation.engine.trace_html import page, strikes
 
 NODE = shutil.which("node")
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")

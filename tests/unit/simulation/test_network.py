@@ -4,10 +4,10 @@ import pytest
 from tests.unit.simulation.worlds import PORT, TwoMachines
 
 from quorate.errors import UsageError
-from quorate.simulation.disk.device import VirtualDisk
-from quorate.simulation.disk.files import VirtualFiles
-from quorate.simulation.network import HIGH_WATER, KERNEL_BUFFER
-from quorate.simulation.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.disk.device import VirtualDisk
+from quorate.simulation.engine.disk.files import VirtualFiles
+from quorate.simulation.engine.network import HIGH_WATER, KERNEL_BUFFER
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
 
 
 def blob(size: int) -> bytes:

@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 from tests.unit.simulation.lockservice import EXPLODING, FORGETFUL
 
-from quorate.simulation.guarded import Guarded
-from quorate.simulation.result import Result
-from quorate.simulation.shrinking import differences, kind_of, shrink
+from quorate.simulation.engine.guarded import Guarded
+from quorate.simulation.engine.result import Result
+from quorate.simulation.engine.shrinker import differences, kind_of, shrink
 
 
 class Bench:

@@ -3,10 +3,10 @@
 from random import Random
 
 from quorate.common.environment import Connection
-from quorate.simulation.machine import Machine, SimulatedEnvironment
-from quorate.simulation.network import Conditions, End, Network
-from quorate.simulation.scheduler import MILLISECOND, Scheduler, Stream
-from quorate.simulation.trace import Trace
+from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
+from quorate.simulation.engine.network import Conditions, End, Network
+from quorate.simulation.engine.scheduler import MILLISECOND, Scheduler, Stream
+from quorate.simulation.engine.trace import Trace
 
 PORT = 7000
 

@@ -18,10 +18,11 @@ from typing import Final
 from quorate.cli import interrupts
 from quorate.cli.duration import seconds
 from quorate.errors import UsageError
-from quorate.simulation import drawing, protocols, shrinking, tracefile
-from quorate.simulation.batch import Batch, RunSummary, Totals, options_of
-from quorate.simulation.guarded import Guarded
-from quorate.simulation.result import Result, Simulation
+from quorate.simulation import protocols
+from quorate.simulation.engine import shrinker, trace_file, trace_html
+from quorate.simulation.engine.batch import Batch, RunSummary, Totals, options_of
+from quorate.simulation.engine.guarded import Guarded
+from quorate.simulation.engine.result import Result, Simulation
 
 SEEDS_DEFAULT: Final = "1..1000"
 _SECOND: Final = 1_000_000_000
@@ -230,11 +231,11 @@ def _one(arguments: argparse.Namespace, simulation: Simulation, changes: dict[st
     if result.trace is None:
         return 1 if result.failure else 0
     if arguments.trace is not None:
-        arguments.trace.write_text(drawing.page(result), encoding="utf-8")
+        arguments.trace.write_text(trace_html.page(result), encoding="utf-8")
         sys.stdout.write(f"drawn in {arguments.trace}\n")
     if arguments.trace_json is not None:
         with arguments.trace_json.open("w", encoding="utf-8", newline="\n") as file:
-            file.writelines(tracefile.lines(result))
+            file.writelines(trace_file.lines(result))
         sys.stdout.write(f"written to {arguments.trace_json}\n")
     return 1 if result.failure else 0
 
@@ -248,11 +249,11 @@ def _shrink(
         sys.stderr.write(f"{text}\n")
 
     budget = seconds("--time-budget", arguments.time_budget)
-    smallest, options = shrinking.shrink(simulation, result, given, time_budget=budget, tell=say)
+    smallest, options = shrinker.shrink(simulation, result, given, time_budget=budget, tell=say)
     name = f"{arguments.protocol.rpartition(':')[2]}-{arguments.seed}.json"
     file = Path(name) if arguments.trace is None else arguments.trace.with_name(name)
     file.write_text(json.dumps(options, indent=1) + "\n", encoding="utf-8")
-    for line in shrinking.differences(result.options, smallest.options):
+    for line in shrinker.differences(result.options, smallest.options):
         sys.stdout.write(f"{line}\n")
     words = ["quorate", "simulate", arguments.protocol, "--seed", str(arguments.seed), "--options", str(file)]
     sys.stdout.write(f"repeat: {shlex.join(words)}\n")

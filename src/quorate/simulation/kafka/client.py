@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from quorate.kafka.network.client_connection import ServerConnection, Told
 from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.simulation.machine import SimulatedEnvironment
-from quorate.simulation.scheduler import MILLISECOND, Stream
+from quorate.simulation.engine.machine import SimulatedEnvironment
+from quorate.simulation.engine.scheduler import MILLISECOND, Stream
 
 if TYPE_CHECKING:
     from quorate.simulation.kafka.world import World

@@ -5,10 +5,10 @@ from functools import partial
 from typing import Any
 
 from quorate.kafka.log.file_names import LOG, METADATA, parse_folder
-from quorate.simulation import nemesis
+from quorate.simulation.engine import nemesis
+from quorate.simulation.engine.scheduler import Stream
 from quorate.simulation.kafka.client import Admin
 from quorate.simulation.kafka.world import STOPPED, NodeLife, World
-from quorate.simulation.scheduler import Stream
 
 _UNCLEAN = ("crash", "crash_at_effect", "full_disk")
 """The process ends, the machine goes on."""

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.kafka.protocol import Api, ErrorCode, Message, pack, unpack
+from quorate.simulation.engine.scheduler import MILLISECOND
 from quorate.simulation.kafka.client import TOPIC, Client
-from quorate.simulation.scheduler import MILLISECOND
 
 GROUP: Final = "members"
 SESSION_MS: Final = 1500

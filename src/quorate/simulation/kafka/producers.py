@@ -9,8 +9,8 @@ from typing import Final
 
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import Record, build
+from quorate.simulation.engine.scheduler import MILLISECOND
 from quorate.simulation.kafka.client import TOPIC, Client
-from quorate.simulation.scheduler import MILLISECOND
 from quorate.verification.history import History, Operation
 
 IDEMPOTENT: Final = "idempotent"

@@ -10,8 +10,8 @@ from typing import Final
 
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, batches, build, records
+from quorate.simulation.engine.scheduler import MILLISECOND
 from quorate.simulation.kafka.client import Client
-from quorate.simulation.scheduler import MILLISECOND
 
 TRANSACTIONS: Final = "x"
 """The topic that only they write to."""

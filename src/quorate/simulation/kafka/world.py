@@ -21,17 +21,17 @@ from quorate.kafka.metadata.image import Image
 from quorate.kafka.node import KafkaNode
 from quorate.kafka.quorum import kraft_import
 from quorate.kafka.quorum.member import FOLDER
-from quorate.simulation import trace as kinds
-from quorate.simulation.cluster import Cluster
-from quorate.simulation.disk.device import VirtualDisk
-from quorate.simulation.disk.files import VirtualFiles
-from quorate.simulation.disk.volumes import Volumes
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.byzantine import ABSURD_64
+from quorate.simulation.engine.cluster import Cluster
+from quorate.simulation.engine.disk.device import VirtualDisk
+from quorate.simulation.engine.disk.files import VirtualFiles
+from quorate.simulation.engine.disk.volumes import Volumes
+from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
+from quorate.simulation.engine.network import End
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.kafka.byzantine import Forger
 from quorate.simulation.kafka.client import TOPIC
-from quorate.simulation.kafka.lies import Forger
-from quorate.simulation.lying import ABSURD_64
-from quorate.simulation.machine import Machine, SimulatedEnvironment
-from quorate.simulation.network import End
-from quorate.simulation.scheduler import MILLISECOND, SECOND, Stream
 
 PORT: Final = 9092
 CONTROLLER_PORT: Final = 9093

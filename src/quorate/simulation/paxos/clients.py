@@ -20,8 +20,8 @@ from quorate.kv.protocol.commands import (
 )
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import unpack_result
-from quorate.simulation.paxos.judging import Seen
-from quorate.simulation.scheduler import Stream
+from quorate.simulation.engine.scheduler import Stream
+from quorate.simulation.paxos.invariants import Seen
 from quorate.verification.history import History, Operation
 
 if TYPE_CHECKING:

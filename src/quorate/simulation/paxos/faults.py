@@ -10,14 +10,14 @@ from typing import Any
 
 from quorate.consensus.paxos.messages import Accepted, Adopt, Promise, StorePromise
 from quorate.consensus.paxos.peer import Drained
-from quorate.simulation import nemesis
-from quorate.simulation.lying import Liar
-from quorate.simulation.machine import Machine
-from quorate.simulation.paxos import lies
-from quorate.simulation.paxos.holders import LONGEST
-from quorate.simulation.paxos.lies import MEMORY
+from quorate.simulation.engine import nemesis
+from quorate.simulation.engine.byzantine import Liar
+from quorate.simulation.engine.machine import Machine
+from quorate.simulation.engine.scheduler import MILLISECOND, Stream
+from quorate.simulation.paxos import byzantine
+from quorate.simulation.paxos.byzantine import MEMORY
+from quorate.simulation.paxos.lease_workload import LONGEST
 from quorate.simulation.paxos.world import Promises, World
-from quorate.simulation.scheduler import MILLISECOND, Stream
 
 _SPIES = 3
 """Reads of the judge's own after each strike."""
@@ -264,10 +264,10 @@ class Nemesis(nemesis.Nemesis):
     def _lie(self, liar: Liar) -> int:
         world = self._world
         host = world.host(liar.sid)
-        found = None if host is None else lies.lie(liar.stream, host, world.said[liar.sid])
+        found = None if host is None else byzantine.lie(liar.stream, host, world.said[liar.sid])
         if host is not None and found is not None:
             to, group, message = found
-            world.enter(liar.sid, host.links.send, to, lies.frame(group, message))
+            world.enter(liar.sid, host.links.send, to, byzantine.frame(group, message))
         return int(self._options["heartbeat"] // 4)
 
     # ---- operators

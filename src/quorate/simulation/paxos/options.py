@@ -4,8 +4,8 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from quorate.errors import UsageError
-from quorate.simulation import nemesis, swarm
-from quorate.simulation.scheduler import MICROSECOND, MILLISECOND, Stream
+from quorate.simulation.engine import nemesis, swarm
+from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, Stream
 
 FAULTS: Final = (
     *nemesis.FAULTS,

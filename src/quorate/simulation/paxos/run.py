@@ -6,17 +6,17 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-from quorate.simulation import run
-from quorate.simulation import trace as kinds
-from quorate.simulation.paxos import judging
+from quorate.simulation.engine import run
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.result import Result
+from quorate.simulation.engine.scheduler import SECOND, Stream
+from quorate.simulation.paxos import invariants
 from quorate.simulation.paxos import options as swarm
+from quorate.simulation.paxos.add_member import Growth
 from quorate.simulation.paxos.clients import Clients
 from quorate.simulation.paxos.faults import Nemesis
-from quorate.simulation.paxos.growth import Growth
-from quorate.simulation.paxos.holders import LONGEST, Holders
+from quorate.simulation.paxos.lease_workload import LONGEST, Holders
 from quorate.simulation.paxos.world import World
-from quorate.simulation.result import Result
-from quorate.simulation.scheduler import SECOND, Stream
 from quorate.verification.checkers import table
 from quorate.verification.history import History
 
@@ -141,12 +141,12 @@ class Run(run.Run[World]):
     def _judge(self) -> None:
         self.world.sane()
         for group, seen in self.clients.seen.items():
-            for finding in judging.findings(self.world.chosen[group], seen):
+            for finding in invariants.findings(self.world.chosen[group], seen):
                 self.world.violate(f"history: group {group}: {finding}")
         operations = self.clients.history.operations
         unknown = Counter(op.key for op in operations if op.outcome == "unknown" and op.name != "get")
         decidable = History(model="kv")
-        decidable.operations = [op for op in operations if unknown[op.key] <= judging.SEARCHED]
+        decidable.operations = [op for op in operations if unknown[op.key] <= invariants.SEARCHED]
         report = table.judge(decidable)
         if report.outcome == "violation":
             self.world.violate(f"history: {report.summary}")

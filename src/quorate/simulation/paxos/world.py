@@ -20,14 +20,14 @@ from quorate.consensus.paxos.peer import Drained
 from quorate.consensus.paxos.snapshot_transfer import REQUEST
 from quorate.consensus.state_machine import LogReplica, Restorer
 from quorate.kv.server.service import KvService
-from quorate.simulation import trace as kinds
-from quorate.simulation.cluster import Cluster
-from quorate.simulation.disk.device import VirtualDisk
-from quorate.simulation.disk.files import VirtualFiles
-from quorate.simulation.disk.volumes import WatermarkedVolumes
-from quorate.simulation.machine import SimulatedEnvironment
-from quorate.simulation.result import Violation
-from quorate.simulation.scheduler import Stream
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.cluster import Cluster
+from quorate.simulation.engine.disk.device import VirtualDisk
+from quorate.simulation.engine.disk.files import VirtualFiles
+from quorate.simulation.engine.disk.volumes import WatermarkedVolumes
+from quorate.simulation.engine.machine import SimulatedEnvironment
+from quorate.simulation.engine.result import Violation
+from quorate.simulation.engine.scheduler import Stream
 
 PORT = 7000
 ROUNDS_MAX = 1 << 40

@@ -14,8 +14,8 @@ from quorate.registry.catalog.records import CRITICAL, Instance, Key
 from quorate.registry.health.links import unpack_questions
 from quorate.registry.health.witnesses import HEARTBEATS
 from quorate.registry.registry import Registry
-from quorate.simulation import trace as kinds
-from quorate.simulation.machine import SimulatedEnvironment
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.machine import SimulatedEnvironment
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
 
 if TYPE_CHECKING:

@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from quorate.simulation import nemesis, swarm
-from quorate.simulation.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.engine import nemesis, swarm
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
 from quorate.simulation.zookeeper import options as ensemble
 
 FAULTS: Final = (

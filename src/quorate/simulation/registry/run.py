@@ -9,13 +9,13 @@ from typing import Any, Final
 
 from quorate.registry.catalog.records import CRITICAL, PASSING, TTL, Check, Instance, Key
 from quorate.registry.registry import UNKNOWN, Registry
-from quorate.simulation import run
-from quorate.simulation import trace as kinds
+from quorate.simulation.engine import run
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.result import Result
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
 from quorate.simulation.registry import options as swarm
-from quorate.simulation.registry.mortals import LOOK, Mortal
 from quorate.simulation.registry.nodes import PORT, Node
-from quorate.simulation.result import Result
-from quorate.simulation.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.registry.ttl_workload import LOOK, Mortal
 from quorate.simulation.zookeeper import faults
 from quorate.simulation.zookeeper.run import patience
 from quorate.simulation.zookeeper.world import World

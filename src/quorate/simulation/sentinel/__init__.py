@@ -8,6 +8,6 @@
     writers that ask the sentinels for the master, and remember what WAIT promised them;
 ``world``
     the processes: production sentinels with a state file on a virtual disk, servers that keep their data or do not;
-``judging``, ``faults``, ``options``, ``run``
+``invariants``, ``faults``, ``options``, ``run``
     what is promised, what goes wrong, what a seed draws, and how a run goes.
 """

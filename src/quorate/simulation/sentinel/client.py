@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.common.environment import Connection, Timer
 from quorate.sentinel.protocol.resp import Replies, ReplyError, Value, command
-from quorate.simulation import trace as kinds
-from quorate.simulation.machine import SimulatedEnvironment
-from quorate.simulation.scheduler import MILLISECOND, Stream
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.machine import SimulatedEnvironment
+from quorate.simulation.engine.scheduler import MILLISECOND, Stream
 from quorate.simulation.sentinel.replication import Peer
 
 if TYPE_CHECKING:

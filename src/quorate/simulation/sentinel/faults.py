@@ -4,10 +4,10 @@ clients still write to them, and strangers who talk to sentinels."""
 from typing import Any
 
 from quorate.sentinel.protocol.resp import command
-from quorate.simulation import nemesis
-from quorate.simulation.lying import Liar
-from quorate.simulation.scheduler import MILLISECOND, SECOND, Stream
-from quorate.simulation.sentinel import lies, redis
+from quorate.simulation.engine import nemesis
+from quorate.simulation.engine.byzantine import Liar
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.sentinel import byzantine, redis
 from quorate.simulation.sentinel.client import Call
 from quorate.simulation.sentinel.world import MASTER, World, address_of
 
@@ -125,7 +125,7 @@ class Nemesis(nemesis.Nemesis):
         monitor = world.monitor(liar.sid)
         if monitor is not None:
             env = world.lives[liar.sid].env
-            env.machine.enter(env, lies.tell, liar.stream, monitor, monitor.masters[MASTER])
+            env.machine.enter(env, byzantine.tell, liar.stream, monitor, monitor.masters[MASTER])
         return world.beat // 4
 
     def _draw_stranger(self, stream: Stream) -> list[int]:

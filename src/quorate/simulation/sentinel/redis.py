@@ -11,8 +11,8 @@ from typing import Any, Final
 from quorate.common.environment import Connection, Timer
 from quorate.sentinel.protocol.requests import Requests
 from quorate.sentinel.protocol.resp import NULL_ARRAY, ReplyError, Value, command, encode
-from quorate.simulation.machine import SimulatedEnvironment
-from quorate.simulation.scheduler import MILLISECOND, SECOND
+from quorate.simulation.engine.machine import SimulatedEnvironment
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.sentinel.replication import History, MasterLink, Peer
 
 PORT: Final = 6379

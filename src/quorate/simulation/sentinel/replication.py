@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from quorate.common.environment import Connection
 from quorate.sentinel.protocol.requests import Requests
 from quorate.sentinel.protocol.resp import command
-from quorate.simulation.scheduler import SECOND
+from quorate.simulation.engine.scheduler import SECOND
 
 if TYPE_CHECKING:
     from quorate.simulation.sentinel.redis import Server

@@ -4,10 +4,10 @@ while all is well, which must cost one failover and no more; and the judgement o
 from collections.abc import Callable
 from typing import Any
 
-from quorate.simulation import run
-from quorate.simulation import trace as kinds
-from quorate.simulation.result import Result
-from quorate.simulation.scheduler import MILLISECOND, SECOND
+from quorate.simulation.engine import run
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.result import Result
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.sentinel import options as swarm
 from quorate.simulation.sentinel.faults import Nemesis
 from quorate.simulation.sentinel.world import World

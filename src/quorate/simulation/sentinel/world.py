@@ -11,17 +11,17 @@ from quorate.sentinel.monitor.instances import Master
 from quorate.sentinel.monitor.monitor import Monitor
 from quorate.sentinel.server.clients import Clients, Process
 from quorate.sentinel.server.pubsub import Channels
-from quorate.simulation import trace as kinds
-from quorate.simulation.cluster import Cluster
-from quorate.simulation.disk.device import VirtualDisk
-from quorate.simulation.disk.files import VirtualFiles
-from quorate.simulation.disk.volumes import Volumes
-from quorate.simulation.machine import Machine, SimulatedEnvironment
-from quorate.simulation.scheduler import MILLISECOND, SECOND, Stream
-from quorate.simulation.sentinel import lies, redis
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.cluster import Cluster
+from quorate.simulation.engine.disk.device import VirtualDisk
+from quorate.simulation.engine.disk.files import VirtualFiles
+from quorate.simulation.engine.disk.volumes import Volumes
+from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.sentinel import byzantine, redis
 from quorate.simulation.sentinel.client import Writer
 from quorate.simulation.sentinel.dns import Dns
-from quorate.simulation.sentinel.judging import Judge
+from quorate.simulation.sentinel.invariants import Judge
 
 PORT: Final = 26379
 FIRST_SERVER: Final = 11
@@ -71,7 +71,7 @@ class SentinelLife:
             def answered(down: int, leader: str, leader_epoch: int) -> None:
                 world.judge.voted(self.sid, leader, leader_epoch)
                 if stream := world.lying(self.sid):
-                    leader, leader_epoch = lies.vote(stream, config.my_id, leader, leader_epoch)
+                    leader, leader_epoch = byzantine.vote(stream, config.my_id, leader, leader_epoch)
                 answer(down, leader, leader_epoch)
 
             asked(ip, port, epoch, runid, answered)

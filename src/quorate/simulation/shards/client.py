@@ -13,8 +13,8 @@ from quorate.kv.protocol.intent_resolver import Look, Pause, Settle, Submit, Wor
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import Locker, Result, unpack_result
 from quorate.kv.server.service import KvService
-from quorate.simulation.scheduler import MILLISECOND, SECOND, Stream
-from quorate.simulation.transactions.shell import Waiting
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.transactions.executor import Waiting
 from quorate.transactions.protocol.flow import Done, Flow, call, now, sleep
 
 if TYPE_CHECKING:

@@ -3,9 +3,9 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from quorate.simulation import swarm
+from quorate.simulation.engine import swarm
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
 from quorate.simulation.paxos import options as paxos
-from quorate.simulation.scheduler import MILLISECOND, SECOND, Stream
 
 FAULTS: Final = paxos.FAULTS
 

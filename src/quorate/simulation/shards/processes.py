@@ -6,11 +6,11 @@ from typing import Any, cast
 from quorate.errors import QuorateError
 from quorate.kv.client.errors import Conflict, DeadlineExceeded, OutcomeUnknown
 from quorate.kv.client.records import modified_at, put
-from quorate.simulation import trace as kinds
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.scheduler import SECOND, Stream
 from quorate.simulation.paxos.world import World
-from quorate.simulation.scheduler import SECOND, Stream
 from quorate.simulation.shards.client import SimKv
-from quorate.simulation.transactions.shell import Shell
+from quorate.simulation.transactions.executor import Shell
 from quorate.transactions import gtid as gtids
 from quorate.transactions.engine import finished
 from quorate.transactions.errors import Aborted, HeuristicOutcome, InDoubt, NotYetApplied

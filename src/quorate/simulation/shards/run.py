@@ -4,9 +4,9 @@ judgement: what was done is strictly serializable, members are equal, and nothin
 
 from typing import TYPE_CHECKING, Any
 
+from quorate.simulation.engine.run import Runs
+from quorate.simulation.engine.scheduler import SECOND
 from quorate.simulation.paxos.run import Run as PaxosRun
-from quorate.simulation.run import Runs
-from quorate.simulation.scheduler import SECOND
 from quorate.simulation.shards import options as swarm
 from quorate.simulation.shards.processes import Process
 from quorate.transactions.protocol.flow import Done, Failed

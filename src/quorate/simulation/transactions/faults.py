@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from functools import partialmethod
 
-from quorate.simulation import trace as kinds
-from quorate.simulation.nemesis import BaseNemesis
-from quorate.simulation.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.nemesis import BaseNemesis
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
 from quorate.simulation.transactions.processes import Process
 from quorate.simulation.transactions.world import World
 

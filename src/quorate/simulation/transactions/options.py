@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from quorate.simulation import nemesis, swarm
-from quorate.simulation.scheduler import MICROSECOND, MILLISECOND, SECOND, Stream
+from quorate.simulation.engine import nemesis, swarm
+from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND, Stream
 
 FAULTS: Final = (
     "die",

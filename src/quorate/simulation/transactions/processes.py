@@ -4,10 +4,10 @@ from typing import Any, cast
 
 from quorate.errors import QuorateError
 from quorate.kv.client.records import put
-from quorate.simulation import trace as kinds
-from quorate.simulation.scheduler import SECOND, Stream
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.scheduler import SECOND, Stream
+from quorate.simulation.transactions.executor import Shell, Waiting
 from quorate.simulation.transactions.servers import Server, SimPostgres, SimSession
-from quorate.simulation.transactions.shell import Shell, Waiting
 from quorate.simulation.transactions.world import SPACE, World
 from quorate.transactions import gtid as gtids
 from quorate.transactions.engine import finished

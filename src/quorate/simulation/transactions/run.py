@@ -4,10 +4,10 @@ judgement: every transaction is done everywhere or nowhere, as its program was t
 
 from typing import Any
 
-from quorate.simulation import run
-from quorate.simulation import trace as kinds
-from quorate.simulation.result import Result
-from quorate.simulation.scheduler import SECOND
+from quorate.simulation.engine import run
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.result import Result
+from quorate.simulation.engine.scheduler import SECOND
 from quorate.simulation.transactions import options as swarm
 from quorate.simulation.transactions.faults import Nemesis
 from quorate.simulation.transactions.processes import Process

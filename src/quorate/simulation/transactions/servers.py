@@ -9,8 +9,8 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from quorate.simulation.scheduler import MILLISECOND, SECOND, Scheduler, Stream
-from quorate.simulation.transactions.shell import Waiting
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Scheduler, Stream
+from quorate.simulation.transactions.executor import Waiting
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import Answer, SqlError
 from quorate.transactions.errors import ConnectionBroken

@@ -9,8 +9,8 @@ from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Condition, Write
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import Conflicting, Locker
-from quorate.simulation.scheduler import SECOND, Scheduler, Stream
-from quorate.simulation.transactions.shell import Waiting
+from quorate.simulation.engine.scheduler import SECOND, Scheduler, Stream
+from quorate.simulation.transactions.executor import Waiting
 from quorate.transactions.protocol.flow import Done, Failed
 
 

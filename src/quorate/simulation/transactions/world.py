@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from quorate.simulation import trace as kinds
-from quorate.simulation import world
-from quorate.simulation.scheduler import SECOND, Stream
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine import world
+from quorate.simulation.engine.scheduler import SECOND, Stream
 from quorate.simulation.transactions.servers import EPOCH, Judge, Server, SimMariaDB, SimPostgres
 from quorate.simulation.transactions.store import SimStore
 from quorate.transactions.protocol.records import Decision, Record, unpack

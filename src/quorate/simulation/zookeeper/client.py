@@ -8,9 +8,9 @@ from functools import partial
 from typing import Any
 
 from quorate.errors import RemoteProtocolError
-from quorate.simulation.machine import SimulatedEnvironment
-from quorate.simulation.result import Violation
-from quorate.simulation.scheduler import MILLISECOND, Stream
+from quorate.simulation.engine.machine import SimulatedEnvironment
+from quorate.simulation.engine.result import Violation
+from quorate.simulation.engine.scheduler import MILLISECOND, Stream
 from quorate.simulation.zookeeper import requests
 from quorate.verification.history import History, Operation
 from quorate.zookeeper import client

@@ -4,8 +4,8 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING
 
-from quorate.simulation import trace as kinds
-from quorate.simulation.scheduler import MILLISECOND, Stream
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.scheduler import MILLISECOND, Stream
 from quorate.simulation.zookeeper.client import Client
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
 from quorate.simulation.zookeeper.workload import Workload

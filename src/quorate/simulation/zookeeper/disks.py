@@ -3,11 +3,11 @@
 from typing import TYPE_CHECKING
 
 from quorate.errors import QuorateError
-from quorate.simulation.disk.device import VirtualDisk
-from quorate.simulation.disk.files import Flip, VirtualFiles
-from quorate.simulation.disk.volumes import WatermarkedVolumes
-from quorate.simulation.machine import Machine
-from quorate.simulation.scheduler import Stream
+from quorate.simulation.engine.disk.device import VirtualDisk
+from quorate.simulation.engine.disk.files import Flip, VirtualFiles
+from quorate.simulation.engine.disk.volumes import WatermarkedVolumes
+from quorate.simulation.engine.machine import Machine
+from quorate.simulation.engine.scheduler import Stream
 from quorate.zookeeper.persistence.recovery import Recovery
 from quorate.zookeeper.persistence.txn_log import FOLDER, LOG_PREFIX, SNAPSHOT_PREFIX, zxid_of
 

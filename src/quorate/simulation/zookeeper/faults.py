@@ -9,9 +9,9 @@ from typing import Any, Final
 
 from quorate.consensus.zab.messages import AckEpoch, Acks, Diff, LeaderInfo, Message, NewLeader, Snap, Trunc, UpToDate
 from quorate.consensus.zab.replica import Append, WriteRequest
-from quorate.simulation import nemesis
-from quorate.simulation import trace as kinds
-from quorate.simulation.scheduler import Stream
+from quorate.simulation.engine import nemesis
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.scheduler import Stream
 from quorate.simulation.zookeeper.world import World
 
 DELICATE: Final = (AckEpoch, LeaderInfo, Diff, Trunc, Snap, NewLeader, UpToDate)

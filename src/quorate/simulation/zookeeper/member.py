@@ -14,10 +14,10 @@ from quorate.consensus.zab.messages import AckEpoch, Acks, LeaderInfo, Message, 
 from quorate.consensus.zab.peer import Drained, Peer
 from quorate.consensus.zab.replica import Append, InstallSnapshot, RoleChange, Truncate, WriteRequest
 from quorate.consensus.zab.standalone import Standalone
-from quorate.simulation import trace as kinds
-from quorate.simulation.machine import SimulatedEnvironment
-from quorate.simulation.scheduler import MILLISECOND, Stream
-from quorate.simulation.zookeeper import lies
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.machine import SimulatedEnvironment
+from quorate.simulation.engine.scheduler import MILLISECOND, Stream
+from quorate.simulation.zookeeper import byzantine
 from quorate.zookeeper.admin.four_letter_words import answer
 from quorate.zookeeper.admin.member_status import MemberReport
 from quorate.zookeeper.config.member_config import Address, MemberConfig, PeerType, ServerSpec
@@ -282,7 +282,7 @@ class _Watch:
                     if world.sniper is not None:
                         world.sniper.sent(self._sid, channel, messages)
                 if stream is not None:
-                    messages[:] = [told for message in messages for told in lies.told(stream, peer, message)]
+                    messages[:] = [told for message in messages for told in byzantine.told(stream, peer, message)]
         self._send(drained)
 
     def _promised(self, promises: Promises, peer: Peer, message: Message) -> None:
@@ -323,7 +323,7 @@ class _Watch:
     def write(self, write: WriteRequest) -> None:
         world = self._world
         promises = world.promises[self._sid]
-        if lie := lies.believed(write):
+        if lie := byzantine.believed(write):
             world.violate(f"lies: member {self._sid} writes {lie}")
         if isinstance(write, Append):
             promises.append(write.entries)

@@ -5,10 +5,10 @@ ensemble must recover, then the judgement of everything that clients saw.
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from quorate.simulation import run
-from quorate.simulation import trace as kinds
-from quorate.simulation.result import Result
-from quorate.simulation.scheduler import SECOND, Stream
+from quorate.simulation.engine import run
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.result import Result
+from quorate.simulation.engine.scheduler import SECOND, Stream
 from quorate.simulation.zookeeper import options as swarm
 from quorate.simulation.zookeeper.clients import Clients
 from quorate.simulation.zookeeper.faults import Nemesis

@@ -27,7 +27,7 @@ from quorate.consensus.zab.replica import (
     Truncate,
     WriteRequest,
 )
-from quorate.simulation.result import Result
+from quorate.simulation.engine.result import Result
 from quorate.simulation.zookeeper.run import Run
 from quorate.verification.zab_trace import Step
 from quorate.zookeeper.server.member import ZooKeeperMember

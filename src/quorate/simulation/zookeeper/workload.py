@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from quorate.simulation.scheduler import Scheduler, Stream
+from quorate.simulation.engine.scheduler import Scheduler, Stream
 from quorate.simulation.zookeeper.client import Client
 from quorate.verification.history import NEVER, Operation
 

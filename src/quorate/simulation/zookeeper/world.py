@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from quorate.consensus.zab.messages import Message, State
 from quorate.consensus.zab.replica import WriteRequest
 from quorate.errors import QuorateError
-from quorate.simulation import trace as kinds
-from quorate.simulation.cluster import Cluster
-from quorate.simulation.describing import Describer, Kind
-from quorate.simulation.machine import SimulatedEnvironment
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.cluster import Cluster
+from quorate.simulation.engine.machine import SimulatedEnvironment
 from quorate.simulation.zookeeper.disks import MemberDisks
 from quorate.simulation.zookeeper.member import CLIENT_PORT, ELECTION_PORT, QUORUM_PORT, Life, Promises, address_of
+from quorate.simulation.zookeeper.trace_format import Describer, Kind
 from quorate.verification.checkers.log_agreement import LogAgreement
 from quorate.zookeeper.tree.data_tree import DataTree
 

@@ -23,7 +23,7 @@ from quorate.consensus.paxos.messages import (
 )
 from quorate.consensus.paxos.peer import Peer
 from quorate.consensus.paxos.settings import PaxosSettings
-from quorate.simulation.scheduler import MILLISECOND, Clock, Scheduler, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, Clock, Scheduler, Stream
 
 
 class Store:

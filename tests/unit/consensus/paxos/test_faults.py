@@ -3,7 +3,7 @@
 import pytest
 from tests.unit.consensus.paxos.group import Group
 
-from quorate.simulation.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
 
 SEEDS = 60
 

@@ -9,9 +9,9 @@ from quorate.common.disk import Remove
 from quorate.consensus.paxos.journal import FOLDER, HEADER, RECORD, GroupLog, Journal, path_of
 from quorate.consensus.paxos.messages import Adopt, Append, Install, PaxosEntry, StorePromise, Write
 from quorate.errors import CorruptionError, StorageError, UsageError
-from quorate.simulation.disk.device import VirtualDisk
-from quorate.simulation.disk.files import VirtualFiles
-from quorate.simulation.scheduler import MILLISECOND, Scheduler, Stream
+from quorate.simulation.engine.disk.device import VirtualDisk
+from quorate.simulation.engine.disk.files import VirtualFiles
+from quorate.simulation.engine.scheduler import MILLISECOND, Scheduler, Stream
 
 State = tuple[tuple[int, int, int, int, tuple[PaxosEntry, ...]], ...]
 

@@ -10,7 +10,7 @@ from quorate.common.environment import MILLISECOND, Connection
 from quorate.consensus.paxos import wire
 from quorate.consensus.paxos.handshake import Greeting
 from quorate.consensus.paxos.links import Links
-from quorate.simulation.machine import Machine, SimulatedEnvironment
+from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
 
 PORT = 7000
 IDLE = 200 * MILLISECOND

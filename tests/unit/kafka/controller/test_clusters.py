@@ -14,8 +14,8 @@ from quorate.kafka.metadata.replay import Record
 from quorate.kafka.protocol import Api
 from quorate.kafka.protocol import batches as wire
 from quorate.kafka.protocol.messages import pack_metadata
-from quorate.simulation.disk.files import VirtualFiles
-from quorate.simulation.scheduler import MILLISECOND, Stream
+from quorate.simulation.engine.disk.files import VirtualFiles
+from quorate.simulation.engine.scheduler import MILLISECOND, Stream
 
 REPLICATED: dict[str, Any] = {"default_replication_factor": 3, "min_insync_replicas": 2}
 

@@ -7,8 +7,8 @@ from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.controller.metadata_fetch import TOPIC
 from quorate.kafka.log.meta_properties import Identity, pack_identity
 from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.simulation.disk.files import VirtualFiles
-from quorate.simulation.scheduler import Stream
+from quorate.simulation.engine.disk.files import VirtualFiles
+from quorate.simulation.engine.scheduler import Stream
 
 CLUSTER = "4L6g3nShT-eMCtK--X86sw"
 

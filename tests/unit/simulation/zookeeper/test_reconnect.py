@@ -3,7 +3,7 @@
 import random
 from collections.abc import Callable
 
-from quorate.simulation.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
 from quorate.simulation.zookeeper import options as swarm
 from quorate.simulation.zookeeper.client import Client
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of

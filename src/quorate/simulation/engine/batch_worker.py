@@ -1,6 +1,6 @@
-"""A worker of a batch: ``python -m quorate.simulation.batchworker`` runs the seeds it is handed and tells what came of them.
+"""A worker of a batch: ``python -m quorate.simulation.engine.batch_worker`` runs the seeds it is handed and tells what came of them.
 
-It speaks JSON lines with :mod:`quorate.simulation.batch`, its parent. First comes what to run, ``{"location", "options"}``, and is answered by ``{"ready": true}``; then lists of seeds, each seed answered by one line. It ends when
+It speaks JSON lines with :mod:`quorate.simulation.engine.batch`, its parent. First comes what to run, ``{"location", "options"}``, and is answered by ``{"ready": true}``; then lists of seeds, each seed answered by one line. It ends when
 its input does, even in the middle of a run: a parent that is gone, however it went, leaves no worker behind.
 """
 
@@ -16,9 +16,9 @@ from queue import SimpleQueue
 from typing import Any, BinaryIO, Final
 
 from quorate.errors import UsageError
-from quorate.simulation.batch import options_of
+from quorate.simulation.engine.batch import options_of
+from quorate.simulation.engine.result import Simulation
 from quorate.simulation.protocols import import_location
-from quorate.simulation.result import Simulation
 
 _COLLECTED_EVERY: Final = 10
 """Runs."""

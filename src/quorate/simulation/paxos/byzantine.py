@@ -23,8 +23,8 @@ from quorate.consensus.paxos.messages import (
     proposer_of,
     round_of,
 )
+from quorate.simulation.engine.scheduler import Stream
 from quorate.simulation.paxos.world import Said
-from quorate.simulation.scheduler import Stream
 
 MEMORY = 40
 """Messages that it can repeat."""

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 from quorate.registry.catalog.ensemble import TRUST
 from quorate.registry.catalog.records import CRITICAL, PASSING, Instance
 from quorate.registry.registry import Registry
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
 from quorate.simulation.registry.nodes import Node
-from quorate.simulation.scheduler import MILLISECOND, SECOND, Stream
 
 if TYPE_CHECKING:
     from quorate.simulation.registry.run import Run

@@ -14,10 +14,10 @@ from typing import Protocol
 from quorate.common.disk import File
 from quorate.common.environment import Handler
 from quorate.errors import RemoteProtocolError, StorageError, UnavailableError, UsageError
-from quorate.simulation import trace as kinds
-from quorate.simulation.machine import Machine, SimulatedEnvironment
-from quorate.simulation.scheduler import MICROSECOND, MILLISECOND, SECOND, Scheduler, Stream
-from quorate.simulation.trace import Trace
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
+from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND, Scheduler, Stream
+from quorate.simulation.engine.trace import Trace
 
 HIGH_WATER = 1 << 20
 LOW_WATER = 1 << 18

@@ -11,10 +11,10 @@ from random import Random
 from typing import TYPE_CHECKING, Protocol
 
 from quorate.common.environment import Handler, Listener
-from quorate.simulation.scheduler import MICROSECOND, MILLISECOND, Call, Clock, Scheduler, Stream
+from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, Call, Clock, Scheduler, Stream
 
 if TYPE_CHECKING:
-    from quorate.simulation.network import Network
+    from quorate.simulation.engine.network import Network
 
 WALL_ORIGIN_MS = 1_700_000_000_000
 """The wall clock's time when a run begins."""

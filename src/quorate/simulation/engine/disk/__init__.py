@@ -6,6 +6,6 @@
     what outlives processes: names and contents, what of them a loss of power leaves, full disks, flipped bits;
 ``content``
     one file's bytes, and how to take back what was not synced;
-``survival``
+``power_loss``
     which of the unsynced changes to a file's content survive a loss of power.
 """

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
-from quorate.simulation.trace import Event
+from quorate.simulation.engine.trace import Event
 
 
 class Violation(AssertionError):

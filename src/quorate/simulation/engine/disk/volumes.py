@@ -2,10 +2,10 @@
 
 from collections.abc import Callable, Sequence
 
-from quorate.simulation.disk.device import VirtualDisk
-from quorate.simulation.disk.files import VirtualFiles
-from quorate.simulation.machine import Machine, SimulatedEnvironment
-from quorate.simulation.scheduler import Scheduler, Stream
+from quorate.simulation.engine.disk.device import VirtualDisk
+from quorate.simulation.engine.disk.files import VirtualFiles
+from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
+from quorate.simulation.engine.scheduler import Scheduler, Stream
 
 
 class Volumes:

@@ -15,7 +15,7 @@ Zookeeper's log relies on just this (see ``zookeeper.persistence.txn_log``: "Wha
 
 from typing import Final
 
-from quorate.simulation.scheduler import Stream
+from quorate.simulation.engine.scheduler import Stream
 
 WRITE: Final = 0
 EXTEND: Final = 1

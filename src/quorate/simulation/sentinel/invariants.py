@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.monitor import Monitor
-from quorate.simulation.lying import ABSURD_64
+from quorate.simulation.engine.byzantine import ABSURD_64
 
 if TYPE_CHECKING:
     from quorate.simulation.sentinel.world import World

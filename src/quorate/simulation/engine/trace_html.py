@@ -7,8 +7,8 @@ from heapq import merge
 from importlib import resources
 from typing import Any
 
-from quorate.simulation.result import Result
-from quorate.simulation.trace import FAULT, Event
+from quorate.simulation.engine.result import Result
+from quorate.simulation.engine.trace import FAULT, Event
 
 
 def strikes(options: Mapping[str, object]) -> list[Event]:
@@ -55,7 +55,7 @@ def page(result: Result) -> str:
     text = json.dumps(data, separators=(",", ":"), ensure_ascii=True)
     # nothing in it may end the element that it stands in
     text = text.replace("<", "\\u003c")
-    template = resources.files("quorate.simulation").joinpath("trace.html").read_text(encoding="utf-8")
+    template = resources.files("quorate.simulation.engine").joinpath("trace.html").read_text(encoding="utf-8")
     head, _, rest = template.partition("TITLE")
     middle, _, tail = rest.partition("DATA")
     return f"{head}{html.escape(title)}{middle}{text}{tail}"

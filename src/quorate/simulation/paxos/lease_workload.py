@@ -12,7 +12,7 @@ from quorate.kv.protocol.commands import ACQUIRE, PUT, Write, commit_body, pack_
 from quorate.kv.protocol.results import unpack_result
 from quorate.kv.server.service import KvService
 from quorate.kv.store.state_machine import CHOSEN_ELSEWHERE
-from quorate.simulation.scheduler import MILLISECOND, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, Stream
 
 if TYPE_CHECKING:
     from quorate.simulation.paxos.world import World

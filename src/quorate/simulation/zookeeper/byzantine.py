@@ -1,4 +1,4 @@
-"""The lies of a member of an ensemble (see ``simulation.lying``). It changes some of the messages that its honest core sends, and adds others."""
+"""The lies of a member of an ensemble (see ``simulation.engine.byzantine``). It changes some of the messages that its honest core sends, and adds others."""
 
 from typing import Final
 
@@ -28,8 +28,8 @@ from quorate.consensus.zab.messages import (
 )
 from quorate.consensus.zab.peer import Peer
 from quorate.consensus.zab.replica import Append, InstallSnapshot, StoreAcceptedEpoch, StoreCurrentEpoch, WriteRequest
-from quorate.simulation.lying import ABSURD_32, ABSURD_64
-from quorate.simulation.scheduler import Stream
+from quorate.simulation.engine.byzantine import ABSURD_32, ABSURD_64
+from quorate.simulation.engine.scheduler import Stream
 from quorate.zookeeper.protocol.acl import OPEN_ACL
 from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.protocol.txns import HEADER, Create, CreateSession, Multi, Txn

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Generator
 from typing import Any
 
-from quorate.simulation.scheduler import SECOND, Scheduler
+from quorate.simulation.engine.scheduler import SECOND, Scheduler
 from quorate.transactions.errors import TimeUp
 from quorate.transactions.protocol.flow import All, Call, Done, Failed, Flow, Sleep, Step
 

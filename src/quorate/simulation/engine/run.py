@@ -5,8 +5,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, Generic, Protocol, TypeVar
 
-from quorate.simulation.result import Result
-from quorate.simulation.world import World
+from quorate.simulation.engine.result import Result
+from quorate.simulation.engine.world import World
 
 AnyWorld = TypeVar("AnyWorld", bound=World)
 

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from quorate.simulation.result import Result, Simulation
+from quorate.simulation.engine.result import Result, Simulation
 
 RUNS_MAX: Final = 2000
 PINS_MAX: Final = 20

@@ -9,13 +9,13 @@ that only it knows in a subclass: ``_draw_NAME(stream)`` gives the arguments (or
 
 from typing import Any, Final
 
-from quorate.simulation import trace as kinds
-from quorate.simulation.cluster import Cluster
-from quorate.simulation.lying import Liar
-from quorate.simulation.machine import Machine
-from quorate.simulation.network import End
-from quorate.simulation.scheduler import MILLISECOND, Stream
-from quorate.simulation.world import World
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.byzantine import Liar
+from quorate.simulation.engine.cluster import Cluster
+from quorate.simulation.engine.machine import Machine
+from quorate.simulation.engine.network import End
+from quorate.simulation.engine.scheduler import MILLISECOND, Stream
+from quorate.simulation.engine.world import World
 
 FAULTS: Final = (
     "crash",

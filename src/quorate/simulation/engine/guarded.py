@@ -4,8 +4,8 @@ import traceback
 from collections.abc import Mapping
 
 from quorate.errors import UsageError
-from quorate.simulation.batch import breakdown
-from quorate.simulation.result import Result, Simulation
+from quorate.simulation.engine.batch import breakdown
+from quorate.simulation.engine.result import Result, Simulation
 
 
 class Guarded:

@@ -10,7 +10,7 @@ killed (``crash(power=False)``)
     What the system was given stays, unsynced as it was: everything carried out, a beginning of what was queued, and the
     operation under way done, not done or, if it is a write, done up to any byte.
 power lost (``crash(power=True)``)
-    The same, and then of all that was not synced only what ``survival`` (a file's content) and ``files`` (names)
+    The same, and then of all that was not synced only what ``power_loss`` (a file's content) and ``files`` (names)
     let survive. What was synced is never lost, but to :meth:`VirtualDisk.flip_bit` and :meth:`VirtualDisk.wipe`.
 
 A failed sync drops some of the file's unsynced pages and leaves the others as unsynced as they were. Not modelled: a page that
@@ -26,10 +26,10 @@ from typing import Final
 
 from quorate.common.disk import Allocate, Done, MakeFolder, Operation, ReadDone, Remove, Rename, Sync, Truncate, Write
 from quorate.errors import StorageError
-from quorate.simulation.disk.content import VirtualFile
-from quorate.simulation.disk.files import VirtualFiles
-from quorate.simulation.machine import WALL_ORIGIN_MS
-from quorate.simulation.scheduler import MICROSECOND, MILLISECOND, Scheduler, Stream
+from quorate.simulation.engine.disk.content import VirtualFile
+from quorate.simulation.engine.disk.files import VirtualFiles
+from quorate.simulation.engine.machine import WALL_ORIGIN_MS
+from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, Scheduler, Stream
 
 _STEPS: Final[dict[type, tuple[str, str]]] = {
     Write: ("write", "written"),

@@ -9,14 +9,14 @@ from random import Random
 from typing import Any, Generic, Protocol, TypeVar
 
 from quorate.errors import QuorateError, StorageError
-from quorate.simulation import trace as kinds
-from quorate.simulation.disk.volumes import Volumes
-from quorate.simulation.lying import Liar
-from quorate.simulation.machine import Machine, SimulatedEnvironment
-from quorate.simulation.network import Conditions, Network
-from quorate.simulation.result import Violation
-from quorate.simulation.scheduler import Stream
-from quorate.simulation.world import World
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.byzantine import Liar
+from quorate.simulation.engine.disk.volumes import Volumes
+from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
+from quorate.simulation.engine.network import Conditions, Network
+from quorate.simulation.engine.result import Violation
+from quorate.simulation.engine.scheduler import Stream
+from quorate.simulation.engine.world import World
 from quorate.verification.checkers.log_agreement import BrokenPromise
 
 

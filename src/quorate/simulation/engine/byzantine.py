@@ -8,7 +8,7 @@ The nemesis appoints one liar at a time. Each protocol has its lies in a module 
 
 from typing import Final, NamedTuple
 
-from quorate.simulation.scheduler import Stream
+from quorate.simulation.engine.scheduler import Stream
 
 ABSURD_32: Final = (3 << 29, (1 << 31) - 2, (1 << 31) - 1)
 ABSURD_64: Final = (3 << 61, (1 << 63) - 2, (1 << 63) - 1)

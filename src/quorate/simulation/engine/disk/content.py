@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorate.common.disk import Piece
-from quorate.simulation.disk.survival import EXTEND, RESIZE, WRITE, Change, survivors
-from quorate.simulation.scheduler import Stream
+from quorate.simulation.engine.disk.power_loss import EXTEND, RESIZE, WRITE, Change, survivors
+from quorate.simulation.engine.scheduler import Stream
 
 _ZEROS: Final = bytes(1 << 20)
 

@@ -1,4 +1,4 @@
-"""The lies of a sentinel (see ``simulation.lying``): hellos, requests for votes, and answers, with its own run id and over its own links.
+"""The lies of a sentinel (see ``simulation.engine.byzantine``): hellos, requests for votes, and answers, with its own run id and over its own links.
 
 Their epochs are absurd, negative, long past, or far ahead. An epoch that is only far ahead is believed, and the sentinels go on from it.
 The liar never announces a configuration with a plausible new epoch: every sentinel must obey that.
@@ -9,8 +9,8 @@ from typing import Final
 from quorate.sentinel.monitor.instances import Master
 from quorate.sentinel.monitor.links import CHANNEL
 from quorate.sentinel.monitor.monitor import Monitor
-from quorate.simulation.lying import ABSURD_64
-from quorate.simulation.scheduler import Stream
+from quorate.simulation.engine.byzantine import ABSURD_64
+from quorate.simulation.engine.scheduler import Stream
 
 _JUMP: Final = 1 << 32
 """Elections that the liar pretends to know of, at most."""

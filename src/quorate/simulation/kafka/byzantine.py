@@ -1,4 +1,4 @@
-"""The lies of a broker (see ``simulation.lying``): in its fetches as a follower, and in its answers to them as a leader.
+"""The lies of a broker (see ``simulation.engine.byzantine``): in its fetches as a follower, and in its answers to them as a leader.
 
 Controllers speak Paxos among themselves, which has a liar in its own simulation.
 """
@@ -21,8 +21,8 @@ from quorate.kafka.protocol import (
 from quorate.kafka.protocol.batches import CONTROL, CRC_FROM, HEADER, HEADER_SIZE, MAGIC_AT, TRANSACTIONAL, read_batch
 from quorate.kafka.protocol.checksum import crc32c
 from quorate.kafka.protocol.frames import Frames
-from quorate.simulation.lying import ABSURD_32, ABSURD_64
-from quorate.simulation.scheduler import Stream
+from quorate.simulation.engine.byzantine import ABSURD_32, ABSURD_64
+from quorate.simulation.engine.scheduler import Stream
 
 _SHARE: Final = 0.3
 """Of the liar's fetches and answers."""

@@ -24,8 +24,8 @@ from quorate.common.disk import (
     Write,
 )
 from quorate.errors import LocalProtocolError, StorageError
-from quorate.simulation.disk.content import VirtualFile, read_content
-from quorate.simulation.scheduler import Stream
+from quorate.simulation.engine.disk.content import VirtualFile, read_content
+from quorate.simulation.engine.scheduler import Stream
 
 NO_SPACE: Final = "no space left on device"
 IO_ERROR: Final = "input/output error"

@@ -3,9 +3,9 @@
 from collections import Counter
 from typing import Any
 
-from quorate.simulation import trace as kinds
-from quorate.simulation.scheduler import Scheduler
-from quorate.simulation.trace import Trace
+from quorate.simulation.engine import trace as kinds
+from quorate.simulation.engine.scheduler import Scheduler
+from quorate.simulation.engine.trace import Trace
 
 
 class World:

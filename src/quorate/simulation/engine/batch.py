@@ -17,7 +17,7 @@ from difflib import get_close_matches
 from typing import IO, Any, Final
 
 from quorate.errors import QuorateError, UsageError
-from quorate.simulation.result import Simulation
+from quorate.simulation.engine.result import Simulation
 
 CHUNK_SECONDS: Final = 0.25
 CHUNK_MAX: Final = 256
@@ -145,7 +145,7 @@ class _Worker:
         environment = {**os.environ, "PYTHONPATH": os.pathsep.join(entry for entry in sys.path if entry)}
         # a process group of its own: Ctrl-C is for us, and we end the workers
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "quorate.simulation.batchworker"],
+            [sys.executable, "-m", "quorate.simulation.engine.batch_worker"],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env=environment,

@@ -1,13 +1,13 @@
 """A run's trace as JSON lines, for programs: the run first, then each event. Equal runs give equal bytes.
 
 The first line is ``{"seed", "failure", "digest", "lanes", "options"}``, the others are ``[time, kind, where, other, text, link]``
-as :class:`quorate.simulation.trace.Event` has them.
+as :class:`quorate.simulation.engine.trace.Event` has them.
 """
 
 import json
 from collections.abc import Iterator
 
-from quorate.simulation.result import Result
+from quorate.simulation.engine.result import Result
 
 
 def lines(result: Result) -> Iterator[str]:
