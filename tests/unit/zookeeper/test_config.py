@@ -663,9 +663,9 @@ def test_the_sample_of_apache(tmp_path: Path) -> None:
 
 def test_every_field_is_used_by_the_server() -> None:
     """A key that is called done and that nobody reads would be ignored without a word."""
-    root = Path(parser.__file__).parents[1]
-    own = {"config.py", "zoocfg.py", "view.py"}
-    text = "\n".join(path.read_text(encoding="utf-8") for path in root.rglob("*.py") if path.name not in own)
+    root = Path(parser.__file__).parents[2]
+    own = {root / "zookeeper" / name for name in ("config/member_config.py", "config/parser.py", "server/status.py")}
+    text = "\n".join(path.read_text(encoding="utf-8") for path in root.rglob("*.py") if path not in own)
     # the first is read by MemberConfig.standalone
     unread = {field.name for field in fields(MemberConfig)} - {"standalone_enabled"}
     assert sorted(name for name in unread if not re.search(rf"(config|_file)\.{name}\b", text)) == []
