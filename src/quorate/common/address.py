@@ -18,3 +18,9 @@ def is_address(host: str) -> bool:
     except ValueError:
         return False
     return True
+
+
+def split_address(address: str) -> tuple[str, int]:
+    """Return the host and the port of a "host:port" or "[host]:port" that has been validated."""
+    host, _, port = address.rpartition(":")
+    return host.strip("[]"), int(port)

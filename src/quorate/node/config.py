@@ -1,58 +1,326 @@
-"""A node's file as a whole: which services it names, and the settings of each."""
+"""The schema of ``node.toml``, the configuration file of ``quorate serve``.
 
+A node runs the key-value store (``[kv]``), the service registry (``[registry]``), or both. Paths are relative to the
+file::
+
+    [node]
+    id = 1
+    data_dir = "data/1"             # only with [kv]
+    hosts = ["store.example"]       # host names that HTTP clients use, besides those in [[kv.members]]
+
+    [kv]
+    cluster = "orders"              # members of a cluster with another name are rejected
+    cluster_key = "cluster.key"     # authenticates members to each other (``quorate member key``)
+    shards = ["", "m"]              # the first key of each range; each range has its own Paxos group
+    join = false                    # true for a member that will be added to a running cluster
+
+    [[kv.members]]                  # the initial members of the cluster, including this one
+    id = 1
+    peer = "10.0.0.1:7001"          # for the other members
+    client = "10.0.0.1:7002"        # for clients of the store
+    http = "10.0.0.1:8500"          # for Consul's API and cluster administration
+
+    [kv.listen]                     # bind addresses, if they differ from the advertised ones
+    client = "0.0.0.0:7002"
+
+    [kv.consul]                     # settings of Consul's API (``quorate.consul.kv.settings``)
+    session_ttl_min = "10s"
+
+    [registry]
+    ensemble = "10.0.0.1:2181,10.0.0.2:2181"    # ZooKeeper servers, Quorate's or Apache's (3.6 or later)
+    credentials = "registry:secret" # digest credentials; they hide and protect the registry's znodes
+    curator = "/services"           # the base path for Curator and Spring clients; "off" disables it
+    spring = false                  # true publishes metadata in a form that only Spring Cloud clients can read
+    enable_script_checks = false    # true lets any client that may register a service run programs on the nodes
+    dns = "0.0.0.0:8600"            # serves the domain consul. over UDP and TCP; requires dnspython
+    http = "10.0.0.1:8500"          # the advertised address; only without [kv], whose address is used otherwise
+    listen = "0.0.0.0:8500"         # the bind address, if it differs; only without [kv]
+
+    [registry.eureka]               # see ``quorate.eureka.settings``
+
+    [page]                          # the addresses of the servers that the dashboard shows, by service
+
+    [acl]                           # see ``quorate.consul.acl.access``
+
+    [tls]                           # applies to the peer, client and HTTP ports; without it they use plain text
+    certificate = "node1.pem"       # PEM; lists the names and addresses by which this node is reached
+    key = "node1.key"
+    authority = "ca.pem"            # the CA that signed the certificates of members and clients
+    client_certificates = "none"    # or "optional", "required"
+
+New TLS files are reloaded without a restart.
+"""
+
+import os
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from quorate.cluster.services import SERVICES
 from quorate.common import toml
-from quorate.common.toml import Table
+from quorate.common.address import split_address
+from quorate.common.toml import Table, is_address
+from quorate.consensus.paxos.members import Members, PaxosMember
 from quorate.consul.acl.access import OPEN, Access
 from quorate.consul.acl.access import load as load_access
+from quorate.consul.kv.settings import ConsulSettings
+from quorate.consul.kv.settings import load as load_consul
 from quorate.errors import ConfigError
-from quorate.kv import config as kv_config
-from quorate.kv.config import KvConfig, TlsConfig
-from quorate.registry import config as registry_config
-from quorate.registry.config import RegistryConfig, addresses
+from quorate.eureka.settings import EurekaSettings
+from quorate.eureka.settings import load as load_eureka
+from quorate.kv.protocol.commands import RESERVED
+from quorate.kv.protocol.wire import ADDRESS_NAMES
+
+CLIENT_CERTIFICATES: Final = ("none", "optional", "required")
+SHARDS_MAX: Final = 64
+OFF: Final = "off"
+
+
+class TlsConfig(NamedTuple):
+    """The ``[tls]`` table. The first three fields are paths of PEM files."""
+
+    certificate: str
+    key: str
+    authority: str
+    client_certificates: str
+    """One of ``CLIENT_CERTIFICATES``."""
+
+
+class KvConfig(NamedTuple):
+    """The settings of a member of the key-value store."""
+
+    file: str
+    sid: int
+    data_dir: str
+    members: Members
+    cluster: str
+    cluster_key: str
+    """The path of the key file, or empty if the cluster has no key."""
+    shards: tuple[bytes, ...]
+    join: bool
+    accept_quorum: int
+    heartbeat_ms: int
+    election_timeout_ms: int
+    lease_ms: int
+    clock_error_ppm: int
+    snapshot_mib: int
+    journal_segment_mib: int
+    history: int
+    """The number of revisions that are kept for historical reads and watches."""
+    listen: Mapping[str, str]
+    consul: ConsulSettings
+    tls: TlsConfig | None
+
+    @property
+    def myself(self) -> PaxosMember:
+        """This node's entry in ``members``."""
+        return next(member for member in self.members if member.sid == self.sid)
+
+    def address(self, name: str) -> tuple[str, int]:
+        """Return the bind address of the port ``name``: "peer", "client" or "http"."""
+        return split_address(self.listen.get(name) or self.myself.addresses[name])
+
+
+class RegistryConfig(NamedTuple):
+    """The settings of a member of the service registry."""
+
+    ensemble: Sequence[tuple[str, int]]
+    member: str
+    """This member's name, which must be unique in the registry."""
+    address: str
+    """The "host:port" that is advertised to clients and other members."""
+    listen: str
+    """The bind address, or empty if the registry shares the store's HTTP port."""
+    curator: str
+    """The base path for Curator clients, or empty if disabled."""
+    dns: str
+    """The DNS bind address, or empty if disabled."""
+    eureka: EurekaSettings
+    page: Mapping[str, Sequence[tuple[str, int]]]
+    """The servers that the dashboard shows, by service (the ``[page]`` table)."""
+    credentials: str
+    """The "name:password" for the ensemble, or empty."""
+    spring: bool
+    """True if the Curator clients are Spring Cloud clients."""
+    script_checks: bool
+    """True if members may run programs as health checks."""
 
 
 class NodeConfig(NamedTuple):
+    """The contents of ``node.toml``. At least one of ``kv`` and ``registry`` is set."""
+
     sid: int
     kv: KvConfig | None
     registry: RegistryConfig | None
     tls: TlsConfig | None
-    access: Access = OPEN
-    hosts: Sequence[str] = ()
-    """Names by which clients reach the node over HTTP."""
+    access: Access
+    hosts: Sequence[str]
+    """The host names by which clients reach the node over HTTP."""
 
 
 def load(file: str) -> NodeConfig:
-    """Raises ConfigError, which names the file and the key."""
+    """Read and validate a ``node.toml``.
+
+    Raises:
+        ConfigError: The file is unreadable or invalid. The message names the file and the key.
+    """
     top = toml.read(file)
-    page = _page(top)
-    hosts = top.table("node").texts("hosts", [])
-    access = load_access(top.table("acl")) if top.has("acl") else OPEN
-    if top.has("kv") or not top.has("registry"):
-        kv = kv_config.load(file)
-        address = kv.myself.addresses["http"]
-        registry = registry_config.load(top.table("registry"), kv.sid, address) if top.has("registry") else None
-        return NodeConfig(kv.sid, kv, registry and registry._replace(page=page), kv.tls, access, hosts)
+    page = _page(top.table("page")) if top.has("page") else {}
     node = top.table("node")
-    sid = node.number("id", 1, 0xFFFF)
-    node.has("hosts")
-    if node.has("data_dir"):
-        raise ConfigError("node.data_dir: the registry keeps everything on its ensemble, and nothing here", file)
-    node.nothing_else()
-    tls = kv_config.load_tls(top.table("tls")) if top.has("tls") else None
-    registry = registry_config.load(top.table("registry"), sid)._replace(page=page)
+    hosts = node.texts("hosts", [])
+    access = load_access(top.table("acl")) if top.has("acl") else OPEN
+    has_registry = top.has("registry")
+    kv_table = top.table("kv") if top.has("kv") or not has_registry else None
+    tls = _tls(top.table("tls")) if top.has("tls") else None
     top.nothing_else()
-    return NodeConfig(sid, None, registry, tls, access, hosts)
+
+    sid = node.number("id", 1, 0xFFFF)
+    if kv_table is None and node.has("data_dir"):
+        raise ConfigError("node.data_dir: the registry keeps everything on its ensemble and has no data folder", file)
+    data_dir = "" if kv_table is None else _path(node, "data_dir")
+    node.nothing_else()
+
+    kv = None if kv_table is None else _kv(kv_table, sid, data_dir, tls)
+    shared_address = "" if kv is None else kv.myself.addresses["http"]
+    registry = _registry(top.table("registry"), sid, shared_address, page) if has_registry else None
+    return NodeConfig(sid, kv, registry, tls, access, hosts)
 
 
-def _page(top: Table) -> Mapping[str, Sequence[tuple[str, int]]]:
-    """The table ``[page]``: the addresses of the members that the registry's page shows, by service."""
-    if not top.has("page"):
-        return {}
-    table = top.table("page")
-    found = {name: addresses(table, name) for name in SERVICES if table.has(name)}
+def _path(table: Table, key: str) -> str:
+    """Return the path in ``key``, resolved against the folder of the configuration file."""
+    return os.path.join(os.path.dirname(os.path.abspath(table.file)), table.text(key))
+
+
+def _tls(table: Table) -> TlsConfig:
+    config = TlsConfig(
+        _path(table, "certificate"),
+        _path(table, "key"),
+        _path(table, "authority"),
+        table.one_of("client_certificates", CLIENT_CERTIFICATES, "none"),
+    )
     table.nothing_else()
-    return found
+    return config
+
+
+def _kv(table: Table, sid: int, data_dir: str, tls: TlsConfig | None) -> KvConfig:
+    members = tuple(sorted(map(_member, table.tables("members")), key=lambda member: member.sid))
+    sids = [member.sid for member in members]
+    if len(set(sids)) != len(sids):
+        raise ConfigError(f"kv.members: two members have the same id (ids: {sids})", table.file)
+    if sid not in sids:
+        raise ConfigError(f"node.id: {sid} is not listed in kv.members ({sids})", table.file)
+    shards = _shards(table)
+    accept_quorum = table.number("accept_quorum", 0, len(sids), 0)
+    heartbeat = table.number("heartbeat_ms", 1, 60_000, 50)
+    election = table.number("election_timeout_ms", 10, 600_000, 500)
+    if election < 3 * heartbeat:
+        raise ConfigError(
+            f"kv.election_timeout_ms: {election} is too short for a heartbeat every {heartbeat} ms, "
+            "expected at least 3 times that",
+            table.file,
+        )
+    config = KvConfig(
+        table.file,
+        sid,
+        data_dir,
+        members,
+        cluster=table.text("cluster", "quorate"),
+        cluster_key=_path(table, "cluster_key") if table.has("cluster_key") else "",
+        shards=shards,
+        join=table.truth("join", False),
+        accept_quorum=accept_quorum,
+        heartbeat_ms=heartbeat,
+        election_timeout_ms=election,
+        lease_ms=table.number("lease_ms", 0, election, 0),
+        clock_error_ppm=table.number("clock_error_ppm", 0, 500_000, 1000),
+        snapshot_mib=table.number("snapshot_mib", 1, 1 << 16, 64),
+        journal_segment_mib=table.number("journal_segment_mib", 1, 1024, 64),
+        history=table.number("history", 0, 1 << 40, 10_000),
+        listen=_listen(table.table("listen")) if table.has("listen") else {},
+        consul=load_consul(table.table("consul")) if table.has("consul") else ConsulSettings(),
+        tls=tls,
+    )
+    table.nothing_else()
+    return config
+
+
+def _member(table: Table) -> PaxosMember:
+    sid = table.number("id", 1, 0xFFFF)
+    addresses = {name: table.address(name) for name in ADDRESS_NAMES}
+    table.nothing_else()
+    return PaxosMember(sid, addresses)
+
+
+def _listen(table: Table) -> dict[str, str]:
+    addresses = {name: table.address(name) for name in ADDRESS_NAMES if table.has(name)}
+    table.nothing_else()
+    return addresses
+
+
+def _shards(table: Table) -> tuple[bytes, ...]:
+    shards = tuple(text.encode() for text in table.texts("shards", [""]))
+    if not 1 <= len(shards) <= SHARDS_MAX or shards[0] != b"" or list(shards) != sorted(set(shards)):
+        raise ConfigError(
+            f"kv.shards: expected 1 to {SHARDS_MAX} keys in ascending order, the first of them empty, "
+            f"found {[shard.decode() for shard in shards]}",
+            table.file,
+        )
+    for shard in shards:
+        if shard.startswith(RESERVED) and shard != RESERVED:
+            # A decision, the horizon that it is compared with, and its amendments must be written in one commit.
+            raise ConfigError(
+                f"kv.shards: {shard.decode()!r} would split the decisions of transactions, "
+                f"which begin with {RESERVED.decode()!r}",
+                table.file,
+            )
+    return shards
+
+
+def _registry(
+    table: Table, sid: int, shared_address: str, page: Mapping[str, Sequence[tuple[str, int]]]
+) -> RegistryConfig:
+    """Parse ``[registry]``. ``shared_address`` is the store's HTTP address, or empty if the node has no store."""
+    ensemble = _address_list(table, "ensemble")
+    curator = table.text("curator", "/services")
+    if curator != OFF and (not curator.startswith("/") or curator.endswith("/")):
+        raise ConfigError(
+            f'{table.key("curator")}: expected "{OFF}" or a path like "/services", found {curator!r}', table.file
+        )
+    credentials = table.text("credentials") if table.has("credentials") else ""
+    if credentials and not all(credentials.partition(":")):
+        # The message omits the value, because it is a secret.
+        raise ConfigError(f'{table.key("credentials")}: expected "name:password"', table.file)
+    dns = table.address("dns") if table.has("dns") else ""
+    address, listen = shared_address, ""
+    if not address:
+        address = table.address("http")
+        listen = table.address("listen") if table.has("listen") else address
+    config = RegistryConfig(
+        ensemble,
+        member=f"node-{sid}",
+        address=address,
+        listen=listen,
+        curator="" if curator == OFF else curator,
+        dns=dns,
+        eureka=load_eureka(table.table("eureka")) if table.has("eureka") else EurekaSettings(),
+        page=page,
+        credentials=credentials,
+        spring=table.truth("spring", False),
+        script_checks=table.truth("enable_script_checks", False),
+    )
+    table.nothing_else()
+    return config
+
+
+def _page(table: Table) -> Mapping[str, Sequence[tuple[str, int]]]:
+    addresses = {name: _address_list(table, name) for name in SERVICES if table.has(name)}
+    table.nothing_else()
+    return addresses
+
+
+def _address_list(table: Table, key: str) -> Sequence[tuple[str, int]]:
+    """Parse a comma-separated list of "host:port"."""
+    text = table.text(key)
+    addresses = [address.strip() for address in text.split(",")]
+    if not all(is_address(address) for address in addresses):
+        raise ConfigError(f'{table.key(key)}: expected "host:port,host:port", found {text!r}', table.file)
+    return [split_address(address) for address in addresses]

@@ -5,6 +5,7 @@ import os
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from quorate.common.address import split_address
 from quorate.common.environment import MILLISECOND, Environment, Listener
 from quorate.consensus.paxos.group import Limits
 from quorate.consensus.paxos.handshake import Keys, no_key
@@ -17,7 +18,6 @@ from quorate.consul.kv.backend import Backend
 from quorate.consul.registry_endpoints import beside
 from quorate.consul.store_endpoints import endpoints
 from quorate.errors import UsageError
-from quorate.kv.config import KvConfig, split
 from quorate.kv.server.admin import SOCKET, STATUS, Administration
 from quorate.kv.server.forward import Forwarder
 from quorate.kv.server.metrics import PATH, Metrics
@@ -28,13 +28,13 @@ from quorate.net.http.message import Pending, Request, Response, not_found
 from quorate.net.http.origin_check import Browsers
 from quorate.net.http.server import HttpServer
 from quorate.node import open_ports as exposure
+from quorate.node.config import KvConfig, RegistryConfig
 from quorate.node.open_ports import OpenPort
 from quorate.node.registry import HOSTS_SETTING, HTTP_CONNECTIONS, HTTP_IDLE_MS, RegistryPart, open_http
 from quorate.node.session_checks import SessionChecks
 from quorate.node.session_queries import SessionQueries
 from quorate.node.tls import NodeTls
 from quorate.registry.catalog.records import OWN_NODE
-from quorate.registry.config import RegistryConfig
 from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import KeyFile, unusable
@@ -78,7 +78,7 @@ class KvProcess:
         self._registry_config = registry
         self._access = access
         self._browsers = Browsers(
-            [*hosts, *[split(member.addresses["http"])[0] for member in config.members]], HOSTS_SETTING
+            [*hosts, *[split_address(member.addresses["http"])[0] for member in config.members]], HOSTS_SETTING
         )
         self._session_checks: SessionChecks | None = None
         self._session_queries: SessionQueries | None = None

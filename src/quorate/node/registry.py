@@ -4,6 +4,7 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
+from quorate.common.address import split_address
 from quorate.common.environment import Listener
 from quorate.consul.acl import managed_endpoints as registry_acl
 from quorate.consul.acl import static_endpoints
@@ -17,16 +18,15 @@ from quorate.errors import UsageError
 from quorate.eureka.bodies import BODY_MAX
 from quorate.eureka.service import PREFIX as EUREKA
 from quorate.eureka.service import Eureka
-from quorate.kv.config import TlsConfig
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, not_found
 from quorate.net.http.origin_check import Browsers
 from quorate.net.http.server import HttpServer
 from quorate.node import open_ports
+from quorate.node.config import RegistryConfig, TlsConfig
 from quorate.node.dns_listener import Names
 from quorate.node.open_ports import OpenPort
 from quorate.node.tls import NodeTls, checking
-from quorate.registry.config import RegistryConfig, split
 from quorate.registry.health.witnesses import PATHS
 from quorate.registry.registry import Registry
 from quorate.runtime import loop
@@ -80,7 +80,7 @@ class RegistryPart:
         self._show = access.guarded(lambda request: page.route(request) or not_found(), _sees_all)
         self._lease = access.guarded(self._eureka)
         self._hear = access.guarded(self.registry.health.witnesses.route, lambda rights: not rights.limited)
-        self._names = Names(env, backend, queries, access.anonymous, *split(config.dns)) if config.dns else None
+        self._names = Names(env, backend, queries, access.anonymous, *split_address(config.dns)) if config.dns else None
         # so that the router lets its bodies pass; ``route`` answers before
         self.endpoints[EUREKA] = Endpoint("GET,POST,PUT,DELETE", lambda request, rest: self._lease(request), BODY_MAX)
         self.registry.start()
@@ -109,7 +109,7 @@ def open_http(
     if tls is None or tls.client_certificates != REQUIRED:
         yield OpenPort(*address, "use the HTTP API", 'a table [acl], or client_certificates = "required" in [tls]')
     if registry is not None and registry.dns:
-        yield OpenPort(*split(registry.dns), "ask for services over DNS", "a table [acl]")
+        yield OpenPort(*split_address(registry.dns), "ask for services over DNS", "a table [acl]")
 
 
 def _sees_all(rights: Rights) -> bool:
@@ -142,7 +142,7 @@ class RegistryProcess:
 
         http = HttpServer(
             env,
-            Browsers([*hosts, split(config.address)[0]], HOSTS_SETTING).shield(route),
+            Browsers([*hosts, split_address(config.address)[0]], HOSTS_SETTING).shield(route),
             max_body=consul.max_body,
             larger=consul.larger,
             idle_ms=HTTP_IDLE_MS,
@@ -150,11 +150,11 @@ class RegistryProcess:
             backlog=backlog,
         )
         try:
-            self._listener: Listener = self._tls.clients.listen(*split(config.listen), http.accept)
+            self._listener: Listener = self._tls.clients.listen(*split_address(config.listen), http.accept)
         except UsageError:
             self._tls.close()
             raise
-        open_ports.tell(open_http(split(config.listen), tls, access, config))
+        open_ports.tell(open_http(split_address(config.listen), tls, access, config))
         env.tell_role(_ROLE)
 
     def stop(self, stopped: Callable[[], None]) -> None:

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any
 
-from quorate.kv.config import TlsConfig
+from quorate.node.config import TlsConfig
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.tls.context import REQUIRED, Files, Tls, accepting, connecting
 

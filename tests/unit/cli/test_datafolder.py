@@ -13,7 +13,7 @@ from tests.support.processes import free_row
 
 from quorate.cluster.data_dir import LOCK, MARKER, PORTS_SPANNED, DataFolder, Ports, recorded_ports
 from quorate.errors import UsageError
-from quorate.kv import config as kv_config
+from quorate.node import config as node_config
 from quorate.sentinel.config import file as sentinel_conf
 from quorate.zookeeper.config import parser
 
@@ -194,7 +194,8 @@ def test_the_page_lists_only_services_that_were_started(tmp_path: Path) -> None:
 def test_the_configuration_of_the_store_is_one(tmp_path: Path) -> None:
     ports = written(tmp_path, 3)
     for number in (1, 2, 3):
-        config = kv_config.load(str(tmp_path / "kv" / str(number) / "node.toml"))
+        config = node_config.load(str(tmp_path / "kv" / str(number) / "node.toml")).kv
+        assert config is not None
         assert config.sid == number
         assert config.data_dir == str(tmp_path / "kv" / str(number) / "data")
         assert [member.addresses for member in config.members] == [

@@ -5,7 +5,8 @@ from pathlib import Path
 import pytest
 
 from quorate.errors import ConfigError
-from quorate.kv.config import load
+from quorate.node import config as node_config
+from quorate.node.config import KvConfig
 
 GOOD = """
 [node]
@@ -29,6 +30,12 @@ http = "10.0.0.2:8500"
 """
 
 
+def load(file: str) -> KvConfig:
+    config = node_config.load(file).kv
+    assert config is not None
+    return config
+
+
 def test_what_a_file_says(tmp_path: Path) -> None:
     path = tmp_path / "node.toml"
     path.write_text(GOOD)
@@ -42,10 +49,10 @@ def test_what_a_file_says(tmp_path: Path) -> None:
     [
         ("id = 2\ndata", "id = 3\ndata", "node.id: 3 is not listed in kv.members"),
         ("id = 2\ndata", "ids = 2\ndata", "node.id is missing"),
-        ("id = 2\npeer", "id = 1\npeer", "two members have one id"),
+        ("id = 2\npeer", "id = 1\npeer", "two members have the same id"),
         ('["", "m"]', '["m", ""]', "kv.shards: expected 1 to"),
         ('["", "m"]', '["a"]', "kv.shards: expected 1 to"),
-        ('["", "m"]', '["", "quorate/txn/shop"]', "kv.shards: 'quorate/txn/shop' would part the decisions of transactions"),
+        ('["", "m"]', '["", "quorate/txn/shop"]', "kv.shards: 'quorate/txn/shop' would split the decisions of transactions"),
         ("[kv]", "[kv]\nhistroy = 3", "kv.histroy is not known; the keys here are"),
         ("[kv]", "[kv]\nelection_timeout_ms = 100", "is too short for a heartbeat every 50 ms"),
         ('"10.0.0.2:8500"', '"10.0.0.2"', 'kv.members[1].http: expected "host:port"'),

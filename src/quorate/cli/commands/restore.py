@@ -15,16 +15,16 @@ from contextlib import contextmanager
 from typing import Final
 
 from quorate.cli.commands.backup import opened, sync, write
+from quorate.common.address import split_address
 from quorate.consensus import watermark
 from quorate.consensus.paxos import journal, offline, snapshots
 from quorate.consensus.paxos.members import PEER
 from quorate.errors import StorageError, UsageError
-from quorate.kv import config as kvconfig
-from quorate.kv.config import KvConfig
 from quorate.kv.store.backup import renew
 from quorate.kv.store.snapshot import Restorer, snapshot
 from quorate.kv.store.state_machine import Machine
 from quorate.node import config as nodeconfig
+from quorate.node.config import KvConfig
 from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
 from quorate.runtime.disk.secret_files import act_for_owner, keep_private
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
@@ -127,7 +127,7 @@ def _kv(file: str, backup: str, times: int) -> str:
     if config is None:
         raise UsageError(f"{file}: there is no table kv, whose data could be restored")
     _empty(config.data_dir)
-    _stopped([kvconfig.split(member.addresses[PEER]) for member in config.members])
+    _stopped([split_address(member.addresses[PEER]) for member in config.members])
     found: list[tuple[int, int, Machine]] = []
     with opened(backup) as disk:
         groups = [str(number) for number in range(1, len(config.shards) + 1)]

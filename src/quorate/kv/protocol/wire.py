@@ -44,6 +44,8 @@ MAGIC: Final = b"QKV"
 VERSION: Final = 3
 VERSIONS: Final = (1, 2, 3)
 """Those that a member speaks."""
+ADDRESS_NAMES: Final = ("peer", "client", "http")
+"""The names of the addresses that a member advertises."""
 REQUEST_MAX: Final = COMMAND_MAX + (64 << 10)
 
 HELLO: Final = 1

@@ -25,7 +25,7 @@ from quorate.consensus.paxos.host import Host
 from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.consensus.paxos.snapshot_transfer import REQUEST
 from quorate.errors import LocalProtocolError, QuorateError, RemoteProtocolError, UsageError
-from quorate.kv.config import ADDRESSES
+from quorate.kv.protocol.wire import ADDRESS_NAMES
 from quorate.kv.server.service import KvService
 from quorate.net.http import json_body
 from quorate.net.http.message import (
@@ -137,7 +137,7 @@ class Administration:
             return method_not_allowed("DELETE, PUT")
         try:
             addresses = json_body.loads(request.body)
-            fits = isinstance(addresses, dict) and PEER in addresses and set(addresses) <= set(ADDRESSES)
+            fits = isinstance(addresses, dict) and PEER in addresses and set(addresses) <= set(ADDRESS_NAMES)
         except (ValueError, RecursionError):
             fits = False
         if not fits or not all(is_address(value) for value in addresses.values()):
