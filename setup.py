@@ -21,6 +21,7 @@ from setuptools import Extension, setup
 # The simulation replaces calls of kv and consensus/paxos for its deliberate bugs alone, which are for plain Python.
 COMPILED = {
     "zookeeper": """
+        common/histogram
         common/jute
         consensus/batching
         consensus/contract
@@ -41,13 +42,14 @@ COMPILED = {
         zookeeper/protocol/acl
         zookeeper/server/auth
         zookeeper/protocol/requests
-        zookeeper/server/outstanding_changes
+        zookeeper/tree/outstanding_changes
         zookeeper/server/connection
         zookeeper/tree/digest
         zookeeper/server/member
         zookeeper/tree/data_node
         zookeeper/protocol/paths
         zookeeper/server/prep_request_processor
+        zookeeper/tree/permissions
         zookeeper/tree/quota
         zookeeper/server/reads
         zookeeper/server/responses

@@ -11,6 +11,7 @@ from functools import partial
 
 from quorate.common import properties
 from quorate.common.environment import MILLISECOND, Listener
+from quorate.common.histogram import Histogram
 from quorate.consensus.watermark import Watermark
 from quorate.errors import UsageError
 from quorate.net.http.message import Router
@@ -34,7 +35,7 @@ from quorate.zookeeper.persistence.purge import Purger
 from quorate.zookeeper.persistence.store import Store, StoreSettings
 from quorate.zookeeper.persistence.watermark import HistoryWatermark
 from quorate.zookeeper.server.member import Ports, ZooKeeperMember
-from quorate.zookeeper.server.stats import Histogram, ServerStats
+from quorate.zookeeper.server.stats import ServerStats
 
 log = logging.getLogger(__name__)
 

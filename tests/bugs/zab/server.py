@@ -15,17 +15,18 @@ from quorate.zookeeper.protocol.acl import Acl
 from quorate.zookeeper.protocol.constants import PERSISTENT_SEQUENTIAL, Code, Op
 from quorate.zookeeper.protocol.handshake import ConnectRequest, decode_connect_request
 from quorate.zookeeper.protocol.paths import parent_path
+from quorate.zookeeper.protocol.requests import RequestError
 from quorate.zookeeper.protocol.txns import Create, Multi, SetData, Txn
 from quorate.zookeeper.server import connection, prep_request_processor, reads
 from quorate.zookeeper.server.connection import ClientConnection, Pending
 from quorate.zookeeper.server.member import ZooKeeperMember
-from quorate.zookeeper.server.outstanding_changes import Change
 from quorate.zookeeper.server.prep_request_processor import Preparer
 from quorate.zookeeper.server.reads import READS, ReadClient
-from quorate.zookeeper.server.request import Request, RequestError
+from quorate.zookeeper.server.request import Request
 from quorate.zookeeper.server.server import HERE, Server
 from quorate.zookeeper.tree import watches
 from quorate.zookeeper.tree.data_tree import DataTree, TxnResult
+from quorate.zookeeper.tree.outstanding_changes import Change
 from quorate.zookeeper.tree.watches import Watcher, Watches, WatchTable
 
 _create = Preparer._create

@@ -5,17 +5,9 @@ import pytest
 from quorate.zookeeper.config.request_settings import RequestSettings
 from quorate.zookeeper.protocol.acl import OPEN_ACL, READ_ACL, Acl, AclEntry, Id
 from quorate.zookeeper.protocol.constants import ADMIN, ALL, CREATE, DELETE, READ, WRITE, Code
-from quorate.zookeeper.server.auth import (
-    SUPER,
-    authenticate,
-    digest_id,
-    fix_acl,
-    ip_identity,
-    mask_acl,
-    permitted,
-    user_name,
-)
-from quorate.zookeeper.server.request import RequestError
+from quorate.zookeeper.protocol.requests import RequestError
+from quorate.zookeeper.server.auth import SUPER, authenticate, digest_id, fix_acl, ip_identity, mask_acl, user_name
+from quorate.zookeeper.tree.permissions import permitted
 
 LOCAL = Id("ip", "127.0.0.1")
 ALICE = Id("digest", digest_id("alice:secret"))

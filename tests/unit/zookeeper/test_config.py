@@ -13,7 +13,6 @@ from quorate.common import properties
 from quorate.errors import ConfigError
 from quorate.node.zookeeper import open_ports
 from quorate.runtime.tls.keystore import StoreFile
-from quorate.zookeeper.admin.four_letter_words import FOUR_LETTER_WORDS
 from quorate.zookeeper.config import parser, sasl, tls
 from quorate.zookeeper.config.member_config import Address, MemberConfig, PeerType, ServerSpec
 from quorate.zookeeper.config.tls import SecurePort
@@ -25,6 +24,7 @@ from quorate.zookeeper.config.unsupported_keys import (
     UNDONE_PREFIXES,
     Undone,
 )
+from quorate.zookeeper.protocol.constants import FOUR_LETTER_WORDS
 
 THREE = """
 server.1=a:2888:3888

@@ -8,8 +8,9 @@ from kazoo.client import ENVI_VERSION, ENVI_VERSION_KEY
 from tests.unit.zookeeper.member import Member
 
 from quorate import __version__
-from quorate.zookeeper.admin.four_letter_words import FOUR_LETTER_WORDS, answer, java_date
+from quorate.zookeeper.admin.four_letter_words import answer, java_date
 from quorate.zookeeper.config.member_config import MemberConfig
+from quorate.zookeeper.protocol.constants import FOUR_LETTER_WORDS
 from quorate.zookeeper.server.status import Phase, Role
 
 TESTDATA = Path(__file__).parent / "testdata"

@@ -14,7 +14,7 @@ from quorate.zookeeper.protocol.handshake import (
     encode_refusal,
     negotiate_timeout,
 )
-from quorate.zookeeper.server.session_password import password_matches, session_password
+from quorate.zookeeper.protocol.session_password import password_matches, session_password
 
 FROM_APACHE = [
     (0x100001C91150002, "7bb24134da68041afdac48e14c6d09f4"),

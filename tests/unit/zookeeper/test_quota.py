@@ -164,7 +164,7 @@ def test_limit_without_statistics_is_harmless() -> None:
     story.create(limits_path("/a"), b"count=-1,bytes=-1=;countHardLimit=1")
     story.create("/a")
     story.create("/a/b")
-    assert not exceeds(story.tree, "/a/c", 1, 1)
+    assert not exceeds(story.tree.nodes, story.tree.limited, "/a/c", 1, 1)
 
 
 def test_statistics_are_no_change_of_their_node() -> None:
@@ -204,8 +204,8 @@ def test_hard_limits(limits: bytes, bytes_diff: int, count_diff: int, broken: bo
     story.create("/a/b", b"12345")
     story.limit("/a", limits)
     assert story.stats("/a") == b"count=2,bytes=10"
-    assert exceeds(story.tree, "/a/c", bytes_diff, count_diff) is broken
-    assert not exceeds(story.tree, "/b", bytes_diff, count_diff)
+    assert exceeds(story.tree.nodes, story.tree.limited, "/a/c", bytes_diff, count_diff) is broken
+    assert not exceeds(story.tree.nodes, story.tree.limited, "/b", bytes_diff, count_diff)
 
 
 def test_garbage_in_the_statistics_is_survived() -> None:

@@ -5,6 +5,7 @@ import pytest
 from quorate.common.jute import INT, pack_string
 from quorate.zookeeper.protocol.acl import OPEN_ACL
 from quorate.zookeeper.protocol.constants import Code, Op
+from quorate.zookeeper.protocol.requests import RequestError
 from quorate.zookeeper.protocol.txns import (
     Check,
     CloseSession,
@@ -18,7 +19,6 @@ from quorate.zookeeper.protocol.txns import (
     SetData,
     Txn,
 )
-from quorate.zookeeper.server.request import RequestError
 from quorate.zookeeper.server.responses import reply_body, sync_body
 from quorate.zookeeper.tree.data_tree import DataTree, TxnResult
 

@@ -3,6 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
+from quorate.common.histogram import Histogram
 from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.server.stats import (
     AMOUNTS,
@@ -11,7 +12,6 @@ from quorate.zookeeper.server.stats import (
     NOTHING_MEASURED,
     OP_COUNTS,
     ConnectionStats,
-    Histogram,
     ServerStats,
     Sizes,
 )

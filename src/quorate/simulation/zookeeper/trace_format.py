@@ -30,13 +30,20 @@ from quorate.consensus.zab.messages import (
 )
 from quorate.consensus.zab.wire import NOTIFICATION_MAX, PacketDecoder, decode_notification, read_greeting
 from quorate.errors import RemoteProtocolError
-from quorate.zookeeper.admin.four_letter_words import FOUR_LETTER_WORDS
 from quorate.zookeeper.persistence.snapshot import SnapshotParser
-from quorate.zookeeper.protocol.constants import AUTH_XID, NOTIFICATION_XID, PING_XID, SET_WATCHES_XID, Code, Event, Op
+from quorate.zookeeper.protocol.constants import (
+    AUTH_XID,
+    FOUR_LETTER_WORDS,
+    NOTIFICATION_XID,
+    PING_XID,
+    SET_WATCHES_XID,
+    Code,
+    Event,
+    Op,
+)
 from quorate.zookeeper.protocol.handshake import decode_connect_request
-from quorate.zookeeper.protocol.requests import read_multi, read_path
+from quorate.zookeeper.protocol.requests import RequestError, read_multi, read_path
 from quorate.zookeeper.protocol.txns import Create, Delete, Error, Multi, Record, SetData, Txn, unpack_txn
-from quorate.zookeeper.server.request import RequestError
 
 Kind = Literal["quorum", "election", "client"]
 

@@ -50,7 +50,7 @@ def answer(
         return (NOT_SERVING + "\n" if alternative is None else alternative(view)).encode()
     if word in _LISTS:
         return _LISTS[word](view, secure).encode()
-    return FOUR_LETTER_WORDS[word](view).encode()
+    return _HANDLERS[word](view).encode()
 
 
 # ---- the server
@@ -296,7 +296,7 @@ def java_date(wall_ms: int) -> str:
     return f"{_DAYS[day.weekday()]} {_MONTHS[day.month - 1]} {day.day:02} {clock} UTC {day.year}"
 
 
-FOUR_LETTER_WORDS: dict[bytes, Callable[[MemberView], str]] = {
+_HANDLERS: dict[bytes, Callable[[MemberView], str]] = {
     b"conf": _conf,
     b"cons": _cons,
     b"crst": _crst,

@@ -33,6 +33,7 @@ from quorate.zookeeper.config.unsupported_keys import (
     undone,
 )
 from quorate.zookeeper.persistence.compression import GZIP, PLAIN, SNAPPY
+from quorate.zookeeper.protocol.constants import FOUR_LETTER_WORDS
 
 _PROMETHEUS_PROVIDER = "org.apache.zookeeper.metrics.prometheus.PrometheusMetricsProvider"
 _QUIET_PROVIDERS = (
@@ -351,9 +352,6 @@ class _Parser:
         self.config.purge_interval = max(0, self.integer(value, -_INT_MAX)) * 3_600_000
 
     def set_four_letter_words(self, value: str) -> None:
-        # imported here because it brings the reports along, and a mistake in a file should be told at once
-        from quorate.zookeeper.admin.four_letter_words import FOUR_LETTER_WORDS
-
         known = frozenset([word.decode() for word in FOUR_LETTER_WORDS])
         asked = [word.strip() for word in value.split(",") if word.strip()]
         if "*" in asked:

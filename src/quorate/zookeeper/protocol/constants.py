@@ -143,3 +143,9 @@ MAX_TTL: Final = (1 << 40) - 1
 
 QUOTA_ROOT: Final = "/zookeeper/quota"
 CONFIG_NODE: Final = "/zookeeper/config"
+
+FOUR_LETTER_WORDS: Final = frozenset((
+    b"conf", b"cons", b"crst", b"dirs", b"dump", b"envi", b"gtmk", b"hash", b"isro",
+    b"mntr", b"ruok", b"srst", b"srvr", b"stat", b"stmk", b"wchc", b"wchp", b"wchs",
+))  # fmt: skip
+"""The commands that a client may send in place of the length of its first frame."""

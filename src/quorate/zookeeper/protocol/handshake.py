@@ -11,7 +11,7 @@ from typing import Final
 from quorate.common.jute import Reader
 from quorate.errors import RemoteProtocolError
 from quorate.security.digest_md5 import Service
-from quorate.zookeeper.server.session_password import PASSWORD_BYTES
+from quorate.zookeeper.protocol.session_password import PASSWORD_BYTES
 
 MAX_REQUEST_BYTES = 1024
 """No ConnectRequest is longer: it has 45 bytes with a 16-byte password. Bounds what a stranger can make us keep."""

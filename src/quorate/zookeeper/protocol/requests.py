@@ -20,7 +20,6 @@ from quorate.zookeeper.protocol.constants import (
     Code,
     Op,
 )
-from quorate.zookeeper.server.request import RequestError
 
 NO_TTL: Final = -1
 
@@ -29,6 +28,14 @@ _MULTI_HEADER: Final = Struct(">i?i")
 _BAD_ARGUMENTS: Final = int(Code.BAD_ARGUMENTS)
 _MARSHALLING_ERROR: Final = int(Code.MARSHALLING_ERROR)
 _OPEN_ACL_SIZE: Final = len(PACKED_OPEN_ACL)
+
+
+class RequestError(Exception):
+    """The request is refused with a code of ``zookeeper.protocol.constants.Code``."""
+
+    def __init__(self, code: int) -> None:
+        super().__init__(code)
+        self.code = code
 
 
 class Part:

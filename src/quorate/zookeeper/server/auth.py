@@ -11,9 +11,8 @@ IPAuthenticationProvider, X509AuthenticationProvider, SASLAuthenticationProvider
 
 import re
 from base64 import b64encode
-from functools import lru_cache
 from hashlib import sha1
-from ipaddress import AddressValueError, IPv4Address, IPv6Address
+from ipaddress import AddressValueError, IPv6Address
 from typing import Final
 
 from quorate.security.x509 import is_name, subject
@@ -21,42 +20,14 @@ from quorate.zookeeper.config.request_settings import RequestSettings
 from quorate.zookeeper.config.sasl import BUILT_IN
 from quorate.zookeeper.protocol.acl import OPEN_ACL, Acl, AclEntry, Id
 from quorate.zookeeper.protocol.constants import Code
-from quorate.zookeeper.server.request import RequestError
+from quorate.zookeeper.protocol.requests import RequestError
+from quorate.zookeeper.tree.permissions import is_ip_range
 
 SUPER: Final = Id("super", "")
 ANYONE: Final = ("world", "anyone")
 
-_JAVA_INT = re.compile(r"[+-]?[0-9]{1,10}\Z")
-_LONGEST_RANGE: Final = 64
-"""Longer texts are no address range; the bound keeps what the caches hold small."""
 _PRINCIPAL = re.compile(r"[^/@]*(/[^/@]*)?@[^/@]*\Z")
 """A user of Kerberos's, whose names the scheme sasl was made for; other names have no ``@``."""
-_HEX_GROUP = re.compile(r"[0-9a-fA-F]{1,4}\Z")
-
-
-def permitted(acl: Acl, perm: int, identities: tuple[Id, ...]) -> bool:
-    """Whether ``acl`` grants any of the bits ``perm`` to a client with these identities. An empty list binds nobody."""
-    if acl is OPEN_ACL or not acl:
-        return True
-    for identity in identities:
-        if identity[0] == "super":
-            return True
-    for perms, scheme, id_ in acl:
-        if perms & perm:
-            if scheme == "world":
-                if id_ == "anyone":
-                    return True
-            elif scheme == "digest" or scheme == "x509":
-                if (scheme, id_) in identities:
-                    return True
-            elif scheme == "sasl":
-                if ("sasl", id_) in identities or ("sasl", "super") in identities:
-                    return True
-            elif scheme == "ip":
-                for own_scheme, own_id in identities:
-                    if own_scheme == "ip" and _address_matches(own_id, id_):
-                        return True
-    return False
 
 
 def fix_acl(acl: Acl, identities: tuple[Id, ...], schemes: frozenset[str] = BUILT_IN) -> Acl:
@@ -78,7 +49,7 @@ def fix_acl(acl: Acl, identities: tuple[Id, ...], schemes: frozenset[str] = BUIL
         elif (
             (scheme, id_) == ANYONE
             or (scheme == "digest" and _is_digest(id_))
-            or (scheme == "ip" and _is_range(id_))
+            or (scheme == "ip" and is_ip_range(id_))
             or (scheme == "x509" and scheme in schemes and is_name(id_))
             or (scheme == "sasl" and scheme in schemes and ("@" not in id_ or _PRINCIPAL.match(id_)))
         ):
@@ -170,60 +141,3 @@ def user_name(identity: Id) -> str:
 def _is_digest(id_: str) -> bool:
     # Java's split drops empty parts at the end, so "user:hash:" passes and "user:" does not
     return id_.rstrip(":").count(":") == 1
-
-
-def _is_range(id_: str) -> bool:
-    return len(id_) <= _LONGEST_RANGE and _range(id_) is not None
-
-
-@lru_cache(maxsize=4096)
-def _range(text: str) -> tuple[int, int, int] | None:
-    """``address[/bits]`` as (width of the family in bits, address shifted right, shift); None if it is none."""
-    address, slash, bits = text.partition("/")
-    parsed = _address(address)
-    if parsed is None:
-        return None
-    width, value = parsed
-    kept = width
-    if slash:
-        number = _java_int(bits)
-        if number is None or not 0 <= number <= width:
-            return None
-        kept = number
-    shift = width - kept
-    return width, value >> shift, shift
-
-
-@lru_cache(maxsize=4096)
-def _address(text: str) -> tuple[int, int] | None:
-    """An address as (width of the family in bits, value)."""
-    if ":" in text:
-        # IPv6Address also takes a zone and a dotted tail, which Apache's parser does not
-        groups = [group for part in text.split("::") if part for group in part.split(":")]
-        if not all(_HEX_GROUP.match(group) for group in groups):
-            return None
-        try:
-            return 128, int(IPv6Address(text))
-        except AddressValueError:
-            return None
-    parts = [_java_int(part) for part in text.split(".")]
-    octets = [part for part in parts if part is not None and 0 <= part <= 255]
-    if len(parts) != 4 or len(octets) != 4:
-        return None
-    return 32, int(IPv4Address(bytes(octets)))
-
-
-def _address_matches(own: str, expression: str) -> bool:
-    if len(expression) > _LONGEST_RANGE or len(own) > _LONGEST_RANGE:
-        return False
-    wanted = _range(expression)
-    address = _address(own)
-    if wanted is None or address is None:
-        return False
-    width, prefix, shift = wanted
-    return address[0] == width and address[1] >> shift == prefix
-
-
-def _java_int(text: str) -> int | None:
-    """Integer.parseInt: an optional sign and ASCII digits."""
-    return int(text) if _JAVA_INT.match(text) else None

@@ -10,20 +10,23 @@ requests outstanding, and until its session is established. Everything it queues
 Sources: NIOServerCnxn.java, ZooKeeperServer.processPacket, FinalRequestProcessor.java, CommitProcessor.java.
 """
 
+from abc import ABC, abstractmethod
+from collections.abc import Callable
 from logging import getLogger
 from struct import Struct
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from librt.strings import BytesWriter, read_i32_be, write_i32_be, write_i64_be
 
-from quorate.common.environment import MILLISECOND, Connection, Timer
+from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
 from quorate.common.jute import INT
 from quorate.common.mypyc import mypyc_attr
 from quorate.errors import RemoteProtocolError
+from quorate.net.time_slicing import Arrivals
 from quorate.security.digest_md5 import Acceptor
-from quorate.zookeeper.admin.four_letter_words import FOUR_LETTER_WORDS
+from quorate.zookeeper.config.request_settings import RequestSettings
 from quorate.zookeeper.protocol.acl import Id
-from quorate.zookeeper.protocol.constants import Code, Op
+from quorate.zookeeper.protocol.constants import FOUR_LETTER_WORDS, Code, Op
 from quorate.zookeeper.protocol.handshake import (
     ConnectRequest,
     decode_connect_request,
@@ -31,18 +34,17 @@ from quorate.zookeeper.protocol.handshake import (
     encode_refusal,
     negotiate_timeout,
 )
+from quorate.zookeeper.protocol.requests import RequestError
+from quorate.zookeeper.protocol.session_password import session_password
 from quorate.zookeeper.protocol.txns import CreateSession, Txn
 from quorate.zookeeper.server import login
 from quorate.zookeeper.server.auth import certified, ip_identity
 from quorate.zookeeper.server.reads import LISTS, QUICK, READS, may_take_long
-from quorate.zookeeper.server.request import RequestError
 from quorate.zookeeper.server.responses import reply_body, sync_body
-from quorate.zookeeper.server.session_password import session_password
-from quorate.zookeeper.server.stats import ConnectionStats
-from quorate.zookeeper.tree.data_tree import TxnResult
-
-if TYPE_CHECKING:
-    from quorate.zookeeper.server.server import Server
+from quorate.zookeeper.server.session_tracker import SessionTracker
+from quorate.zookeeper.server.stats import ConnectionStats, ServerStats
+from quorate.zookeeper.server.timings import Timings
+from quorate.zookeeper.tree.data_tree import DataTree, TxnResult
 
 log = getLogger(__name__)
 
@@ -117,6 +119,71 @@ class Pending:
         self.since = since
 
 
+class ConnectionServer(ABC):
+    """The parts of the server that a client connection uses. ``server.Server`` implements and documents them.
+
+    This is a base class and not a Protocol, because compiled code then reads attributes and calls methods natively.
+    """
+
+    answer_word: Callable[[bytes, bytes, bool], bytes | None]
+    arrivals: Arrivals
+    batch_time: int
+    env: Environment
+    max_buffer: int
+    max_session_timeout: int
+    min_session_timeout: int
+    now: Callable[[], int]
+    outstanding: int
+    serving: bool
+    settings: RequestSettings
+    stats: ServerStats
+    takes_clients: bool
+    timings: Timings
+    tracker: SessionTracker | None
+    tree: DataTree
+
+    @property
+    @abstractmethod
+    def overloaded(self) -> bool:
+        """Whether more requests are outstanding than globalOutstandingLimit allows."""
+
+    @abstractmethod
+    def admit(self, connection: "ClientConnection") -> str:
+        """Register a new connection. Return the reason to reject it, or an empty string."""
+
+    @abstractmethod
+    def gone(self, connection: "ClientConnection") -> None:
+        """Forget a closed connection and its watches."""
+
+    @abstractmethod
+    def soon(self, callback: Callable[[], None]) -> None:
+        """Call ``callback`` in a later iteration of the event loop."""
+
+    @abstractmethod
+    def throttle(self, connection: "ClientConnection") -> None:
+        """Stop reading from the connection until fewer requests are outstanding."""
+
+    @abstractmethod
+    def touch(self, connection: "ClientConnection") -> None:
+        """Record activity of the connection's session."""
+
+    @abstractmethod
+    def create_session(self, connection: "ClientConnection") -> None:
+        """Create a new session for the connection."""
+
+    @abstractmethod
+    def reopen_session(self, connection: "ClientConnection") -> None:
+        """Attach the connection to its existing session."""
+
+    @abstractmethod
+    def submit(self, connection: "ClientConnection", cxid: int, op: int, body: bytes) -> None:
+        """Pass a write or a sync to the leader."""
+
+    @abstractmethod
+    def flush_later(self, connection: "ClientConnection") -> None:
+        """Flush the connection at the end of the batch."""
+
+
 class ClientConnection:
     """A runtime.environment.Handler, and the watcher of the watches its client sets."""
 
@@ -151,7 +218,7 @@ class ClientConnection:
         "timeout",
     )
 
-    def __init__(self, server: "Server", secure: bool = False) -> None:
+    def __init__(self, server: ConnectionServer, secure: bool = False) -> None:
         """``secure``: it came by the port with TLS."""
         self.server = server
         self.secure = secure

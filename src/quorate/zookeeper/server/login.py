@@ -6,18 +6,18 @@ Sources: ZooKeeperServer.processPacket and processSasl, AuthenticationHelper, Zo
 """
 
 from logging import getLogger
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
+from quorate.common.environment import Environment
 from quorate.common.jute import INT, Reader, pack_buffer
 from quorate.errors import RemoteProtocolError
 from quorate.security.digest_md5 import Acceptor
+from quorate.zookeeper.config.request_settings import RequestSettings
 from quorate.zookeeper.protocol.acl import Id
 from quorate.zookeeper.protocol.constants import Code, Op
 from quorate.zookeeper.protocol.handshake import SASL_SERVICE
 from quorate.zookeeper.server.auth import SUPER, authenticate
-
-if TYPE_CHECKING:
-    from quorate.zookeeper.server.connection import ClientConnection
+from quorate.zookeeper.server.stats import ServerStats
 
 log = getLogger(__name__)
 
@@ -28,13 +28,38 @@ _NOTHING: Final = INT.pack(-1)
 """A token that is null."""
 
 
-def is_missing(client: "ClientConnection") -> bool:
+class LoginServer(Protocol):
+    """The parts of the server that authentication uses."""
+
+    env: Environment
+    settings: RequestSettings
+    stats: ServerStats
+
+
+class LoginClient(Protocol):
+    """The parts of a client connection that authentication uses."""
+
+    acceptor: Acceptor | None
+    address: tuple[str, int]
+    identities: tuple[Id, ...]
+    identity_bytes: int
+    session: int
+
+    @property
+    def server(self) -> LoginServer: ...
+
+    def answer(self, xid: int, zxid: int, code: int, body: bytes) -> None: ...
+
+    def close(self) -> None: ...
+
+
+def is_missing(client: LoginClient) -> bool:
     """Whether the client may do nothing but log in."""
     required = client.server.settings.logins.required
     return bool(required) and not any(identity.scheme in required for identity in client.identities)
 
 
-def refuse(client: "ClientConnection", xid: int) -> None:
+def refuse(client: LoginClient, xid: int) -> None:
     """A request of a client that has to log in first."""
     log.warning(
         "closing the connection of %s:%d session %#x: it does not log in, expected an identity by %s",
@@ -46,7 +71,7 @@ def refuse(client: "ClientConnection", xid: int) -> None:
     client.close()
 
 
-def log_in(client: "ClientConnection", xid: int, op: int, body: bytes) -> None:
+def log_in(client: LoginClient, xid: int, op: int, body: bytes) -> None:
     """Answer a request that is one of LOGINS. Raises RemoteProtocolError."""
     if op == Op.SASL:
         _by_sasl(client, xid, body)
@@ -65,7 +90,7 @@ def log_in(client: "ClientConnection", xid: int, op: int, body: bytes) -> None:
     client.answer(xid, 0, 0, b"")
 
 
-def _by_sasl(client: "ClientConnection", xid: int, body: bytes) -> None:
+def _by_sasl(client: LoginClient, xid: int, body: bytes) -> None:
     logins = client.server.settings.logins
     token = Reader(body).buffer()
     if token is None:
@@ -93,7 +118,7 @@ def _by_sasl(client: "ClientConnection", xid: int, body: bytes) -> None:
     client.answer(xid, 0, 0, pack_buffer(answer))
 
 
-def _bounded(client: "ClientConnection", proven: tuple[Id, ...]) -> bool:
+def _bounded(client: LoginClient, proven: tuple[Id, ...]) -> bool:
     """Whether the client may have these identities, too: each request that goes to the leader carries them all."""
     return client.identity_bytes + _size(proven) <= IDENTITY_BYTES_MAX
 
@@ -102,11 +127,11 @@ def _size(identities: tuple[Id, ...]) -> int:
     return sum([8 + len(scheme) + len(id_.encode()) for scheme, id_ in identities])
 
 
-def _failed(client: "ClientConnection", how: str) -> None:
+def _failed(client: LoginClient, how: str) -> None:
     client.server.stats.auth_failed_count += 1
     log.warning("client %s:%d failed to authenticate by %s", *client.address, how)
 
 
-def _add(client: "ClientConnection", proven: tuple[Id, ...]) -> None:
+def _add(client: LoginClient, proven: tuple[Id, ...]) -> None:
     client.identities += tuple([identity for identity in proven if identity not in client.identities])
     client.identity_bytes = _size(client.identities)

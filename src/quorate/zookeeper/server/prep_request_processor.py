@@ -38,6 +38,7 @@ from quorate.zookeeper.protocol.paths import SYSTEM_NODES, parent_path, valid_na
 from quorate.zookeeper.protocol.requests import (
     NO_TTL,
     Part,
+    RequestError,
     check_reconfig,
     read_create,
     read_delete,
@@ -61,11 +62,12 @@ from quorate.zookeeper.protocol.txns import (
     Txn,
     pack_record,
 )
-from quorate.zookeeper.server.auth import expansion, fix_acl, permitted
-from quorate.zookeeper.server.outstanding_changes import Change, change_of, copy_change
-from quorate.zookeeper.server.request import Request, RequestError
+from quorate.zookeeper.server.auth import expansion, fix_acl
+from quorate.zookeeper.server.request import Request
 from quorate.zookeeper.tree.data_tree import DataTree
 from quorate.zookeeper.tree.digest import node_digest
+from quorate.zookeeper.tree.outstanding_changes import Change, change_of, copy_change
+from quorate.zookeeper.tree.permissions import permitted
 from quorate.zookeeper.tree.quota import exceeds
 
 # plain numbers: looking up a member of an enumeration costs more than comparing with it
@@ -528,7 +530,7 @@ class Preparer:
         return not (self._settings.extended_types_enabled and owner >> 56 == -1)
 
     def _check_quota(self, path: str, more_bytes: int, more_nodes: int) -> None:
-        if exceeds(self._tree, path, more_bytes, more_nodes):
+        if exceeds(self._tree.nodes, self._tree.limited, path, more_bytes, more_nodes):
             raise RequestError(Code.QUOTA_EXCEEDED)
 
     def _check_expansion(self, request: Request, acls: list[Acl]) -> None:

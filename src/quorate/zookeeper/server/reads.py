@@ -20,11 +20,11 @@ from quorate.common.jute import INT, Reader, pack_string
 from quorate.errors import RemoteProtocolError
 from quorate.zookeeper.protocol.acl import OPEN_ACL, Acl, pack_acl
 from quorate.zookeeper.protocol.constants import ADMIN, READ, Code, Event, Op, WatcherType
-from quorate.zookeeper.protocol.requests import read_int, read_multi_read, read_path
-from quorate.zookeeper.server.auth import mask_acl, permitted, user_name
-from quorate.zookeeper.server.request import RequestError
+from quorate.zookeeper.protocol.requests import RequestError, read_int, read_multi_read, read_path
+from quorate.zookeeper.server.auth import mask_acl, user_name
 from quorate.zookeeper.tree.data_node import Node
 from quorate.zookeeper.tree.data_tree import DataTree
+from quorate.zookeeper.tree.permissions import permitted
 from quorate.zookeeper.tree.watches import NO_ZXID, Watcher, event_frame
 
 _pack_int: Final = INT.pack

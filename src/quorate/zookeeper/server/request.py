@@ -4,14 +4,6 @@ from quorate.common.mypyc import mypyc_attr
 from quorate.zookeeper.protocol.acl import Id
 
 
-class RequestError(Exception):
-    """The request is refused with a code of ``zookeeper.protocol.constants.Code``."""
-
-    def __init__(self, code: int) -> None:
-        super().__init__(code)
-        self.code = code
-
-
 @mypyc_attr(acyclic=True)
 class Request:
     """One write (or sync): what a learner forwards to the leader and the leader prepares.

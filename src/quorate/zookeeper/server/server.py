@@ -27,7 +27,7 @@ from quorate.zookeeper.config.request_settings import RequestSettings
 from quorate.zookeeper.protocol.acl import Id
 from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.protocol.txns import CloseSession, CreateSession, Error, Txn, unpack_txn
-from quorate.zookeeper.server.connection import ClientConnection
+from quorate.zookeeper.server.connection import ClientConnection, ConnectionServer
 from quorate.zookeeper.server.prep_request_processor import Preparer
 from quorate.zookeeper.server.request import Request
 from quorate.zookeeper.server.session_tracker import LearnerSessions, SessionIds, SessionTracker, parse_touches
@@ -73,7 +73,7 @@ class Replication(Protocol):
     def send_to_learner(self, link: int, message: Service) -> None: ...
 
 
-class Server:
+class Server(ConnectionServer):
     def __init__(
         self,
         env: Environment,

@@ -8,10 +8,11 @@ is dropped, as in Apache.
 from collections.abc import Callable
 
 from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.histogram import Histogram
 from quorate.consensus.zab.messages import ZabEntry
 from quorate.errors import StorageError
 from quorate.zookeeper.protocol.txns import created_ms
-from quorate.zookeeper.server.stats import Histogram, ServerStats
+from quorate.zookeeper.server.stats import ServerStats
 
 Done = Callable[[StorageError | None], None]
 

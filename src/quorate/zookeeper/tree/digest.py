@@ -11,8 +11,8 @@ from typing import Final
 
 from librt.strings import BytesWriter, write_i32_be, write_i64_be
 
-from quorate.zookeeper.server.outstanding_changes import Change
 from quorate.zookeeper.tree.data_node import Node
+from quorate.zookeeper.tree.outstanding_changes import Change
 
 DIGEST_VERSION: Final = 2
 crc32: Final = zlib.crc32

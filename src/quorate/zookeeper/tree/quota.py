@@ -10,13 +10,10 @@ permission can write these nodes; a malformed text counts as no limit.
 """
 
 import re
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.zookeeper.protocol.constants import QUOTA_ROOT
 from quorate.zookeeper.tree.data_node import Node
-
-if TYPE_CHECKING:
-    from quorate.zookeeper.tree.data_tree import DataTree
 
 LIMITS: Final = "zookeeper_limits"
 STATS: Final = "zookeeper_stats"
@@ -96,17 +93,17 @@ def measure(nodes: dict[str, Node], path: str) -> dict[str, int]:
     return {"count": count, "bytes": size}
 
 
-def exceeds(tree: "DataTree", path: str, bytes_diff: int, count_diff: int) -> bool:
+def exceeds(nodes: dict[str, Node], limited: set[str], path: str, bytes_diff: int, count_diff: int) -> bool:
     """Whether a change of so many bytes and nodes at ``path`` breaks a hard limit, going by what ``tree`` has applied.
 
     A create counts 1 and the bytes of its data, a setData 0 and the difference.
     """
-    if not tree.limited:
+    if not limited:
         return False
-    subject = covering(tree.limited, path)
+    subject = covering(limited, path)
     if subject is None:
         return False
-    node = tree.nodes.get(limits_path(subject))
+    node = nodes.get(limits_path(subject))
     if node is None:
         return False
     limits = parse_stats(node.data)
@@ -114,7 +111,7 @@ def exceeds(tree: "DataTree", path: str, bytes_diff: int, count_diff: int) -> bo
     bytes_limit = limits.get("byteHardLimit", -1)
     if count_limit < 0 and bytes_limit < 0:
         return False
-    node = tree.nodes.get(stats_path(subject))
+    node = nodes.get(stats_path(subject))
     if node is None:
         return False
     stats = parse_stats(node.data)

@@ -15,10 +15,10 @@ from collections.abc import Mapping
 from struct import Struct
 from typing import Final, Protocol
 
+from quorate.common.histogram import Histogram
 from quorate.zookeeper.protocol.acl import OPEN_ACL, Acl, Id
 from quorate.zookeeper.protocol.constants import NOTIFICATION_XID, READ, Event, KeeperState, WatcherType
-from quorate.zookeeper.server.auth import permitted
-from quorate.zookeeper.server.stats import Histogram
+from quorate.zookeeper.tree.permissions import permitted
 
 _FRAME: Final = Struct(">iiqiiii")
 """frame length; xid, zxid, error; event type, state, length of the path"""

@@ -1,0 +1,114 @@
+"""A histogram with logarithmic buckets that is cheap to record into."""
+
+from bisect import bisect_left
+from typing import Final
+
+_NONE_YET: Final = 1 << 63
+_RECENT_MAX: Final = 256
+
+
+class Histogram:
+    """How a value is spread: sum, extremes, and counts in buckets that are a quarter of a power of two wide.
+
+    Values are non-negative integers below 2**63. A quantile is off by an eighth of its value at most.
+    """
+
+    __slots__ = ("_buckets", "_least", "_maximum", "_recent", "_total")
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        self._total = 0
+        self._least = _NONE_YET
+        self._maximum = 0
+        self._buckets = [0] * 256
+        self._recent: list[int] = []
+        """Single events that are not in the fields above yet. A write that comes alone is recorded nine times: to sort some
+        hundred values at once takes a third of the time."""
+
+    def record(self, value: int, count: int = 1) -> None:
+        """``count`` events of ``value`` each."""
+        if count == 1:
+            recent = self._recent
+            recent.append(value)
+            if len(recent) >= _RECENT_MAX:
+                self._settle()
+        else:
+            self._add(value, value, value * count, count)
+
+    def _add(self, least: int, greatest: int, total: int, count: int) -> None:
+        """``count`` events of one bucket."""
+        if least < self._least:
+            self._least = least
+        if greatest > self._maximum:
+            self._maximum = greatest
+        self._total += total
+        shift = least.bit_length() - 3
+        # the two bits after the leading one tell the quarter
+        self._buckets[(shift << 2) + (least >> shift) if shift > 0 else least] += count
+
+    def _settle(self) -> None:
+        recent = self._recent
+        recent.sort()
+        start = 0
+        while start < len(recent):
+            least = recent[start]
+            shift = max(least.bit_length() - 3, 0)
+            end = bisect_left(recent, (least >> shift) + 1 << shift, start)
+            self._add(least, recent[end - 1], sum(recent[start:end]), end - start)
+            start = end
+        recent.clear()
+
+    @property
+    def buckets(self) -> list[int]:
+        self._settle()
+        return self._buckets
+
+    @property
+    def total(self) -> int:
+        self._settle()
+        return self._total
+
+    @property
+    def count(self) -> int:
+        return sum(self.buckets)
+
+    @property
+    def minimum(self) -> int:
+        """0 if there are no events."""
+        self._settle()
+        return 0 if self._least == _NONE_YET else self._least
+
+    @property
+    def maximum(self) -> int:
+        self._settle()
+        return self._maximum
+
+    def merged(self, other: "Histogram") -> "Histogram":
+        """The events of both."""
+        both = Histogram()
+        both._buckets = [mine + theirs for mine, theirs in zip(self.buckets, other.buckets, strict=True)]
+        both._total = self._total + other._total
+        both._least = min(self._least, other._least)
+        both._maximum = max(self._maximum, other._maximum)
+        return both
+
+    def mean(self) -> float:
+        return self.total / (self.count or 1)
+
+    def quantile(self, share: float) -> float:
+        """The value that ``share`` (0 to 1) of all events do not exceed; 0 if there are none."""
+        count = self.count
+        if not count:
+            return 0.0
+        wanted = share * count
+        seen = 0
+        for index, events in enumerate(self.buckets):
+            seen += events
+            if events and seen >= wanted:
+                shift = max((index >> 2) - 1, 0)
+                low = (index - (shift << 2)) << shift
+                value = low + (1 << shift) / 2 if shift else low
+                return min(max(value, self.minimum), self.maximum)
+        return float(self.maximum)
