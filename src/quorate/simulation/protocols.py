@@ -1,10 +1,10 @@
 """The protocols that can be simulated, by the names that the command line knows them by."""
 
 from difflib import get_close_matches
-from importlib import import_module
 from typing import Final
 
 from quorate.errors import UsageError
+from quorate.simulation.engine.loader import import_location
 from quorate.simulation.engine.result import Simulation
 
 PROTOCOLS: Final[dict[str, str]] = {
@@ -33,13 +33,3 @@ def location(name: str) -> str:
 def load(name: str) -> Simulation:
     """The simulation of a protocol. Raises UsageError for a name that there is not."""
     return import_location(location(name))
-
-
-def import_location(place: str) -> Simulation:
-    """The simulation at ``module:attribute``. Raises UsageError if there is none."""
-    module, _, attribute = place.partition(":")
-    try:
-        simulation: Simulation = getattr(import_module(module), attribute)
-    except (ImportError, AttributeError, ValueError) as error:
-        raise UsageError(f"no simulation at {place}: {error}") from None
-    return simulation

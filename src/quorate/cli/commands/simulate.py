@@ -61,7 +61,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> int:
     """Status 0 if nothing failed, 1 if a run did."""
     place = protocols.location(arguments.protocol)
-    simulation = protocols.import_location(place)
+    simulation = protocols.load(place)
     for name in ("workers", "stop_after"):
         if getattr(arguments, name) < 0:
             raise UsageError(f"--{name.replace('_', '-')} must not be negative")

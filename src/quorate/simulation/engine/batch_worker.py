@@ -17,8 +17,8 @@ from typing import Any, BinaryIO, Final
 
 from quorate.errors import UsageError
 from quorate.simulation.engine.batch import options_of
+from quorate.simulation.engine.loader import import_location
 from quorate.simulation.engine.result import Simulation
-from quorate.simulation.protocols import import_location
 
 _COLLECTED_EVERY: Final = 10
 """Runs."""

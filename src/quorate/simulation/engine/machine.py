@@ -8,13 +8,10 @@ effect that it was about to have (a write to a connection, say) raises :class:`C
 from collections import deque
 from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from quorate.common.environment import Handler, Listener
 from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, Call, Clock, Scheduler, Stream
-
-if TYPE_CHECKING:
-    from quorate.simulation.engine.network import Network
 
 WALL_ORIGIN_MS = 1_700_000_000_000
 """The wall clock's time when a run begins."""
@@ -35,6 +32,20 @@ class Watcher(Protocol):
 
     def stepped(self, machine: "Machine") -> None:
         """The process has handled an event."""
+
+
+class MachineNetwork(Protocol):
+    """The part of ``network.Network`` that a machine uses."""
+
+    def attach(self, machine: "Machine") -> None: ...
+
+    def ended(self, machine: "Machine", power: bool) -> None: ...
+
+    def listen(self, environment: "SimulatedEnvironment", port: int, accept: Callable[[], Handler]) -> Listener: ...
+
+    def connect(
+        self, environment: "SimulatedEnvironment", host: str, port: int, handler: Handler, timeout_ms: int
+    ) -> None: ...
 
 
 class Machine:
@@ -61,7 +72,7 @@ class Machine:
     )
 
     def __init__(
-        self, name: str, address: str, scheduler: Scheduler, network: "Network", stream: Stream, watcher: Watcher
+        self, name: str, address: str, scheduler: Scheduler, network: MachineNetwork, stream: Stream, watcher: Watcher
     ) -> None:
         self.name = name
         self.address = address

@@ -1,17 +1,14 @@
 """A client's way to the brokers: who leads what, as the last Metadata said, and one connection to each broker that was asked."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from quorate.kafka.network.client_connection import ServerConnection, Told
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.simulation.engine.machine import SimulatedEnvironment
 from quorate.simulation.engine.scheduler import MILLISECOND, Stream
+from quorate.simulation.kafka.world import TOPIC, World
 
-if TYPE_CHECKING:
-    from quorate.simulation.kafka.world import World
-
-TOPIC: Final = "t"
 _TIMEOUT: Final = 3000 * MILLISECOND
 """Longer than a broker may take for any answer here."""
 
@@ -19,7 +16,7 @@ _TIMEOUT: Final = 3000 * MILLISECOND
 class Client:
     """``leaders``: (broker, leader epoch) by partition."""
 
-    def __init__(self, world: "World", env: SimulatedEnvironment, name: str, topic: str = TOPIC) -> None:
+    def __init__(self, world: World, env: SimulatedEnvironment, name: str, topic: str = TOPIC) -> None:
         self.world = world
         self.topic = topic
         self.env = env

@@ -9,7 +9,8 @@ from typing import Any
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import batches, check_crc, records
 from quorate.simulation.engine.scheduler import MILLISECOND
-from quorate.simulation.kafka.client import TOPIC, Client
+from quorate.simulation.kafka.client import Client
+from quorate.simulation.kafka.world import TOPIC
 from quorate.verification.history import History
 
 _PAUSE = 50 * MILLISECOND

@@ -8,7 +8,8 @@ from typing import Final
 
 from quorate.kafka.protocol import Api, ErrorCode, Message, pack, unpack
 from quorate.simulation.engine.scheduler import MILLISECOND
-from quorate.simulation.kafka.client import TOPIC, Client
+from quorate.simulation.kafka.client import Client
+from quorate.simulation.kafka.world import TOPIC
 
 GROUP: Final = "members"
 SESSION_MS: Final = 1500

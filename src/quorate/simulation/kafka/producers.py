@@ -10,7 +10,8 @@ from typing import Final
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import Record, build
 from quorate.simulation.engine.scheduler import MILLISECOND
-from quorate.simulation.kafka.client import TOPIC, Client
+from quorate.simulation.kafka.client import Client
+from quorate.simulation.kafka.world import TOPIC
 from quorate.verification.history import History, Operation
 
 IDEMPOTENT: Final = "idempotent"

@@ -10,14 +10,14 @@ from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.result import Result
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.kafka import options as swarm
-from quorate.simulation.kafka.client import TOPIC, Admin, Client
+from quorate.simulation.kafka.client import Admin, Client
 from quorate.simulation.kafka.consumers import Consumer, LastReader
 from quorate.simulation.kafka.faults import Nemesis
 from quorate.simulation.kafka.groups import AssignedConsumer, GroupConsumer, shared
 from quorate.simulation.kafka.producers import IDEMPOTENT, LEADER, PLAIN, Producer
 from quorate.simulation.kafka.trace_format import Describer
 from quorate.simulation.kafka.transactions import TRANSACTIONS, CommittedReader, Transactor, judge
-from quorate.simulation.kafka.world import World
+from quorate.simulation.kafka.world import TOPIC, World
 from quorate.verification.checkers.kafka import check
 from quorate.verification.history import History
 

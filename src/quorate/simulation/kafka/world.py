@@ -31,8 +31,8 @@ from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
 from quorate.simulation.engine.network import End
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
 from quorate.simulation.kafka.byzantine import Forger
-from quorate.simulation.kafka.client import TOPIC
 
+TOPIC: Final = "t"
 PORT: Final = 9092
 CONTROLLER_PORT: Final = 9093
 LOGS: Final = "logs"

@@ -4,8 +4,6 @@ What they did and saw is a history, judged by the log that was chosen, and key b
 write, or a lost one, cannot be explained.
 """
 
-from typing import TYPE_CHECKING
-
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import (
     ABSENT,
@@ -22,10 +20,8 @@ from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import unpack_result
 from quorate.simulation.engine.scheduler import Stream
 from quorate.simulation.paxos.invariants import Seen
+from quorate.simulation.paxos.world import World
 from quorate.verification.history import History, Operation
-
-if TYPE_CHECKING:
-    from quorate.simulation.paxos.world import World
 
 SESSION_MS = 3_600_000
 _GIVE_UP = 12
@@ -46,7 +42,7 @@ class Session:
 
 class Client:
     def __init__(
-        self, world: "World", history: History, seen: dict[int, Seen], number: int, shared: Session | None
+        self, world: World, history: History, seen: dict[int, Seen], number: int, shared: Session | None
     ) -> None:
         self._world = world
         self._history = history
@@ -258,7 +254,7 @@ class Client:
 
 
 class Clients:
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self.history = History(lambda: world.scheduler.now, model="kv")
         self.seen = {group: Seen() for group in world.groups}
         self.clients: list[Client] = []

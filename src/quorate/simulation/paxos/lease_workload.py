@@ -5,7 +5,7 @@ there, and no other client has the lock, nor for the lock's delay after that. A 
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import ACQUIRE, PUT, Write, commit_body, pack_command
@@ -13,9 +13,7 @@ from quorate.kv.protocol.results import unpack_result
 from quorate.kv.server.service import KvService
 from quorate.kv.store.state_machine import CHOSEN_ELSEWHERE
 from quorate.simulation.engine.scheduler import MILLISECOND, Stream
-
-if TYPE_CHECKING:
-    from quorate.simulation.paxos.world import World
+from quorate.simulation.paxos.world import World
 
 LOCK: Final = b"lock"
 HELD: Final = b"held/"
@@ -46,7 +44,7 @@ class Lease:
 class Holder:
     """Has one lease after the other, and one request open at a time."""
 
-    def __init__(self, world: "World", number: int, locks: dict[int, list[Lease]]) -> None:
+    def __init__(self, world: World, number: int, locks: dict[int, list[Lease]]) -> None:
         self.active = True
         self._world = world
         self._number = number
@@ -248,7 +246,7 @@ class Holder:
 
 
 class Holders:
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         locks: dict[int, list[Lease]] = {group: [] for group in world.groups}
         self._holders = [Holder(world, number + 1, locks) for number in range(world.options["holders"])]

@@ -3,23 +3,21 @@
 The judge is told at once of what may never be: an index that goes back, and a healthy instance that turns critical.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from quorate.net.http.message import Pending, Request, Response
 from quorate.net.http.server import HttpServer
 from quorate.registry.catalog.catalog import Catalogue
-from quorate.registry.catalog.records import CRITICAL, Instance, Key
+from quorate.registry.catalog.records import Instance, Key
 from quorate.registry.health.links import unpack_questions
 from quorate.registry.health.witnesses import HEARTBEATS
 from quorate.registry.registry import Registry
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.machine import SimulatedEnvironment
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
-
-if TYPE_CHECKING:
-    from quorate.simulation.registry.run import Run
+from quorate.simulation.zookeeper.world import World
 
 PORT: Final = 8500
 
@@ -50,11 +48,26 @@ class Reader:
         return tuple(sorted(self._catalogue.all().values(), key=lambda instance: instance.key))
 
 
+class NodeObserver(Protocol):
+    """The checker that receives what each node sees."""
+
+    @property
+    def nodes(self) -> Sequence["Node"]:
+        """All nodes of the registry."""
+
+    def heartbeat_forwarded(self, node: int, key: Key) -> None:
+        """Called when a node receives an instance's heartbeat from another node."""
+
+    def instance_changed(self, node: int, key: Key, before: Instance | None, after: Instance | None) -> None:
+        """Called when a node's catalog changes."""
+
+
 class Node:
-    def __init__(self, run: "Run", number: int) -> None:
+    def __init__(self, world: World, number: int, observer: NodeObserver) -> None:
         self.number = number
-        self._run = run
-        self.machine = run.world.client_machine(100 + number)
+        self._world = world
+        self._observer = observer
+        self.machine = world.client_machine(100 + number)
         self._starts = 0
         self.registry: Registry | None = None
         """None while it is down."""
@@ -66,14 +79,14 @@ class Node:
     def start(self) -> None:
         if self.registry is not None:
             return
-        world = self._run.world
+        world = self._world
         self._starts += 1
         env = self.machine.start(Random(f"{world.seed}/node {self.number}/{self._starts}"))
         self.machine.enter(env, self._begin, env)
 
     def _begin(self, env: SimulatedEnvironment) -> None:
-        options = self._run.options
-        servers = [(address_of(sid), CLIENT_PORT) for sid in self._run.world.members]
+        options = self._world.options
+        servers = [(address_of(sid), CLIENT_PORT) for sid in self._world.members]
         curator = "/services" if options["curator"] else ""
         address = self.machine.address
         registry = Registry(env, servers, f"node-{self.number}", f"{address}:{PORT}", curator=curator)
@@ -86,21 +99,17 @@ class Node:
     def _route(self, request: Request) -> Response | Pending:
         assert self.registry is not None
         for heartbeat in unpack_questions(request.body) if request.path == HEARTBEATS else ():
-            if heartbeat.key in self._run.mortals:
-                self._run.mortals[heartbeat.key].told(self.number)
+            self._observer.heartbeat_forwarded(self.number, heartbeat.key)
         return self.registry.health.witnesses.route(request)
 
     def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
-        if key in self._run.mortals:
-            self._run.mortals[key].changed(self.number, before, after)
-        elif after is None or after.health == CRITICAL:
-            self._run.expired(self.number, key)
+        self._observer.instance_changed(self.number, key, before, after)
 
     def look(self) -> None:
         """Bring ``at_fault`` up to date."""
-        now, registry = self._run.world.scheduler.now, self.registry
+        now, registry = self._world.scheduler.now, self.registry
         before, self._joined = self._joined, registry.health.witnesses.joined if registry is not None else None
-        others = [node.registry for node in self._run.nodes if node.registry is not None and node.registry.loaded]
+        others = [node.registry for node in self._observer.nodes if node.registry is not None and node.registry.loaded]
         listed = all(f"node-{self.number}" in other.members.alive for other in others)
         if not listed or before is None or before != self._joined or now < self.machine.paused_until:
             self.at_fault = max(self.at_fault, now)
@@ -109,7 +118,7 @@ class Node:
         if self.registry is not None:
             self.registry = None
             self.readers = []
-            world = self._run.world
+            world = self._world
             world.trace.note(world.scheduler.now, kinds.CRASH, self.machine.name, "", "killed")
             self.machine.end(True)
 

@@ -14,9 +14,9 @@ from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.result import Result
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
 from quorate.simulation.registry import options as swarm
+from quorate.simulation.registry.faults import Nemesis
 from quorate.simulation.registry.nodes import PORT, Node
 from quorate.simulation.registry.ttl_workload import LOOK, Mortal
-from quorate.simulation.zookeeper import faults
 from quorate.simulation.zookeeper.run import patience
 from quorate.simulation.zookeeper.world import World
 
@@ -35,33 +35,6 @@ class _Text:
         return data.partition(b"\r\n")[0].decode(errors="replace")
 
 
-class Nemesis(faults.Nemesis):
-    def __init__(self, run: "Run") -> None:
-        super().__init__(run.world)
-        self._run = run
-
-    def _draw_node_dies(self, stream: Stream) -> list[int]:
-        return [stream.between(0, 1 << 20), stream.spread(10 * MILLISECOND, 20 * SECOND)]
-
-    def _node_dies(self, which: int, down: int) -> None:
-        node = self._run.nodes[which % len(self._run.nodes)]
-        node.kill()
-        self._world.scheduler.after(down, node.start)
-
-    def _draw_node_cut(self, stream: Stream) -> list[int]:
-        return [*self._draw_node_dies(stream), stream.between(0, 2), stream.between(0, 1)]
-
-    def _node_cut(self, which: int, duration: int, direction: int, ensemble: int) -> None:
-        """Cut a node off from the other nodes, and perhaps from the ensemble, in one direction or both. Clients still reach it."""
-        node = self._run.nodes[which % len(self._run.nodes)]
-        node.at_fault = max(node.at_fault, self._world.scheduler.now + duration)
-        others = [other.machine for other in self._run.nodes if other is not node]
-        for machine in [*others, *(self._world.machines.values() if ensemble else ())]:
-            pairs = [(node.machine, machine), (machine, node.machine)]
-            for source, target in pairs if direction == 2 else pairs[direction : direction + 1]:
-                self._cut(source, target, duration)
-
-
 class Run(run.Run[World]):
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(World(seed, options, keep_trace), options)
@@ -69,8 +42,8 @@ class Run(run.Run[World]):
         if (describe := network.describe) is not None:
             network.describe = lambda port, toward: _Text() if port == PORT else describe(port, toward)
         self.logged = self.world.logged
-        self.nodes = [Node(self, number) for number in range(1, options["nodes"] + 1)]
-        self.nemesis = Nemesis(self)
+        self.nodes: list[Node] = [Node(self.world, number, self) for number in range(1, options["nodes"] + 1)]
+        self.nemesis = Nemesis(self.world, self.nodes)
         self._stream = Stream(seed, "users")
         self.busy = True
         self._ttl: int = options["ttl"]
@@ -89,7 +62,7 @@ class Run(run.Run[World]):
         self._operations = 0
         checks = {"ttl": self._lease(), "lease": self._lease()._replace(remove_after_ms=0)}
         mortals = [Instance("job", id, address="10.1.0.4", port=80, checks=(check,)) for id, check in checks.items()]
-        self.mortals = {instance.key: Mortal(self, instance) for instance in mortals}
+        self.mortals = {instance.key: Mortal(self.world, self.nodes, instance) for instance in mortals}
         self.network_at_fault = 0
         """When the network was last seen slow, or losing packets."""
 
@@ -153,7 +126,17 @@ class Run(run.Run[World]):
             self._somewhere(call)
         self.world.scheduler.after(pause, self._beat, key)
 
-    def expired(self, node: int, key: Key) -> None:
+    def heartbeat_forwarded(self, node: int, key: Key) -> None:
+        if key in self.mortals:
+            self.mortals[key].told(node)
+
+    def instance_changed(self, node: int, key: Key, before: Instance | None, after: Instance | None) -> None:
+        if key in self.mortals:
+            self.mortals[key].changed(node, before, after)
+        elif after is None or after.health == CRITICAL:
+            self._expired(node, key)
+
+    def _expired(self, node: int, key: Key) -> None:
         """A node sees that the instance is critical, or gone."""
         now, since = self.world.scheduler.now, self._since.get(key)
         self.world.probe("expired")
@@ -172,7 +155,7 @@ class Run(run.Run[World]):
         for node in self.nodes:
             node.look()
         for mortal in self.mortals.values():
-            mortal.look()
+            mortal.look(self.network_at_fault)
         self.world.scheduler.after(LOOK, self._look)
 
     # ---- instances that come and go
@@ -235,6 +218,8 @@ class Run(run.Run[World]):
     def _recover(self) -> None:
         world = self.world
         self.busy = False
+        for mortal in self.mortals.values():
+            mortal.active = False
         healed = world.scheduler.now
         # sessions of nodes that died have to end, and what they looked after begins anew
         most = patience(self.options, False) + 4 * self._ttl

@@ -6,29 +6,30 @@ Never too late: a second after the time to live, no consistent read shows the in
 sound. The second begins anew when a consistent read at a sound node fails or is slow, for then the ensemble takes no writes either.
 """
 
+from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.registry.catalog.ensemble import TRUST
 from quorate.registry.catalog.records import CRITICAL, PASSING, Instance
 from quorate.registry.registry import Registry
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.world import World
 from quorate.simulation.registry.nodes import Node
-
-if TYPE_CHECKING:
-    from quorate.simulation.registry.run import Run
 
 LOOK: Final = 100 * MILLISECOND
 """Between two looks at the nodes. A read that takes longer is slow."""
 
 
 class Mortal:
-    def __init__(self, run: "Run", instance: Instance) -> None:
-        self._run = run
-        self._scheduler = run.world.scheduler
-        self._stream = Stream(run.world.seed, f"mortal {instance.id}")
+    def __init__(self, world: World, nodes: Sequence[Node], instance: Instance) -> None:
+        self.active = True
+        self._world = world
+        self._nodes = nodes
+        self._scheduler = world.scheduler
+        self._stream = Stream(world.seed, f"mortal {instance.id}")
         self._instance = instance
-        self._ttl: int = run.options["ttl"]
+        self._ttl: int = world.options["ttl"]
         self._promises: dict[int, int] = {}
         """Until when the instance must stay, by the zxid that its record had at the acknowledgement."""
         self._last = 0
@@ -42,9 +43,9 @@ class Mortal:
 
     def live(self) -> None:
         """Send a heartbeat. The next one comes soon, or in the middle of the expiry, or long after it."""
-        if self._run.busy:
+        if self.active:
             stream = self._stream
-            stream.choice(self._run.nodes).act(self._beat)
+            stream.choice(self._nodes).act(self._beat)
             race = self._ttl + stream.spread(15 * MILLISECOND, 300 * MILLISECOND)
             pause = stream.choice((stream.between(0, self._ttl // 2), race, self._ttl + 2 * SECOND))
             self._scheduler.after(pause, self.live)
@@ -76,15 +77,15 @@ class Mortal:
         elif before is not None:
             early = max((until for zxid, until in self._promises.items() if zxid <= before.modified), default=0) - now
             if early > 0:
-                self._run.world.violate(f"health: node {node} sees {before.id} expire {early / SECOND:.3f} s too early")
+                self._world.violate(f"health: node {node} sees {before.id} expire {early / SECOND:.3f} s too early")
 
-    def look(self) -> None:
+    def look(self, network_at_fault: int) -> None:
         """Called every ``LOOK``."""
-        run, now = self._run, self._scheduler.now
+        nodes, now = self._nodes, self._scheduler.now
         since = self._last - TRUST
-        sound = [node for node in run.nodes if node.at_fault < since]
+        sound = [node for node in nodes if node.at_fault < since]
         over = max([self._last, *(self._learned.get(node.number, 0) for node in sound)]) + self._ttl
-        judged = len(run.nodes) - len(sound) <= 1 and run.network_at_fault < since
+        judged = len(nodes) - len(sound) <= 1 and network_at_fault < since
         if not judged or any(node.number in self._unanswered for node in sound):
             self._calm = now
         self._unanswered = set()
@@ -92,10 +93,10 @@ class Mortal:
         if judged and now >= over and late < SECOND + LOOK:
             for node in sound:
                 self._unanswered.add(node.number)
-                node.act(partial(self._read, node, late, len(sound) < len(run.nodes)))
+                node.act(partial(self._read, node, late, len(sound) < len(nodes)))
 
     def _read(self, node: Node, late: int, faulty: bool, registry: Registry) -> None:
-        world, last, unanswered = self._run.world, (self._last, dict(self._learned)), self._unanswered
+        world, last, unanswered = self._world, (self._last, dict(self._learned)), self._unanswered
 
         def fresh(seen: bool) -> None:
             if not seen:

@@ -3,7 +3,7 @@ not at all, and are sent again; a session names each command. What intents it me
 """
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from quorate.kv.client.errors import Conflict, DeadlineExceeded, Locked, OutcomeUnknown, Refused
 from quorate.kv.client.records import Committed, Held, Item, key_bytes, prefix_end
@@ -14,11 +14,9 @@ from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import Locker, Result, unpack_result
 from quorate.kv.server.service import KvService
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.paxos.world import World
 from quorate.simulation.transactions.executor import Waiting
 from quorate.transactions.protocol.flow import Done, Flow, call, now, sleep
-
-if TYPE_CHECKING:
-    from quorate.simulation.paxos.world import World
 
 SESSION_MS = 3_600_000
 _SECONDS = 5.0
@@ -40,7 +38,7 @@ class Group:
 class SimKv:
     """One process's. ``alive()``: whether there is anybody who could send."""
 
-    def __init__(self, world: "World", stream: Stream, by: str, alive: Callable[[], bool]) -> None:
+    def __init__(self, world: World, stream: Stream, by: str, alive: Callable[[], bool]) -> None:
         self.by = by
         self._world = world
         self._stream = stream

@@ -2,19 +2,17 @@
 judgement: what was done is strictly serializable, members are equal, and nothing is left prepared.
 """
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from quorate.simulation.engine.run import Runs
 from quorate.simulation.engine.scheduler import SECOND
 from quorate.simulation.paxos.run import Run as PaxosRun
+from quorate.simulation.paxos.world import World
 from quorate.simulation.shards import options as swarm
 from quorate.simulation.shards.processes import Process
 from quorate.transactions.protocol.flow import Done, Failed
 from quorate.verification.checkers import list_append
 from quorate.verification.history import History
-
-if TYPE_CHECKING:
-    from quorate.simulation.paxos.world import World
 
 _SWEEPS = 20
 _REBORN = 300_000_000
@@ -24,7 +22,7 @@ _REBORN = 300_000_000
 class Processes:
     """Takes the place of ``paxos.clients.Clients``."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._active = False
         self.history = History(lambda: world.scheduler.now, model="list-append")

@@ -2,22 +2,19 @@
 
 from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING
 
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.scheduler import MILLISECOND, Stream
 from quorate.simulation.zookeeper.client import Client
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
 from quorate.simulation.zookeeper.workload import Workload
+from quorate.simulation.zookeeper.world import World
 from quorate.verification.checkers.zookeeper.order import WRITES
 from quorate.verification.history import History, Operation
 
-if TYPE_CHECKING:
-    from quorate.simulation.zookeeper.world import World
-
 
 class Clients:
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         options = world.options
         self._world = world
         self.history = History(clock=lambda: world.scheduler.now)

@@ -1,24 +1,20 @@
 """The disks of one member: one folder for everything, or one for the log and one for the data, as zoo.cfg allows."""
 
-from typing import TYPE_CHECKING
-
 from quorate.errors import QuorateError
 from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import Flip, VirtualFiles
 from quorate.simulation.engine.disk.volumes import WatermarkedVolumes
 from quorate.simulation.engine.machine import Machine
 from quorate.simulation.engine.scheduler import Stream
+from quorate.simulation.engine.world import World
 from quorate.zookeeper.persistence.recovery import Recovery
 from quorate.zookeeper.persistence.txn_log import FOLDER, LOG_PREFIX, SNAPSHOT_PREFIX, zxid_of
-
-if TYPE_CHECKING:
-    from quorate.simulation.zookeeper.world import World
 
 
 class MemberDisks(WatermarkedVolumes):
     """The log's disk and the data's. ``trusted``: no flipped bit waits in a file."""
 
-    def __init__(self, world: "World", sid: int, machine: Machine) -> None:
+    def __init__(self, world: World, sid: int, machine: Machine) -> None:
         options = world.options
         count = 2 if options["two_disks"] else 1
         files = [VirtualFiles(Stream(world.seed, f"volume {number} of {sid}")) for number in range(count)]
