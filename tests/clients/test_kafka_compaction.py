@@ -183,10 +183,11 @@ def test_two_damaged_replicas_repair_each_other(tmp_path: Path, fault: str) -> N
         start(cluster, leader, follower)
 
         def repaired() -> bool:
-            whole = all(log.exists() and log.stat().st_size == 100 * size for log in logs)
-            return (
-                whole and logs[0].read_bytes() == logs[1].read_bytes() and len(state(third, "orders")["isr_nodes"]) == 2
-            )
+            try:
+                first, second = (log.read_bytes() for log in logs)
+            except FileNotFoundError:  # The broker is replacing the segment.
+                return False
+            return len(first) == 100 * size and first == second and len(state(third, "orders")["isr_nodes"]) == 2
 
         wait_until(repaired, TIMEOUT, "both replicas are whole and in sync")
         assert read(cluster, "orders") == (pairs, KafkaError._PARTITION_EOF)

@@ -7,6 +7,7 @@ import urllib.request
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
+from typing import ClassVar
 
 import jwt
 import pytest
@@ -238,7 +239,7 @@ def test_connections_are_limited_and_expire(tmp_path: Path) -> None:
 class TestSecurity:
     """Two nodes that replicate over SASL_SSL, with a certificate that names a foreign host."""
 
-    TOKENS = free_ports(2)
+    TOKENS: ClassVar[list[int]]
 
     @pytest.fixture(scope="class")
     @classmethod
@@ -291,6 +292,7 @@ class TestSecurity:
         cls.publish_key(folder)
         cluster = Cluster(OURS, folder, 2, settings)
         inside = free_ports(2)
+        cls.TOKENS = free_ports(2)
         for node, port, tokens in zip(cluster.nodes, inside, cls.TOKENS, strict=True):
             own = f"PLAINTEXT://{node.address},SASL_SSL://{node.host}:{port},TOKENS://{node.host}:{tokens}"
             controller = f"CONTROLLER://{node.host}:{node.controller_port}"

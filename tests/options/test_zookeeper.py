@@ -7,7 +7,7 @@ import urllib.request
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 import pytest
 import trustme
@@ -87,11 +87,14 @@ def pipeline(member: Member, path: str, count: int, data: bytes = b"") -> None:
 class TestStandalone:
     """One server with many options."""
 
-    SECURE, ADMIN, METRICS = free_ports(3)
+    SECURE: ClassVar[int]
+    ADMIN: ClassVar[int]
+    METRICS: ClassVar[int]
 
     @pytest.fixture(scope="class")
     @classmethod
     def member(cls, tmp_path_factory: pytest.TempPathFactory, stores: Stores) -> Iterator[Member]:
+        cls.SECURE, cls.ADMIN, cls.METRICS = free_ports(3)
         folder = tmp_path_factory.mktemp("standalone")
         (folder / "jaas.conf").write_text(JAAS)
         settings = {

@@ -80,7 +80,10 @@ def wait_until(condition: Callable[[], bool], seconds: float, what: str) -> None
 
 
 def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
-    """Ports that are free now, from a block that no other test process uses while this one lives."""
+    """Return ports that are free now, from a block that no other test process uses.
+
+    The ports of the block are handed out in a cycle, so bind them soon: call this in a test or fixture, not on import.
+    """
     found = list(islice((port for port in islice(_own_ports(), _BLOCK) if _is_free(port, host)), count))
     assert len(found) == count, f"no {count} ports are free"
     return found
