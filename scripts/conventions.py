@@ -104,9 +104,8 @@ def check_determinism(path: Path, tree: ast.AST) -> Iterator[Problem]:
         elif isinstance(node, ast.ImportFrom) and node.module in ("random", "uuid"):
             if any(alias.name not in ("Random", "UUID") for alias in node.names):
                 yield path, node.lineno, "a core may import only the types Random and UUID"
-        elif isinstance(node, ast.Attribute) and node.attr in ("now", "today", "utcnow"):
-            if "date" in ast.unparse(node.value):
-                yield path, node.lineno, "a core must not read the clock"
+        elif isinstance(node, ast.Attribute) and re.search(r"date\w*\.(now|today|utcnow)$", ast.unparse(node)):
+            yield path, node.lineno, "a core must not read the clock"
 
 
 def is_core(path: Path) -> bool:
