@@ -7,9 +7,10 @@ from collections.abc import Callable, Sequence
 from itertools import combinations
 from random import Random
 
+from quorate.kafka.config.replication import ReplicationSettings
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
-from quorate.kafka.replication.contract import Action, Diverging, FetchPosition, ProposeIsr, ReplicationSettings
+from quorate.kafka.replication.contract import Action, Diverging, FetchPosition, ProposeIsr
 from quorate.kafka.replication.partition import Partition
 
 Record = tuple[int, int]

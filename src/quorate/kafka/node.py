@@ -30,10 +30,10 @@ from quorate.kafka.log import LogDirectory
 from quorate.kafka.log.schedule import schedule_of
 from quorate.kafka.log_dir_checks import Disks, Folder, Folders
 from quorate.kafka.metadata.image import BROKER, Endpoint
-from quorate.kafka.network.connections import Connections
 from quorate.kafka.network.dispatch import Dispatcher
 from quorate.kafka.network.quotas import Quotas
 from quorate.kafka.network.sasl_server import Sasl
+from quorate.kafka.network.socket_server import Connections
 from quorate.kafka.network.transports import Worlds
 from quorate.kafka.quorum.broker_lifecycle import Lifecycle, Registration
 from quorate.kafka.quorum.member import ControllerMember

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from quorate.cluster.control_client import ClusterError
 from quorate.common.environment import MILLISECOND
-from quorate.kafka.network.client_connection import ServerConnection
+from quorate.kafka.network.network_client import ServerConnection
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.testing.members import Member, Service

@@ -3,8 +3,7 @@
 from struct import Struct
 
 from quorate.common.disk import File
-from quorate.kafka.network.connection import ClientConnection
-from quorate.kafka.network.connections import Connections
+from quorate.kafka.network.socket_server import ClientConnection, Connections
 from quorate.kafka.protocol import Api
 
 _HEADER = Struct(">hhih")

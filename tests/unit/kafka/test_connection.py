@@ -8,8 +8,8 @@ from tests.unit.kafka.clients import Client, frame
 
 from quorate.common.environment import MILLISECOND
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.network.connections import Connections
 from quorate.kafka.network.request import Request
+from quorate.kafka.network.socket_server import Connections
 from quorate.kafka.protocol import Api
 
 SETTINGS = {

@@ -4,10 +4,11 @@ import pytest
 from tests.unit.kafka.controller.metadata import Metadata
 from tests.unit.kafka.test_replication import Bench, refused
 
+from quorate.kafka.config.replication import ReplicationSettings
 from quorate.kafka.controller import partitions
 from quorate.kafka.metadata.partition_state import DAMAGED, PartitionState
 from quorate.kafka.protocol import ErrorCode, Message
-from quorate.kafka.replication.contract import Action, ReplicationSettings
+from quorate.kafka.replication.contract import Action
 from quorate.kafka.replication.unclean_recovery import TIMEOUT
 
 # ---- the controller

@@ -8,8 +8,8 @@ from tests.unit.kafka.clients import Client, frame
 
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.metadata.image import Image
-from quorate.kafka.network.connections import Connections
 from quorate.kafka.network.dispatch import Dispatcher
+from quorate.kafka.network.socket_server import Connections
 from quorate.kafka.protocol import Api, ErrorCode, Message, decode_response, encode_request
 
 SETTINGS = {

@@ -3,6 +3,7 @@
 import pytest
 from tests.support.replicas import Log
 
+from quorate.kafka.config.replication import ReplicationSettings
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
 from quorate.kafka.replication.contract import (
@@ -12,7 +13,6 @@ from quorate.kafka.replication.contract import (
     FetchPosition,
     HighWatermark,
     ProposeIsr,
-    ReplicationSettings,
 )
 from quorate.kafka.replication.partition import Partition
 

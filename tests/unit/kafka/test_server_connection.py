@@ -7,7 +7,7 @@ from tests.support.clock import Clock
 
 from quorate.common.environment import MILLISECOND, Connection, Handler
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.network.client_connection import ServerConnection
+from quorate.kafka.network.network_client import ServerConnection
 from quorate.kafka.protocol import Api, Message, encode_response, read_header
 
 SECOND = 1000 * MILLISECOND

@@ -4,7 +4,7 @@
 module                      what it does
 ==========================  ====================================================================================
 ``kafka.network.connections``             all clients: who may connect, who is late
-``kafka.network.connection``              one client: frames in, answers out in the same order
+``kafka.network.socket_server``              one client: frames in, answers out in the same order
 ``kafka.network.request``                 a request and its answer; what a handler is
 ``kafka.network.dispatch``                the table of handlers, and ApiVersions, which tells of it
 ``kafka.network.sasl_server`` ``kafka.network.quotas``         who a client is, and how much it may do

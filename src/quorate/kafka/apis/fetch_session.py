@@ -16,7 +16,7 @@ from quorate.kafka.protocol.fetch.request import PARTITIONS_MAX
 
 if TYPE_CHECKING:
     from quorate.kafka.apis.fetch import Fetching
-    from quorate.kafka.network.connection import ClientConnection
+    from quorate.kafka.network.request import RequestChannel
     from quorate.kafka.replication.replica import PartitionReplica
 
 FINAL_EPOCH = -1
@@ -103,7 +103,7 @@ class Session:
         self.noted_at = 0
         """When all partitions were last made ready, for a follower."""
         self.used_at = 0
-        self.connection: ClientConnection | None = None
+        self.connection: RequestChannel | None = None
         """Over which it was used last."""
 
     def ask(self, asked: FetchPartition) -> None:
@@ -136,13 +136,13 @@ class Sessions:
         self._most = most
         self._sessions: dict[int, Session] = {}
         """The one that was used least recently comes first."""
-        self._owned: dict[ClientConnection, dict[int, None]] = {}
+        self._owned: dict[RequestChannel, dict[int, None]] = {}
         """The ids of each connection's sessions, the oldest first."""
 
     def __len__(self) -> int:
         return len(self._sessions)
 
-    def of(self, connection: "ClientConnection", request: FetchRequest, version: int) -> tuple[Session, bool]:
+    def of(self, connection: "RequestChannel", request: FetchRequest, version: int) -> tuple[Session, bool]:
         """The session that the request belongs to, with what it asks for, and whether only changes are to be told.
 
         Raises KafkaError: FETCH_SESSION_ID_NOT_FOUND, INVALID_FETCH_SESSION_EPOCH, FETCH_SESSION_TOPIC_ID_ERROR.
@@ -196,7 +196,7 @@ class Sessions:
             if id_ not in self._sessions:
                 return id_
 
-    def _own(self, session: Session, connection: "ClientConnection") -> None:
+    def _own(self, session: Session, connection: "RequestChannel") -> None:
         if session.connection is not None:
             del self._owned[session.connection][session.id]
         session.connection = connection
@@ -208,7 +208,7 @@ class Sessions:
         if len(owned) > _PER_CONNECTION:
             self._end(next(iter(owned)))
 
-    def _left(self, connection: "ClientConnection") -> None:
+    def _left(self, connection: "RequestChannel") -> None:
         for id_ in list(self._owned[connection]):
             self._end(id_)
         del self._owned[connection]

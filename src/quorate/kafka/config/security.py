@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 from quorate.errors import ConfigError, UsageError
-from quorate.kafka.network.sasl_client import HASHES, Login
+from quorate.kafka.security.login import HASHES, Login
 from quorate.kafka.security.oauthbearer import Expected, KeySource, Signed, Tokens, Unsecured
 from quorate.kafka.security.principals import Principals
 

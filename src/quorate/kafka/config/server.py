@@ -6,7 +6,7 @@ from typing import Any
 from quorate.errors import ConfigError
 from quorate.kafka.config import definitions
 from quorate.kafka.config.security import Security
-from quorate.kafka.network.sasl_client import Login
+from quorate.kafka.security.login import Login
 
 PLAINTEXT = "PLAINTEXT"
 

@@ -2,10 +2,10 @@
 
 from quorate.common.environment import MILLISECOND
 from quorate.kafka.config import definitions
+from quorate.kafka.config.replication import ReplicationSettings
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.log import LogSettings
 from quorate.kafka.metadata.image import BROKER, TOPIC, Delta, Image
-from quorate.kafka.replication.contract import ReplicationSettings
 
 
 class TopicSettings:

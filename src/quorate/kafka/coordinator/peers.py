@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.metadata.image import Image
-from quorate.kafka.network.client_connection import ServerConnection
+from quorate.kafka.network.network_client import ServerConnection
 from quorate.kafka.protocol import Api, Message
 
 if TYPE_CHECKING:

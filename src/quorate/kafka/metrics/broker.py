@@ -12,7 +12,7 @@ from quorate.kafka.protocol import Api
 
 if TYPE_CHECKING:
     from quorate.kafka.log import PartitionLog
-    from quorate.kafka.network.connections import Connections
+    from quorate.kafka.network.socket_server import Connections
     from quorate.kafka.node import Broker
     from quorate.kafka.replication import Partition
 

@@ -5,14 +5,12 @@ metrics: over the last ``quota.window.num`` windows, of which the present one is
 """
 
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment
+from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.metadata.image import Delta, Image
 from quorate.kafka.network.request import Request
-
-if TYPE_CHECKING:
-    from quorate.kafka.config.server import ServerConfig
 
 PRODUCER: Final = "producer_byte_rate"
 CONSUMER: Final = "consumer_byte_rate"
@@ -38,7 +36,7 @@ class _Rate:
 class Quotas:
     """A controller.MetadataListener."""
 
-    def __init__(self, env: Environment, config: "ServerConfig", image: Image) -> None:
+    def __init__(self, env: Environment, config: ServerConfig, image: Image) -> None:
         self._env = env
         self._image = image
         self._count: int = config.get("quota.window.num")

@@ -7,13 +7,12 @@ After any exception the request gets an error response (:meth:`Request.fail`).
 
 from collections.abc import Callable, Sequence
 from logging import getLogger
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from quorate.common.disk import File
+from quorate.kafka.network.error_response import error_response
 from quorate.kafka.protocol import ErrorCode, Message, RequestHeader, encode_response
-
-if TYPE_CHECKING:
-    from quorate.kafka.network.connection import ClientConnection
+from quorate.kafka.security.authorizer import Authorizer
 
 log = getLogger(__name__)
 
@@ -27,6 +26,33 @@ class FilePart(Protocol):
 
 
 Part = bytes | FilePart
+
+
+class RequestChannel(Protocol):
+    """The client connection of a request, as handlers see it. ``socket_server.ClientConnection`` implements it."""
+
+    listener: str
+    principal: str
+    host: str
+    client_software: tuple[str, str]
+    heard_at: int
+    leaving: dict[Callable[[], None], None]
+
+    @property
+    def authorizer(self) -> Authorizer | None: ...
+
+    @property
+    def open(self) -> bool: ...
+
+    def logged_in(self, principal: str) -> None: ...
+
+    def defer(self, rest: Callable[[], None]) -> None: ...
+
+    def mute(self, duration: int) -> None: ...
+
+    def answered(self, request: "Request") -> None: ...
+
+    def close(self) -> None: ...
 
 
 class Request:
@@ -48,7 +74,7 @@ class Request:
     )
 
     def __init__(
-        self, connection: "ClientConnection", header: RequestHeader, frame: bytes, body: int, message: Message
+        self, connection: RequestChannel, header: RequestHeader, frame: bytes, body: int, message: Message
     ) -> None:
         self.connection = connection
         self.header = header
@@ -123,8 +149,6 @@ class Request:
 
         Does nothing if the request has its answer. What the handler has done so far is not undone.
         """
-        from quorate.kafka.network.error_response import error_response  # it imports this module
-
         if self.answered:
             return
         try:

@@ -8,29 +8,20 @@ from base64 import b64decode, b64encode
 from collections.abc import Generator
 from hashlib import new, pbkdf2_hmac
 from logging import getLogger
-from typing import Final, NamedTuple
+from typing import Final
 
 from quorate.common.environment import MILLISECOND, Connection, Environment, Handler, Timer
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.protocol import Api, Message, decode_response, encode_request
 from quorate.kafka.protocol.frames import Frames
+from quorate.kafka.security.login import HASHES, Login
 
 log = getLogger(__name__)
 
-HASHES: Final = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
-"""By mechanism."""
 _ANSWER_MAX: Final = 1 << 20
 _PATIENCE: Final = 3_000 * MILLISECOND
 """At least so long a login may take: there is a connection by then, and a busy server needs time to compute."""
 _VERSIONS: Final = {Api.SASL_HANDSHAKE: 1, Api.SASL_AUTHENTICATE: 2}
-
-
-class Login(NamedTuple):
-    """``mechanism``: PLAIN or one of HASHES."""
-
-    mechanism: str
-    user: str
-    password: str
 
 
 Words = Generator[bytes, bytes, None]

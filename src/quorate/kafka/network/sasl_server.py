@@ -9,19 +9,16 @@ import re
 from base64 import b64decode, b64encode
 from collections.abc import Generator, Iterable
 from logging import getLogger
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.common.environment import Environment
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.config.security import BEARER
+from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.metadata.image import Image
-from quorate.kafka.network.request import Handler, Request
+from quorate.kafka.network.request import Handler, Request, RequestChannel
 from quorate.kafka.protocol import Api, ErrorCode
 from quorate.kafka.security.oauthbearer import TokenError, Tokens
-
-if TYPE_CHECKING:
-    from quorate.kafka.config.server import Listener, ServerConfig
-    from quorate.kafka.network.connection import ClientConnection
 
 log = getLogger(__name__)
 
@@ -36,7 +33,7 @@ Conversation = Generator[bytes, bytes, tuple[str, bytes]]
 
 
 class Sasl:
-    def __init__(self, env: Environment, config: "ServerConfig", listeners: "Iterable[Listener]", image: Image) -> None:
+    def __init__(self, env: Environment, config: ServerConfig, listeners: Iterable[Listener], image: Image) -> None:
         """Raises ConfigError."""
         self._env = env
         self._image = image
@@ -57,8 +54,8 @@ class Sasl:
             for name, (mechanisms, _) in self._listeners.items()
             if BEARER in mechanisms
         }
-        self._conversations: dict[ClientConnection, Conversation] = {}
-        self._known: dict[ClientConnection, None] = {}
+        self._conversations: dict[RequestChannel, Conversation] = {}
+        self._known: dict[RequestChannel, None] = {}
 
     def handlers(self) -> dict[Api, Handler]:
         return {Api.SASL_HANDSHAKE: self._handshake, Api.SASL_AUTHENTICATE: self._authenticate}
@@ -72,7 +69,7 @@ class Sasl:
         ):
             raise RemoteProtocolError(f"{request.header.api.name} before authentication")
 
-    def knows(self, connection: "ClientConnection") -> bool:
+    def knows(self, connection: RequestChannel) -> bool:
         """Whether that client has proved who it is."""
         return connection in self._known
 
@@ -96,7 +93,7 @@ class Sasl:
         self._conversations[connection] = conversation
         request.answer({"error_code": ErrorCode.NONE, "mechanisms": mechanisms})
 
-    def _forget(self, connection: "ClientConnection") -> None:
+    def _forget(self, connection: RequestChannel) -> None:
         self._conversations.pop(connection, None)
         self._known.pop(connection, None)
 

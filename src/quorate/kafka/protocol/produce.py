@@ -9,8 +9,8 @@ from struct import Struct
 from typing import Final
 
 from quorate.errors import RemoteProtocolError
+from quorate.kafka.protocol.current_leader import NodeEndpoint, pack_leader, pack_nodes
 from quorate.kafka.protocol.header import RequestHeader, response_start, skip_tags
-from quorate.kafka.protocol.leaders import NodeEndpoint, pack_leader, pack_nodes
 from quorate.kafka.protocol.varints import STRING_MAX, at_most, pack_compact, pack_string, pack_uvarint, read_uvarint
 
 

@@ -10,10 +10,9 @@ from quorate.common.environment import Connection, Environment, Handler, Listene
 from quorate.kafka.controller.bootstrap import SUPPORTED
 from quorate.kafka.metadata.acls import CLUSTER, CLUSTER_ACTION, THE_CLUSTER
 from quorate.kafka.metadata.image import Image
-from quorate.kafka.network.connection import ClientConnection
-from quorate.kafka.network.connections import Connections
 from quorate.kafka.network.dispatch import Dispatcher
 from quorate.kafka.network.sasl_server import Sasl
+from quorate.kafka.network.socket_server import ClientConnection, Connections
 from quorate.kafka.security.authorizer import Authorizer
 
 if TYPE_CHECKING:

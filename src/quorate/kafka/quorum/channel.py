@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.kafka.controller.versions import VERSIONS
 from quorate.kafka.metadata.interfaces import Answered
-from quorate.kafka.network.client_connection import ServerConnection
+from quorate.kafka.network.network_client import ServerConnection
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.messages import complete_request, complete_response
 

@@ -10,7 +10,7 @@ from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.controller.metadata_fetch import LEGACY, TOPIC
 from quorate.kafka.controller.versions import VERSIONS
 from quorate.kafka.metadata.snapshot import snapshot
-from quorate.kafka.network.client_connection import ServerConnection
+from quorate.kafka.network.network_client import ServerConnection
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.quorum.kraft_import import Legacy
 

@@ -4,15 +4,14 @@ from typing import TYPE_CHECKING
 
 from quorate.common.environment import Environment
 from quorate.kafka.apis.admin.describe_configs import DescribingApis
-from quorate.kafka.apis.forwarding import failure
 from quorate.kafka.controller.bootstrap import SUPPORTED
 from quorate.kafka.controller.dispatch import HANDLERS
 from quorate.kafka.controller.node_ids import node_of
 from quorate.kafka.controller.service import ControllerService
-from quorate.kafka.network.connection import ClientConnection
-from quorate.kafka.network.connections import Connections
 from quorate.kafka.network.dispatch import Dispatcher
-from quorate.kafka.network.request import Request
+from quorate.kafka.network.error_response import failure
+from quorate.kafka.network.request import Request, RequestChannel
+from quorate.kafka.network.socket_server import Connections
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 if TYPE_CHECKING:
@@ -35,7 +34,7 @@ class ControllerPort:
         self.dispatcher.add({Api.DESCRIBE_CLUSTER: self._describe})
         self.dispatcher.add(DescribingApis(config, service.image).handlers())
         self._connections = Connections(env, config, self.dispatcher.run)
-        self._brokers: dict[ClientConnection, int] = {}
+        self._brokers: dict[RequestChannel, int] = {}
         """Which broker speaks over which connection."""
         self.accept = self._connections.accept(config.controller_listeners[0].name)
 
@@ -71,7 +70,7 @@ class ControllerPort:
 
         self._service.request(api, message, answered)
 
-    def _heard(self, connection: ClientConnection, broker: int) -> None:
+    def _heard(self, connection: RequestChannel, broker: int) -> None:
         def left() -> None:
             del self._brokers[connection]
             if broker not in self._brokers.values():

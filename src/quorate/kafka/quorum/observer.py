@@ -11,7 +11,7 @@ from quorate.kafka.metadata.image import NO_LEADER, Delta, Image, MetadataListen
 from quorate.kafka.metadata.records import unpack_entry
 from quorate.kafka.metadata.replay import replay
 from quorate.kafka.metadata.snapshot import Restorer
-from quorate.kafka.network.client_connection import ServerConnection
+from quorate.kafka.network.network_client import ServerConnection
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.quorum.channel import Channel
 

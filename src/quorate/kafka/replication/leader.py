@@ -8,6 +8,7 @@ the in-sync replicas are fewer than ``min.insync.replicas`` (KIP-966): then thos
 Nothing is carried from one leader epoch to the next, even if the leader stays: another may have led in between, and its followers may have cut their logs.
 """
 
+from quorate.kafka.config.replication import ReplicationSettings
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
 from quorate.kafka.replication.contract import (
@@ -17,7 +18,6 @@ from quorate.kafka.replication.contract import (
     HighWatermark,
     Log,
     ProposeIsr,
-    ReplicationSettings,
 )
 from quorate.kafka.replication.progress import NEVER, Progress
 

@@ -14,6 +14,7 @@ How the broker composes it with the log:
    and it truncates when the leader has answered. If no other replica may lead, it stays, and serves what it has.
 """
 
+from quorate.kafka.config.replication import ReplicationSettings
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
 from quorate.kafka.replication.contract import (
@@ -27,7 +28,6 @@ from quorate.kafka.replication.contract import (
     Poll,
     ProposeIsr,
     Recovered,
-    ReplicationSettings,
 )
 from quorate.kafka.replication.leader import Leadership, parted
 from quorate.kafka.replication.unclean_recovery import Recovery

@@ -10,7 +10,7 @@ from logging import getLogger
 from typing import TYPE_CHECKING, Final
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
-from quorate.kafka.network.client_connection import ServerConnection
+from quorate.kafka.network.network_client import ServerConnection
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.bounds import check_offset
 from quorate.kafka.protocol.fetch import (

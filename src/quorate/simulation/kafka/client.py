@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.kafka.network.client_connection import ServerConnection, Told
+from quorate.kafka.network.network_client import ServerConnection, Told
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.simulation.engine.machine import SimulatedEnvironment
 from quorate.simulation.engine.scheduler import MILLISECOND, Stream

@@ -14,8 +14,8 @@ from quorate.kafka.config import groups
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, BrokerInfo, Image, Topic
 from quorate.kafka.metadata.interfaces import Answered
-from quorate.kafka.network.connections import Connections
 from quorate.kafka.network.dispatch import Dispatcher
+from quorate.kafka.network.socket_server import Connections
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message, decode_response, encode_request
 
 SET, DELETE, APPEND = 0, 1, 2

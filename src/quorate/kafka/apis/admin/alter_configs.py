@@ -6,10 +6,10 @@ from collections.abc import Callable, Mapping
 from quorate.common.environment import MILLISECOND
 from quorate.kafka.apis.admin import loggers
 from quorate.kafka.apis.admin.describe_configs import check_node
-from quorate.kafka.apis.forwarding import failure
 from quorate.kafka.config import definitions
 from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, Image
 from quorate.kafka.metadata.interfaces import Controllers
+from quorate.kafka.network.error_response import failure
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 

@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.kafka.apis.forwarding import failure
 from quorate.kafka.metadata.acls import (
     CLUSTER,
     DESCRIBE,
@@ -13,6 +12,7 @@ from quorate.kafka.metadata.acls import (
     TRANSACTIONAL_ID,
 )
 from quorate.kafka.metadata.image import Image
+from quorate.kafka.network.error_response import failure
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 

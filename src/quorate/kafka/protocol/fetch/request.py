@@ -7,13 +7,13 @@ from typing import Final
 
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.protocol.apis import Api
+from quorate.kafka.protocol.current_leader import read_tags
 from quorate.kafka.protocol.fetch.topics import by_topic, pack_topic, read_string, read_topic
 from quorate.kafka.protocol.header import (
     RequestHeader,
     request_start,
     skip_tags,
 )
-from quorate.kafka.protocol.leaders import read_tags
 from quorate.kafka.protocol.varints import at_most, pack_compact, pack_uvarint, read_uvarint
 
 

@@ -7,6 +7,7 @@ from typing import Final
 
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.protocol.apis import Api
+from quorate.kafka.protocol.current_leader import NodeEndpoint, pack_leader, pack_nodes, read_tags
 from quorate.kafka.protocol.fetch.topics import by_topic, pack_topic, read_topic
 from quorate.kafka.protocol.header import (
     RequestHeader,
@@ -14,7 +15,6 @@ from quorate.kafka.protocol.header import (
     response_start,
     skip_tags,
 )
-from quorate.kafka.protocol.leaders import NodeEndpoint, pack_leader, pack_nodes, read_tags
 from quorate.kafka.protocol.varints import pack_string, pack_uvarint, read_uvarint
 
 
