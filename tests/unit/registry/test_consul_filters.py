@@ -6,8 +6,8 @@ import re
 import pytest
 from tests.support import soaking
 
+from quorate.common.regex import Regex, RegexError
 from quorate.consul.catalog.filters import DEPTH_MAX, LENGTH_MAX, compiled
-from quorate.consul.catalog.regex import Pattern, PatternError
 from quorate.consul.catalog.selectors import INSTANCE
 from quorate.consul.http.responses import Refusal
 
@@ -85,15 +85,41 @@ def test_patterns_find_what_pythons_find() -> None:
     draw = random.Random(seed)
     for _ in range(3000):
         pattern, text = drawn_pattern(draw), "".join(draw.choice("abc") for _ in range(draw.randrange(6)))
-        assert Pattern(pattern).search(text) is bool(re.search(pattern, text)), (seed, pattern, text)
+        assert Regex(pattern, max_length=LENGTH_MAX).search(text) is bool(re.search(pattern, text)), (
+            seed,
+            pattern,
+            text,
+        )
 
 
 @pytest.mark.parametrize("pattern", ["(", ")", "a**", "*", "[a", "[b-a]", "a{2000}", "((((){900}){900}){900}){900}", "\\", "(?P<", "(" * 99])  # fmt: skip
 def test_bad_patterns(pattern: str) -> None:
-    with pytest.raises(PatternError):
-        Pattern(pattern)
+    with pytest.raises(RegexError):
+        Regex(pattern, max_length=LENGTH_MAX)
 
 
 def test_a_hostile_pattern_ends() -> None:
     """With backtracking it would not."""
-    assert not Pattern("(a*)*(a|a)*(a*)*b$").search("a" * 10_000 + "c")
+    assert not Regex("(a*)*(a|a)*(a*)*b$", max_length=LENGTH_MAX).search("a" * 10_000 + "c")
+
+
+@pytest.mark.parametrize(
+    ("pattern", "expected"),
+    [
+        ("^[^p]", ["dev"]),
+        ("(?i)^[^p]", ["dev"]),
+        (r"\bprod\b", ["prod", "pre prod"]),
+        (r"^\pL+$", ["prod", "dev"]),
+        ("(?s)^d.v$", ["dev"]),
+        ("^d(?i)EV$", ["dev"]),
+    ],
+)
+def test_matches_selects_the_same_entries_as_consul(pattern: str, expected: list[str]) -> None:
+    """The expected results are those of Consul 1.8.7."""
+    matches = compiled(f"Service.Meta.env matches `{pattern}`", INSTANCE)
+    assert [env for env in ("prod", "dev", "pre prod") if matches({"Service": {"Meta": {"env": env}}})] == expected
+
+
+def test_matches_accepts_a_missing_value_and_a_lone_surrogate() -> None:
+    assert compiled("Service.Address matches `^$`", INSTANCE)(WEB)
+    assert compiled("Service.ID matches `^a.b$`", INSTANCE)({"Service": {"ID": "a\ud800b"}})

@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
-from quorate.consul.catalog.regex import Pattern, PatternError
+from quorate.common.regex import Regex, RegexError
 from quorate.consul.http.responses import Refusal
 
 TEXT, NUMBER, FLAG = "text", "number", "flag"
@@ -225,9 +225,10 @@ def _positive(kind: Kind, name: str, operator: str, value: str) -> Test | None:
         if operator == "in":
             return lambda found: value in (found or "")
         try:
-            return Pattern(value).search
-        except PatternError as error:
+            regex = Regex(value, max_length=LENGTH_MAX)
+        except RegexError as error:
             raise _refusal(f'Failed to compile regular expression "{value}": {error}') from None
+        return lambda found: regex.search(found or "")
     if operator != "==" or not isinstance(kind, str):
         return None
     wanted = _number(value, name) if kind == NUMBER else _flag(value, name)

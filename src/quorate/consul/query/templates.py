@@ -10,6 +10,8 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+from quorate.common.regex import Regex, RegexError, RegexLimitError
+
 KIND: Final = "name_prefix_match"
 _PART: Final = re.compile(r"\$\$\{|\$\{([^{}]*)\}|\$\{")
 _MATCH: Final = re.compile(r"match\(\s*(\d{1,9})\s*\)")
@@ -18,8 +20,6 @@ _CALL: Final = re.compile(r"([\w.]+)\(")
 _LENGTH_MAX: Final = 1 << 10
 _GROUPS_MAX: Final = 32
 _INSTRUCTIONS_MAX: Final = 4000
-_MEMORY_MAX: Final = 256 << 10
-"""Bytes for one compiled expression. The library keeps the last 128."""
 
 
 class BadTemplate(ValueError):
@@ -84,24 +84,10 @@ def _groups(pattern: str, name: str) -> list[str]:
     """Raises BadTemplate."""
     if not pattern:
         return []
-    _at_most(_LENGTH_MAX, len(pattern), "characters")
-    # Python's own engine would try one way after another, and a hostile pattern keep the member busy for hours
-    import re2
-
-    options = re2.Options()
-    options.log_errors = False
-    options.max_mem = _MEMORY_MAX
     try:
-        compiled = re2.compile(pattern, options)
-    except re2.error as error:
+        regex = Regex(pattern, max_length=_LENGTH_MAX, max_groups=_GROUPS_MAX, max_instructions=_INSTRUCTIONS_MAX)
+    except RegexLimitError as error:
+        raise BadTemplate(f"Bad Regexp: Template.Regexp {error}") from None
+    except RegexError as error:
         raise BadTemplate(f"Bad Regexp: error parsing regexp: {error}") from None
-    _at_most(_GROUPS_MAX, compiled.groups, "groups")
-    _at_most(_INSTRUCTIONS_MAX, compiled.programsize, "instructions when compiled")
-    found = compiled.search(name)
-    return [] if found is None else [found[0], *[group or "" for group in found.groups()]]
-
-
-def _at_most(most: int, count: int, what: str) -> None:
-    """Raises BadTemplate."""
-    if count > most:
-        raise BadTemplate(f"Bad Regexp: Template.Regexp has {count} {what}, expected at most {most}")
+    return regex.submatches(name)

@@ -5,6 +5,7 @@ from functools import cache, lru_cache
 from hashlib import blake2b
 from typing import TYPE_CHECKING, NamedTuple
 
+from quorate.common.regex import Regex, RegexError, RegexLimitError
 from quorate.kafka.coordinator.group.consumer.assignors import Places
 from quorate.kafka.coordinator.group.consumer.members import ConsumerMember
 from quorate.kafka.metadata.acls import DESCRIBE, TOPIC
@@ -16,8 +17,6 @@ if TYPE_CHECKING:
 
 REGEX_MAX = 1_000
 """Characters."""
-_MEMORY_MAX = 256 << 10
-"""Bytes of a compiled expression."""
 
 
 class Rights(NamedTuple):
@@ -103,20 +102,12 @@ def matcher(regex: str) -> Callable[[str], object]:
 
     Raises KafkaError: INVALID_REGULAR_EXPRESSION.
     """
-    # most nodes do without, and start sooner then
-    import re2
-
-    options = re2.Options()
-    options.log_errors = False
-    options.never_capture = True
-    options.max_mem = _MEMORY_MAX
     try:
-        if len(regex) <= REGEX_MAX:
-            matches: Callable[[str], object] = re2.compile(regex, options).fullmatch
-            return matches
-        reason = f"it has {len(regex)} characters, expected at most {REGEX_MAX}"
-    except re2.error as error:
-        reason = error.args[0].decode(errors="replace")
+        return Regex(regex, max_length=REGEX_MAX).fullmatch
+    except RegexLimitError as error:
+        reason = f"it {error}"
+    except RegexError as error:
+        reason = str(error)
     raise KafkaError(
         ErrorCode.INVALID_REGULAR_EXPRESSION,
         f"SubscribedTopicRegex `{regex[:REGEX_MAX]}` is not a valid regular expression: {reason}.",
