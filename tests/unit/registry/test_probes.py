@@ -131,6 +131,15 @@ def test_grpc() -> None:
     assert "unknown" in found["/none"][1]
 
 
+def test_a_grpc_check_of_an_http1_server_is_critical() -> None:
+    (port,) = free_ports(1)
+    check = Check("c", kind=GRPC, target=f"127.0.0.1:{port}")
+    found = results(
+        check, 1, lambda env: env.listen("127.0.0.1", port, HttpServer(env, lambda _: Response(200)).accept)
+    )
+    assert found == [(CRITICAL, f"gRPC check 127.0.0.1:{port}: the server does not speak HTTP/2")]
+
+
 @pytest.mark.parametrize(
     ("program", "settings", "status", "output"),
     [

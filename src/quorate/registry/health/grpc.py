@@ -1,70 +1,45 @@
-"""A gRPC health check (grpc.health.v1.Health/Check): one request over HTTP/2, of which so much is needed here that it takes no library.
+"""The gRPC health check: one call of ``grpc.health.v1.Health/Check`` over HTTP/2.
 
-The headers are sent without compression and those of the answer are not read: whether a service serves is said in the answer's message.
+The h2 library handles HTTP/2 and is imported with the first check. The result comes from the response message alone;
+the response headers and trailers are ignored.
 """
 
 from collections.abc import Callable
-from struct import Struct
 from typing import Final
 
 from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
-from quorate.common.jute import INT
 
 ALPN: Final = "h2"
-"""gRPC servers close a TLS connection that does not negotiate HTTP/2 (RFC 9113, 3.2)."""
-_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-_FRAME: Final = Struct(">IBI")
-"""The length in the upper 24 bits and the type in the lower 8 of the first number, flags, stream (RFC 9113, 4.1)."""
-_DATA, _HEADERS, _RESET, _SETTINGS, _PING, _GOAWAY = 0, 1, 3, 4, 6, 7
-_ACK: Final = 1
-_END_STREAM: Final = 1
-_END_HEADERS: Final = 4
-_PADDED: Final = 8
+"""The protocol to offer over TLS. gRPC servers close a connection that does not negotiate it (RFC 9113, 3.2)."""
 _STREAM: Final = 1
-_FRAME_MAX: Final = 16 << 10
+_SETTINGS_FRAME: Final = 4
+_RECEIVED_MAX: Final = 64 << 10
+"""The limit for all that a server sends, in bytes. h2 would buffer a frame of any announced length."""
+_PREFIX_SIZE: Final = 5
+"""The bytes before a gRPC message: a compression flag and the length."""
 _SERVING: Final = b"\x08\x01"
-"""The answer's message: field 1, status, is 1."""
+"""The ``HealthCheckResponse`` whose field 1, ``status``, is SERVING."""
+_NOT_HTTP2: Final = "the server does not speak HTTP/2"
 
 
-def _frame(kind: int, flags: int, stream: int, body: bytes) -> bytes:
-    return _FRAME.pack(len(body) << 8 | kind, flags, stream) + body
-
-
-def _text(text: str) -> bytes:
-    """A string of HPACK's, not compressed (RFC 7541, 5.2)."""
-    data = text.encode()
-    if len(data) < 127:
-        return bytes([len(data)]) + data
-    size, left = b"\x7f", len(data) - 127
-    while left >= 128:
-        size += bytes([left % 128 + 128])
-        left //= 128
-    return size + bytes([left]) + data
-
-
-def request(host: str, service: str, scheme: str) -> bytes:
-    """All that the client sends. ``service``: empty for the server as a whole."""
-    headers = {
-        ":method": "POST",
-        ":scheme": scheme,
-        ":path": "/grpc.health.v1.Health/Check",
-        ":authority": host,
-        "content-type": "application/grpc",
-        "te": "trailers",
-    }
-    block = b"".join(b"\0" + _text(name) + _text(value) for name, value in headers.items())
+def _health_check_request(service: str) -> bytes:
+    """Return a ``HealthCheckRequest`` with its gRPC prefix. The name is cut to 127 bytes, so its length is one byte."""
     name = service.encode()[:127]
     message = b"\x0a" + bytes([len(name)]) + name if name else b""
-    return (
-        _PREFACE
-        + _frame(_SETTINGS, 0, 0, b"")
-        + _frame(_HEADERS, _END_HEADERS, _STREAM, block)
-        + _frame(_DATA, _END_STREAM, _STREAM, b"\0" + INT.pack(len(message)) + message)
-    )
+    return b"\0" + len(message).to_bytes(4) + message
 
 
 class GrpcCheck:
-    """The handler of its connection. ``told`` is called once, with an empty text if the service serves, else with what was wrong."""
+    """One health check call on its own connection. The object is the handler of that connection.
+
+    Args:
+        env: Opens the connection, with or without TLS.
+        address: The server's host and port.
+        service: The gRPC service to check; empty for the whole server.
+        scheme: "http" or "https".
+        timeout_ms: The timeout of the whole call.
+        callback: Called once, with an empty string if the service is serving and with the reason otherwise.
+    """
 
     def __init__(
         self,
@@ -73,80 +48,99 @@ class GrpcCheck:
         service: str,
         scheme: str,
         timeout_ms: int,
-        told: Callable[[str], None],
+        callback: Callable[[str], None],
     ) -> None:
-        self._request = request(f"{address[0]}:{address[1]}", service, scheme)
-        self._told: Callable[[str], None] | None = told
+        from h2.config import H2Configuration
+        from h2.connection import H2Connection
+
+        headers = [
+            (":method", "POST"),
+            (":scheme", scheme),
+            (":path", "/grpc.health.v1.Health/Check"),
+            (":authority", f"{address[0]}:{address[1]}"),
+            ("content-type", "application/grpc"),
+            ("te", "trailers"),
+        ]
+        self._http2 = H2Connection(H2Configuration(client_side=True, validate_inbound_headers=False))
+        self._http2.initiate_connection()
+        self._http2.send_headers(_STREAM, headers)
+        self._http2.send_data(_STREAM, _health_check_request(service), end_stream=True)
+        self._callback: Callable[[str], None] | None = callback
         self._connection: Connection | None = None
-        self._buffer = b""
+        self._received = 0
         self._message = b""
-        self._timer: Timer | None = env.call_at(env.now() + timeout_ms * MILLISECOND, self._late)
+        self._timer: Timer | None = env.call_at(env.now() + timeout_ms * MILLISECOND, self._on_timeout)
         env.connect(*address, self, timeout_ms)
 
     def cancel(self) -> None:
-        """Nothing is told any more."""
-        self._told = None
-        self._end("")
+        """Abort the call without calling the callback."""
+        self._callback = None
+        self._finish("")
 
     def connected(self, connection: Connection) -> None:
         self._connection = connection
-        if self._told is None:
+        if self._callback is None:
             connection.abort()
         else:
-            connection.write(self._request)
+            connection.write(self._http2.data_to_send())
 
     def received(self, data: bytes) -> None:
-        self._buffer += data
-        while len(self._buffer) >= _FRAME.size and self._told is not None:
-            head, flags, stream = _FRAME.unpack_from(self._buffer)
-            size, kind = head >> 8, head & 0xFF
-            if size > _FRAME_MAX:
-                self._end("the server does not speak HTTP/2")
-                return
-            if len(self._buffer) < _FRAME.size + size:
-                return
-            body = self._buffer[_FRAME.size : _FRAME.size + size]
-            self._buffer = self._buffer[_FRAME.size + size :]
-            self._frame(kind, flags, stream & 0x7FFFFFFF, body)
+        from h2 import events, exceptions
 
-    def _frame(self, kind: int, flags: int, stream: int, body: bytes) -> None:
-        if kind in (_SETTINGS, _PING) and not flags & _ACK and self._connection is not None:
-            self._connection.write(_frame(kind, _ACK, 0, body if kind == _PING else b""))
-        elif kind == _GOAWAY or (kind == _RESET and stream == _STREAM):
-            self._end("the server refused the call")
-        elif kind == _DATA and stream == _STREAM:
-            self._message += body[1 : len(body) - body[0]] if flags & _PADDED and body else body
-        if kind in (_DATA, _HEADERS) and flags & _END_STREAM and stream == _STREAM:
-            # five bytes before the message say whether it is compressed, and its length
-            if self._message[5:] == _SERVING:
-                self._end("")
-            else:
-                self._end(
-                    "not serving"
-                    if self._message[5:]
-                    else "the service is unknown, or the server has no health service"
-                )
+        if self._callback is None:
+            return
+        # A server must start with a SETTINGS frame (RFC 9113, 3.4). The fourth byte of a frame is its type.
+        type_offset = 3 - self._received
+        self._received += len(data)
+        if 0 <= type_offset < len(data) and data[type_offset] != _SETTINGS_FRAME:
+            self._finish(_NOT_HTTP2)
+            return
+        if self._received > _RECEIVED_MAX:
+            self._finish(f"the server sent more than {_RECEIVED_MAX} bytes, expected a short response")
+            return
+        try:
+            new_events = self._http2.receive_data(data)
+        except exceptions.H2Error as error:
+            self._finish(f"{_NOT_HTTP2}: {error}")
+            return
+        for event in new_events:
+            if isinstance(event, events.DataReceived):
+                self._message += event.data
+            elif isinstance(event, events.StreamEnded):
+                self._finish(_error_of(self._message[_PREFIX_SIZE:]))
+                return
+            elif isinstance(event, events.StreamReset | events.ConnectionTerminated):
+                self._finish("the server refused the call")
+                return
+        if self._connection is not None and (acknowledgements := self._http2.data_to_send()):
+            self._connection.write(acknowledgements)
 
     def writing_paused(self) -> None:
-        """The request is small."""
+        """Do nothing: the request is small."""
 
     def writing_resumed(self) -> None:
-        """Nothing waits for it."""
+        """Do nothing: no data waits to be written."""
 
     def closed(self, reason: str) -> None:
         self._connection = None
-        self._end(reason)
+        self._finish(reason)
 
-    def _late(self) -> None:
+    def _on_timeout(self) -> None:
         self._timer = None
-        self._end("no answer in time")
+        self._finish("no response within the timeout")
 
-    def _end(self, problem: str) -> None:
+    def _finish(self, error: str) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         if self._connection is not None:
             self._connection.abort()
-        told, self._told = self._told, None
-        if told is not None:
-            told(problem)
+        callback, self._callback = self._callback, None
+        if callback is not None:
+            callback(error)
+
+
+def _error_of(message: bytes) -> str:
+    if message == _SERVING:
+        return ""
+    return "not serving" if message else "the service is unknown, or the server has no health service"
