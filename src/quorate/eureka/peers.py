@@ -20,7 +20,7 @@ from quorate.eureka.leases import CONFLICT, NOT_FOUND, Leases
 from quorate.eureka.registrations import Incomplete, Unreadable
 from quorate.eureka.settings import Peer
 from quorate.eureka.statuses import FACE, PEER
-from quorate.net.http.client import Exchange, Told
+from quorate.net.http.client import Exchange, ResponseCallback
 from quorate.registry.catalog.records import Instance, Key
 from quorate.registry.registry import Registry
 
@@ -152,7 +152,7 @@ class _Server:
 
         self._exchange = self._ask("POST", "peerreplication/batch/", body, told)
 
-    def _ask(self, method: str, path: str, body: bytes, told: Told) -> Exchange:
+    def _ask(self, method: str, path: str, body: bytes, told: ResponseCallback) -> Exchange:
         address = (self._peer.host, self._peer.port)
         path = self._peer.path + path
         return Exchange(self._env, address, method, path, self._headers, body, _TIMEOUT_MS, told, _ANSWER_MAX)

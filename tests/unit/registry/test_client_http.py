@@ -1,23 +1,20 @@
 """One request and its answer, as bytes."""
 
-import h11
 import pytest
 
-from quorate.errors import UsageError
-from quorate.registry.client.http import Answer, exchange, parse_addresses
+from quorate.errors import RemoteProtocolError, UsageError
+from quorate.net.http.client import ClientProtocol
+from quorate.registry.client.http import Answer, decode_response, encode_request, parse_addresses
 
 REQUEST = b"PUT /v1/x HTTP/1.1\r\nHost: a:1\r\nConnection: close\r\nContent-Length: 2\r\n\r\nhi"
 
 
 def answered(*parts: bytes) -> Answer:
-    talk = exchange("PUT", "/v1/x", {"Host": "a:1"}, b"hi")
-    assert next(talk) == REQUEST
-    try:
-        for part in parts:
-            assert talk.send(part) == b""
-    except StopIteration as ended:
-        found: Answer = ended.value
-        return found
+    protocol = ClientProtocol()
+    assert encode_request(protocol, "PUT", "/v1/x", {"Host": "a:1"}, b"hi") == REQUEST
+    for part in parts:
+        if (response := decode_response(protocol, part)) is not None:
+            return response
     raise AssertionError("more was expected")
 
 
@@ -36,12 +33,12 @@ def test_an_answer_in_any_pieces(data: bytes) -> None:
     "data", [b"", b"HTTP/1.1 200", b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\ntr", b"\x16\x03\x01 no HTTP\r\n\r\n"]
 )
 def test_half_an_answer_is_none(data: bytes) -> None:
-    with pytest.raises(h11.RemoteProtocolError):
+    with pytest.raises(RemoteProtocolError):
         answered(*([data] if data else []), b"")
 
 
 def test_a_port_that_speaks_no_http_is_named_so() -> None:
-    with pytest.raises(h11.RemoteProtocolError, match=r"^the connection was closed without an answer in HTTP$"):
+    with pytest.raises(RemoteProtocolError, match=r"^the connection was closed without an HTTP response$"):
         answered(b"")
 
 

@@ -1,19 +1,96 @@
-"""One HTTP request on a connection of its own, and its answer: for health checks, and for what members tell one another."""
+"""The HTTP/1.1 client.
+
+``ClientProtocol`` turns requests into bytes and bytes into responses, without I/O. ``Exchange`` runs it on an
+``Environment``, for health checks and for requests between servers. The registry's Python client runs it on asyncio.
+"""
 
 from collections.abc import Callable, Sequence
 from typing import Final
 
 from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
+from quorate.errors import RemoteProtocolError
 
 BODY_MAX: Final = 4 << 10
-"""Bytes of the answer that are kept, unless more are asked for; the rest is not waited for."""
+"""The default limit for a response body, in bytes. An ``Exchange`` does not wait for the rest."""
 
-Told = Callable[[int, bytes], None]
-"""Gets the status and the beginning of the body; or 0 and one phrase, when there was no answer."""
+ResponseCallback = Callable[[int, bytes], None]
+"""Receives the status and the start of the body, or 0 and a short reason if there was no response."""
+
+
+class ClientProtocol:
+    """The client side of one HTTP/1.1 connection.
+
+    Attributes:
+        status: The status of the current response; 0 until its head has arrived.
+        headers: The headers of the current response, with names in lower case.
+        body: The part of the body that has arrived.
+    """
+
+    def __init__(self) -> None:
+        # h11 is imported with the first request, because the import takes a tenth of a server's start-up time.
+        import h11
+
+        self._h11 = h11.Connection(h11.CLIENT)
+        self.status = 0
+        self.headers: Sequence[tuple[bytes, bytes]] = ()
+        self.body = bytearray()
+
+    @property
+    def reusable(self) -> bool:
+        """Whether the response is complete and the connection may carry another request."""
+        import h11
+
+        return self._h11.our_state is h11.DONE and self._h11.their_state is h11.DONE
+
+    def header(self, name: bytes) -> bytes:
+        """Return the first value of the response header with this lower-case name, or empty bytes."""
+        return next((value for key, value in self.headers if key == name), b"")
+
+    def send(self, method: str, target: str, headers: Sequence[tuple[str, str]], body: bytes) -> bytes:
+        """Start a request and return the bytes to write. ``headers`` must include Host and Content-Length."""
+        import h11
+
+        if self.reusable:
+            self._h11.start_next_cycle()
+        self.status, self.headers = 0, ()
+        self.body.clear()
+        events = h11.Request(method=method, target=target, headers=list(headers)), h11.Data(body), h11.EndOfMessage()
+        return b"".join(self._h11.send(event) or b"" for event in events)
+
+    def receive(self, data: bytes, body_max: int) -> bool:
+        """Parse bytes from the server. Empty ``data`` means that the server closed the connection.
+
+        Returns:
+            True once the response is complete, or once at least ``body_max`` bytes of its body have arrived.
+
+        Raises:
+            RemoteProtocolError: The bytes are not valid HTTP, or the connection was closed too early.
+        """
+        import h11
+
+        if not data and not self.status:
+            raise RemoteProtocolError("the connection was closed without an HTTP response")
+        try:
+            self._h11.receive_data(data)
+            while True:
+                event = self._h11.next_event()
+                if isinstance(event, h11.Response):
+                    self.status, self.headers = event.status_code, event.headers
+                elif isinstance(event, h11.Data):
+                    self.body += event.data
+                    if len(self.body) >= body_max:
+                        return True
+                elif not isinstance(event, h11.InformationalResponse):
+                    return isinstance(event, h11.EndOfMessage)
+        except h11.RemoteProtocolError as error:
+            raise RemoteProtocolError(str(error)) from None
 
 
 class Exchange:
-    """The handler of its connection. ``told`` is called once. ``keep``: the connection stays open for ``again``."""
+    """One request and its response, on a new connection. The object is the handler of that connection.
+
+    ``callback`` is called once. With ``keep``, the connection stays open after the response, for ``resend``.
+    """
 
     def __init__(
         self,
@@ -24,15 +101,12 @@ class Exchange:
         headers: Sequence[tuple[str, str]],
         body: bytes,
         timeout_ms: int,
-        told: Told,
+        callback: ResponseCallback,
         body_max: int = BODY_MAX,
         *,
         keep: bool = False,
     ) -> None:
-        # imported with the first request, for it takes a tenth of the time a server has to start
-        import h11
-
-        self._parser = h11.Connection(h11.CLIENT)
+        self._protocol = ClientProtocol()
         fields = [(name.lower(), value) for name, value in headers]
         if all(name != "host" for name, _ in fields):
             fields.insert(0, ("host", f"{address[0]}:{address[1]}"))
@@ -41,97 +115,78 @@ class Exchange:
         self._env = env
         self._head = method, target, fields
         self._timeout = timeout_ms * MILLISECOND
-        self._request = self._pack(body)
-        self.location = ""
-        """Of the answer, if it names another one."""
-        self._status = 0
-        self._body = bytearray()
-        self._told: Told | None = told
+        self._request = self._encode(body)
+        self._callback: ResponseCallback | None = callback
         self._body_max = body_max
         self._connection: Connection | None = None
-        self._timer: Timer | None = env.call_at(env.now() + self._timeout, self._late)
+        self._timer: Timer | None = env.call_at(env.now() + self._timeout, self._on_timeout)
         env.connect(*address, self, timeout_ms)
 
-    def again(self, body: bytes, told: Told) -> bool:
-        """After an answer, send the same request with another body. False if the connection has ended."""
+    @property
+    def location(self) -> str:
+        """The Location header of the response; empty if it has none."""
+        return self._protocol.header(b"location").decode("latin-1")
+
+    def resend(self, body: bytes, callback: ResponseCallback) -> bool:
+        """After a response, send the same request with another body. Return False if the connection is closed."""
         if self._connection is None:
             return False
-        self._parser.start_next_cycle()
-        self._status, self._told = 0, told
-        self._body.clear()
-        self._timer = self._env.call_at(self._env.now() + self._timeout, self._late)
-        self._connection.write(self._pack(body))
+        self._callback = callback
+        self._timer = self._env.call_at(self._env.now() + self._timeout, self._on_timeout)
+        self._connection.write(self._encode(body))
         return True
 
-    def _pack(self, body: bytes) -> bytes:
-        import h11
-
+    def _encode(self, body: bytes) -> bytes:
         method, target, fields = self._head
-        head = h11.Request(method=method, target=target, headers=[*fields, ("content-length", str(len(body)))])
-        return b"".join(self._parser.send(event) or b"" for event in (head, h11.Data(body), h11.EndOfMessage()))
+        return self._protocol.send(method, target, [*fields, ("content-length", str(len(body)))], body)
 
     def cancel(self) -> None:
-        """Nothing is told any more."""
-        self._told = None
-        self._end(0, b"")
+        """Close the connection without calling the callback."""
+        self._callback = None
+        self._finish(0, b"")
 
     def connected(self, connection: Connection) -> None:
-        if self._told is None:
+        if self._callback is None:
             connection.abort()
         else:
             self._connection = connection
             connection.write(self._request)
 
     def received(self, data: bytes) -> None:
-        import h11
-
-        if self._told is None:
+        if self._callback is None:
             self.cancel()
             return
+        protocol = self._protocol
         try:
-            self._parser.receive_data(data)
-            while self._told is not None:
-                event = self._parser.next_event()
-                if isinstance(event, h11.Response):
-                    self._status = event.status_code
-                    self.location = next(
-                        (value.decode("latin-1") for name, value in event.headers if name == b"location"), ""
-                    )
-                elif isinstance(event, h11.Data):
-                    self._body += event.data
-                    if len(self._body) >= self._body_max:
-                        self._end(self._status, bytes(self._body[: self._body_max]))
-                elif isinstance(event, h11.EndOfMessage):
-                    self._end(self._status, bytes(self._body), keep=self._parser.our_state is h11.DONE)
-                elif not isinstance(event, h11.InformationalResponse):
-                    break
-        except h11.RemoteProtocolError as error:
-            self._end(0, f"no HTTP: {error}".encode())
+            done = protocol.receive(data, self._body_max)
+        except RemoteProtocolError as error:
+            self._finish(0, f"invalid HTTP response: {error}".encode())
+            return
+        if done:
+            self._finish(protocol.status, bytes(protocol.body[: self._body_max]), keep=protocol.reusable)
 
     def writing_paused(self) -> None:
-        """The request is small."""
+        """Do nothing: the request is small."""
 
     def writing_resumed(self) -> None:
-        """Nothing waits for it."""
+        """Do nothing: no data waits to be written."""
 
     def closed(self, reason: str) -> None:
         self._connection = None
-        if self._status:
-            self._end(self._status, bytes(self._body))
-        else:
-            self._end(0, reason.encode())
+        status = self._protocol.status
+        self._finish(status, bytes(self._protocol.body) if status else reason.encode())
 
-    def _late(self) -> None:
+    def _on_timeout(self) -> None:
         self._timer = None
-        self._end(0, b"no answer in time")
+        self._finish(0, b"no response within the timeout")
 
-    def _end(self, status: int, body: bytes, keep: bool = False) -> None:
+    def _finish(self, status: int, body: bytes, keep: bool = False) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         if self._connection is not None and not keep:
             self._connection.abort()
             self._connection = None
-        told, self._told = self._told, None
-        if told is not None:
-            told(status, body)
+        callback, self._callback = self._callback, None
+        if callback is not None:
+            callback(status, body)

@@ -10,14 +10,13 @@ import logging
 import os
 import socket
 import ssl
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
-import h11
-
-from quorate.errors import UsageError
+from quorate.errors import RemoteProtocolError, UsageError
+from quorate.net.http.client import ClientProtocol
 from quorate.registry.client.errors import Refused, Unreachable
 from quorate.runtime.net import resolver
 
@@ -55,34 +54,26 @@ class Answer:
             raise Refused(self.status, f"the answer is not JSON: {self.body[:80]!r}") from None
 
 
-def exchange(method: str, target: str, headers: Mapping[str, str], body: bytes) -> Generator[bytes, bytes, Answer]:
-    """One request and its answer. Yields what to send (b"" for nothing), is sent what came (b"" at the end). Raises h11.RemoteProtocolError."""
-    parser = h11.Connection(h11.CLIENT)
+def encode_request(
+    protocol: ClientProtocol, method: str, target: str, headers: Mapping[str, str], body: bytes
+) -> bytes:
+    """Return the bytes of a request that is the only one on its connection."""
     fields = [("Connection", "close"), ("Content-Length", str(len(body))), *headers.items()]
-    parts = [parser.send(h11.Request(method=method, target=target, headers=fields))]
-    parts += [parser.send(h11.Data(data=body)), parser.send(h11.EndOfMessage())]
-    sending = b"".join(part or b"" for part in parts)
-    status = index = size = 0
-    found: list[bytes] = []
-    while True:
-        event = parser.next_event()
-        if event is h11.NEED_DATA:
-            came = yield sending
-            sending = b""
-            if not came and not status:
-                raise h11.RemoteProtocolError("the connection was closed without an answer in HTTP")
-            parser.receive_data(came)
-        elif isinstance(event, h11.Response):
-            status = event.status_code
-            text = dict(event.headers).get(b"x-consul-index", b"")
-            index = int(text) if text.isdigit() else 0
-        elif isinstance(event, h11.Data):
-            found.append(bytes(event.data))
-            size += len(event.data)
-            if size > BODY_MAX:
-                raise h11.RemoteProtocolError(f"the answer is longer than {BODY_MAX} bytes")
-        elif isinstance(event, h11.EndOfMessage):
-            return Answer(status, index, b"".join(found))
+    return protocol.send(method, target, fields, body)
+
+
+def decode_response(protocol: ClientProtocol, data: bytes) -> Answer | None:
+    """Parse the next bytes from the server, and return the response once it is complete.
+
+    Raises:
+        RemoteProtocolError: The response is invalid, incomplete at the end of the stream, or too long.
+    """
+    if not protocol.receive(data, BODY_MAX + 1):
+        return None
+    if len(protocol.body) > BODY_MAX:
+        raise RemoteProtocolError(f"the response is longer than {BODY_MAX} bytes")
+    index = protocol.header(b"x-consul-index")
+    return Answer(protocol.status, int(index) if index.isdigit() else 0, bytes(protocol.body))
 
 
 def parse_addresses(addresses: str | Sequence[str]) -> list[tuple[str, int]]:
@@ -162,8 +153,8 @@ class Members:
                     raise Refused(answer.status, text or f"{method} {path}: HTTP status {answer.status}")
                 problem = text or f"HTTP status {answer.status}"
             except TimeoutError:
-                problem = "no answer in time"
-            except (OSError, h11.RemoteProtocolError) as error:
+                problem = "no response within the timeout"
+            except (OSError, RemoteProtocolError) as error:
                 problem = _reason(error)
             self._turn += 1
             failed += 1
@@ -186,16 +177,13 @@ class Members:
             for option, seconds in _KEEPALIVE.items():
                 connected.setsockopt(socket.IPPROTO_TCP, option, seconds)
             host = f"[{address[0]}]" if ":" in address[0] else address[0]
-            talk = exchange(method, target, {"Host": f"{host}:{address[1]}", **self._headers}, body)
-            sending = next(talk)
-            while True:
-                if sending:
-                    writer.write(sending)
-                    await writer.drain()
-                try:
-                    sending = talk.send(await reader.read(1 << 16))
-                except StopIteration as ended:
-                    answer: Answer = ended.value
-                    return answer
+            protocol = ClientProtocol()
+            writer.write(
+                encode_request(protocol, method, target, {"Host": f"{host}:{address[1]}", **self._headers}, body)
+            )
+            await writer.drain()
+            while (answer := decode_response(protocol, await reader.read(1 << 16))) is None:
+                pass
+            return answer
         finally:
             writer.transport.abort()

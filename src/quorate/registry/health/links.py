@@ -90,7 +90,7 @@ class Link:
         def told(status: int, body: bytes) -> None:
             self._told(asked, status, body)
 
-        if self._exchange is None or not self._exchange.again(body, told):
+        if self._exchange is None or not self._exchange.resend(body, told):
             host, _, port = self.address.rpartition(":")
             address = host.strip("[]"), int(port)
             target = f"{self._path}?to={encode_name(self._name)}"
