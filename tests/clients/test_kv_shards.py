@@ -34,6 +34,7 @@ from quorate.kv.client import (
     version_is,
 )
 from quorate.kv.client.aio import Client as AsyncClient
+from quorate.kv.client.credentials import proof_from
 from quorate.kv.client.sync import Client, Transaction
 from quorate.kv.protocol import commands, coordinator_auth, items, wire
 from quorate.kv.protocol.commands import Write
@@ -487,7 +488,7 @@ def test_a_client_without_the_key_decides_nothing_and_is_not_held_up(
         cluster_key, own = cluster.folder / "1.key", tmp_path / "coordinators.key"
         assert main(["member", "key", str(own), "--for-coordinators", str(cluster_key)]) == 0
         assert KEY not in own.read_text()
-        assert raw.ask(wire.PROVE, coordinator_auth.proof_from(str(own), "", challenge)) == (wire.DONE, b"")
+        assert raw.ask(wire.PROVE, proof_from(str(own), "", challenge)) == (wire.DONE, b"")
         assert [raw.ask(op, body)[0] for op, body in _decide(steps)] == [wire.DONE] * 4
 
 
@@ -511,9 +512,7 @@ def test_a_key_is_read_only_where_one_is_expected(tmp_path: Path) -> None:
     for file in (named, other, open_):
         file.touch(0o644 if file is open_ else 0o600)
         file.write_text(KEY)
-    found = [
-        coordinator_auth.proof_from("", str(file), b"challenge") for file in (named, other, open_, tmp_path / "no.key")
-    ]
+    found = [proof_from("", str(file), b"challenge") for file in (named, other, open_, tmp_path / "no.key")]
     assert found == [coordinator_auth.proof(KEY.encode(), b"challenge"), b"", b"", b""]
     with pytest.raises(UsageError, match="others than its owner may read"):
         Client("127.0.0.1:1", key=open_)

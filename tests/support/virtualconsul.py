@@ -9,9 +9,9 @@ from urllib.parse import parse_qsl
 from quorate.common.environment import Environment
 from quorate.consul.http.router import Endpoint, Router
 from quorate.consul.kv.backend import Backend
+from quorate.consul.kv.forwarder import Forwarder
 from quorate.consul.kv.settings import ConsulSettings
 from quorate.consul.store_endpoints import endpoints
-from quorate.kv.server.forward import Forwarder
 from quorate.kv.server.server import Front
 from quorate.kv.server.service import KvService
 from quorate.net.http.message import Pending, Request, Response

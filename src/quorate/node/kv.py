@@ -15,11 +15,11 @@ from quorate.consul.acl import static_endpoints
 from quorate.consul.acl.access import OPEN, Access
 from quorate.consul.http.router import Router
 from quorate.consul.kv.backend import Backend
+from quorate.consul.kv.forwarder import Forwarder
 from quorate.consul.registry_endpoints import beside
 from quorate.consul.store_endpoints import endpoints
 from quorate.errors import UsageError
 from quorate.kv.server.admin import SOCKET, STATUS, Administration
-from quorate.kv.server.forward import Forwarder
 from quorate.kv.server.metrics import PATH, Metrics
 from quorate.kv.server.server import Front
 from quorate.kv.server.service import KvService

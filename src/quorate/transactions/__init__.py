@@ -2,7 +2,7 @@
 
 ``Coordinator``, ``Transaction``
     for programs with an event loop; ``sync`` has the same for those without;
-``participants.databases``
+``databases``
     PostgreSQL and MariaDB; ``sql`` how each takes part, ``drivers`` their connections;
 ``participants.kv``
     our own store, of several shards, or of a cluster of its own;
@@ -17,6 +17,7 @@
 """
 
 from quorate.transactions.aio import Coordinator, Transaction
+from quorate.transactions.databases import MariaDB, Postgres
 from quorate.transactions.errors import (
     Aborted,
     ConfigurationError,
@@ -29,7 +30,6 @@ from quorate.transactions.errors import (
     UnknownBranch,
     VotedNo,
 )
-from quorate.transactions.participants.databases import MariaDB, Postgres
 from quorate.transactions.participants.kv import Kv
 from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Prepared, Vote
 

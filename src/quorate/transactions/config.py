@@ -185,7 +185,7 @@ def _postgres(name: str, table: Table) -> Callable[[], Any]:
         options["prepare_threshold"] = None
 
     def make() -> Any:
-        from quorate.transactions.participants.databases import Postgres
+        from quorate.transactions.databases import Postgres
 
         return Postgres(name, conninfo, **options)
 
@@ -211,7 +211,7 @@ def _mariadb(name: str, table: Table) -> Callable[[], Any]:
         options["password"] = _password(table)
 
     def make() -> Any:
-        from quorate.transactions.participants.databases import MariaDB
+        from quorate.transactions.databases import MariaDB
 
         return MariaDB(name, **options)
 

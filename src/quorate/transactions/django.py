@@ -21,10 +21,10 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.utils.connection import ConnectionProxy
 
 from quorate.errors import UsageError
+from quorate.transactions.databases import MariaDB, Postgres
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import Session
 from quorate.transactions.framework_api import BlockingTransaction
-from quorate.transactions.participants.databases import MariaDB, Postgres
 
 _MARIADB_KEYS = (
     "charset", "host", "password", "port", "read_default_file", "read_default_group", "ssl", "unix_socket", "user",

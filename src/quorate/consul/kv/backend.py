@@ -7,12 +7,12 @@ from typing import TypeVar
 from quorate.common.environment import Environment
 from quorate.consul.http.blocking_query import HOLD, PAUSE, Answer, BlockingRead
 from quorate.consul.http.responses import NO_LEADER, Refusal
+from quorate.consul.kv.forwarder import Forwarder
 from quorate.consul.kv.intent_resolver import Attempt, Settler, Told, locked, result_of
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands, validation, wire
 from quorate.kv.protocol.commands import LOCKED
 from quorate.kv.protocol.results import Result, unpack_result
-from quorate.kv.server.forward import Forwarder
 from quorate.kv.server.server import Front
 from quorate.kv.server.service import KvService
 from quorate.kv.server.watches import Watch

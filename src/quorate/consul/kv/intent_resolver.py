@@ -5,11 +5,11 @@ from typing import TypeVar
 
 from quorate.common.environment import Environment
 from quorate.consul.http.responses import NO_LEADER, Refusal
+from quorate.consul.kv.forwarder import Forwarder
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands, intent_resolver, wire
 from quorate.kv.protocol.intent_resolver import Look, Pause, Settle, Submit, Work
 from quorate.kv.protocol.results import Locker, Result, unpack_result
-from quorate.kv.server.forward import Forwarder
 from quorate.kv.server.server import Front
 from quorate.kv.server.service import KvService
 from quorate.kv.store.intents import Intent

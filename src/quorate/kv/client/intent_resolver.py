@@ -4,16 +4,13 @@ import asyncio
 import random
 import time
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from quorate.kv.client.errors import DeadlineExceeded, Locked
 from quorate.kv.protocol import intent_resolver, items, results, wire
 from quorate.kv.protocol.intent_resolver import Pause, Settle, Submit, Value, Work
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import Locker, Result
-
-if TYPE_CHECKING:
-    from quorate.kv.client.aio import Client
 
 _ANSWER_SECONDS = 0.5
 """The end of a call's time, at most a quarter of it, in which a write to a locked key is not sent again.
@@ -22,8 +19,18 @@ An attempt that the deadline cuts short would turn ``Locked`` (not done) into ``
 """
 
 
+class CommandClient(Protocol):
+    """The part of ``aio.Client`` that the resolver uses."""
+
+    async def settle(self, group: int, id_: bytes, deadline: float, seconds: float) -> bool: ...
+
+    async def submit(
+        self, what: str, group: int, kind: int, body: bytes, deadline: float, seconds: float
+    ) -> Result: ...
+
+
 class Settler:
-    def __init__(self, client: "Client") -> None:
+    def __init__(self, client: CommandClient) -> None:
         self._client = client
 
     async def settle(self, what: str, group: int, lockers: Sequence[Locker], deadline: float, seconds: float) -> bool:

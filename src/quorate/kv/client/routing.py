@@ -18,8 +18,9 @@ from functools import partial
 from quorate.common.address import is_loopback
 from quorate.errors import UsageError
 from quorate.kv.client.connection import GREETING, Channel, ConnectionLost
+from quorate.kv.client.credentials import proof_from
 from quorate.kv.client.errors import Compacted, DeadlineExceeded, Refused
-from quorate.kv.protocol import coordinator_auth, wire
+from quorate.kv.protocol import wire
 from quorate.runtime.net import resolver
 from quorate.runtime.process import fork
 
@@ -139,7 +140,7 @@ class Router:
         told = json.loads(body)
         if "challenge" in told:
             named = told.get("key", "") if is_loopback(address[0]) else ""
-            channel.proof = partial(coordinator_auth.proof_from, self._key, named, bytes.fromhex(told["challenge"]))
+            channel.proof = partial(proof_from, self._key, named, bytes.fromhex(told["challenge"]))
         self._learn(told)
         self._channels[address] = channel
         self._failed.pop(address, None)

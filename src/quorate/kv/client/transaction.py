@@ -6,24 +6,45 @@ Robinson, "On Optimistic Methods for Concurrency Control" (1981).
 """
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from quorate.errors import UsageError
-from quorate.kv.client.records import Item, Key, delete, key_bytes, prefix_end, put
+from quorate.kv.client.intent_resolver import Reading
+from quorate.kv.client.records import Item, Key, Page, delete, key_bytes, prefix_end, put
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Condition, Write
 
 UNBOUNDED = 1e9
 """Seconds of staleness that are as good as any."""
 
-if TYPE_CHECKING:
-    from quorate.kv.client.aio import Client
+
+class ReadClient(Protocol):
+    """The part of ``aio.Client`` that a transaction uses."""
+
+    async def group_of(self, key: bytes, deadline: float) -> int: ...
+
+    async def read(
+        self, key: bytes, revision: int, deadline: float, seconds: float, staleness: float, *, leader: bool
+    ) -> Reading: ...
+
+    async def page(
+        self,
+        start: bytes,
+        end: bytes,
+        limit: int,
+        revision: int,
+        deadline: float,
+        seconds: float,
+        staleness: float,
+        *,
+        leader: bool,
+    ) -> Page: ...
 
 
 class Transaction:
     """Given to the function of ``transact``; nothing is written until that returns."""
 
-    def __init__(self, client: "Client", deadline: float, seconds: float, local: bool = False) -> None:
+    def __init__(self, client: ReadClient, deadline: float, seconds: float, local: bool = False) -> None:
         """``local``: the first read need not be linearizable, for the commit will check all reads, even if nothing is written."""
         self.revision = 0
         """As of which it reads; 0 before the first read."""

@@ -12,13 +12,8 @@ SAFECOOKIE).
 import hmac
 from collections.abc import Sequence
 
-from quorate.errors import UsageError
-from quorate.runtime.disk.secret_files import read_keys
-
 CHALLENGE_SIZE = 32
 _PREFIX = b"coordinators:"
-_SUFFIX = ".key"
-"""Of the names of files that a member may name: no other file is read because somebody says so."""
 
 
 def coordinators_key(key: bytes) -> bytes:
@@ -34,18 +29,3 @@ def is_proof(found: bytes, keys: Sequence[bytes], challenge: bytes) -> bool:
     """Whether any of the keys made it. All are compared, so that the time tells nothing."""
     fits = [hmac.compare_digest(found, proof(key, challenge)) for key in keys]
     return any(fits)
-
-
-def proof_from(file: str, named: str, challenge: bytes) -> bytes:
-    """With the key in the client's own ``file`` if it has one, else in the file that a member on this machine has ``named``; empty if that cannot be read.
-
-    Raises UsageError if the client's own cannot."""
-    if not file and not named.endswith(_SUFFIX):
-        return b""
-    try:
-        return proof(read_keys(file or named)[0], challenge)
-    except UsageError:
-        if file:
-            raise
-        # it is not for this user: the member refuses what needs a key, and says why
-        return b""

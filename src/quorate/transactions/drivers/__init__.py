@@ -3,9 +3,11 @@ one that he does not use."""
 
 import socket
 import weakref
+from collections.abc import Iterable
 from typing import Any
 
 from quorate.errors import UsageError
+from quorate.runtime.process import fork
 from quorate.transactions.drivers.session import Session
 
 SQLALCHEMY, DJANGO = "sqlalchemy", "django"
@@ -96,3 +98,9 @@ def shut_down(descriptor: int) -> None:
             duplicate.shutdown(socket.SHUT_RDWR)
     except (OSError, ValueError):
         return
+
+
+def leave_to_parent(inherited: Iterable[Session]) -> None:
+    """Give up the sessions that a forked child has inherited, without disturbing the parent's use of them."""
+    for session in inherited:
+        fork.leave_to_parent(session, session.fileno())

@@ -5,10 +5,11 @@ from functools import partial
 from typing import Any, Generic, Protocol, TypeVar
 
 from quorate.errors import UsageError
+from quorate.transactions.drivers import leave_to_parent
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import ORDINARY, Answer, Begun, Modes, Session
 from quorate.transactions.gtid import check_name
-from quorate.transactions.participants.pool import Pool, leave_to_parent
+from quorate.transactions.participants.pool import Pool
 from quorate.transactions.protocol.flow import Call, Flow
 from quorate.transactions.protocol.participant import Branch, Participant
 

@@ -14,8 +14,8 @@ from typing import Any
 
 from quorate.transactions.drivers.session import Answer, Session, SqlError
 from quorate.transactions.errors import ConfigurationError
+from quorate.transactions.executors.semaphore import Semaphore
 from quorate.transactions.protocol.flow import Flow
-from quorate.transactions.protocol.semaphore import Semaphore
 
 OLDEST = (10, 5, 2)
 _DENIED = ("1142", "1143", "1044")

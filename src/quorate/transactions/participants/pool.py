@@ -1,25 +1,19 @@
 """Connections that are kept for the next use, and no more of them at once than a limit says."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from inspect import iscoroutinefunction
 from typing import Any, TypeVar, cast
 
-from quorate.runtime.process import fork
+from quorate.transactions.drivers import leave_to_parent
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import OwnSession, Session
 from quorate.transactions.errors import ConnectionBroken, TimeUp
+from quorate.transactions.executors.semaphore import Semaphore
 from quorate.transactions.protocol.flow import Flow, call
-from quorate.transactions.protocol.semaphore import Semaphore
 
 RECOVERY_MAX = 4
 """Connections for recovery, checks and questions. Each is in use for one statement."""
 Value = TypeVar("Value")
-
-
-def leave_to_parent(inherited: Iterable[Session]) -> None:
-    """In the child of a fork."""
-    for session in inherited:
-        fork.leave_to_parent(session, session.fileno())
 
 
 class Pool:

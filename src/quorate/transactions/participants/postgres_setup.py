@@ -13,8 +13,8 @@ from typing import Any
 
 from quorate.transactions.drivers.session import Answer, Session
 from quorate.transactions.errors import ConfigurationError
+from quorate.transactions.executors.semaphore import Semaphore
 from quorate.transactions.protocol.flow import Flow
-from quorate.transactions.protocol.semaphore import Semaphore
 
 LIFE = "pg_stat_get_bgwriter_stat_reset_time()::text"
 """Another one after every crash, for statistics are lost with whatever else was not on disk. An orderly restart loses neither, and the death of a backend, after which

@@ -18,7 +18,7 @@ between leaves some committed and some not. Here the first of them decides for a
 
 ``dialect``
     what a bound engine's dialect does otherwise;
-``unit``
+``scope``
     the transaction that connections of SQLAlchemy's take part in together, and each one's seat in it;
 ``listeners``
     which connections belong to one Session's transaction;

@@ -21,7 +21,7 @@ from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.participants.database import DatabaseParticipant
 from quorate.transactions.protocol.records import Decision
 from quorate.transactions.sqlalchemy import manual_recovery
-from quorate.transactions.sqlalchemy.unit import (
+from quorate.transactions.sqlalchemy.scope import (
     KEY,
     Seat,
     TwoPhase,

@@ -23,7 +23,7 @@ from quorate.transactions.engine import COMMITTED
 from quorate.transactions.errors import Aborted, HeuristicOutcome, NotYetApplied
 from quorate.transactions.framework_api import Transaction
 from quorate.transactions.sqlalchemy.listeners import join
-from quorate.transactions.sqlalchemy.unit import KEY, Joined, check_kind, seat_of
+from quorate.transactions.sqlalchemy.scope import KEY, Joined, check_kind, seat_of
 
 
 async def in_greenlet(function: Callable[..., Any], *arguments: Any) -> Any:

@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session, SessionTransaction
 
 from quorate.errors import UsageError
 from quorate.transactions.sqlalchemy.dialect import install
-from quorate.transactions.sqlalchemy.unit import KEY, Seat, SessionsTwoPhase, Unit, seat_of
+from quorate.transactions.sqlalchemy.scope import KEY, Seat, SessionsTwoPhase, Unit, seat_of
 
 _units: "weakref.WeakKeyDictionary[SessionTransaction, SessionsTwoPhase]" = weakref.WeakKeyDictionary()
 

@@ -1,0 +1,198 @@
+"""Forwards the commands of HTTP clients to the leader of their shard.
+
+A command is sent only once. If the connection breaks before the response arrives, or the leader steps down, the outcome
+is unknown, and the client is told so.
+
+While there is no leader, requests are held in the same way as reads in ``consul.http.blocking_query``.
+"""
+
+import json
+from collections.abc import Callable
+from typing import Any
+
+from quorate.common.address import split_address
+from quorate.common.callbacks import recursive
+from quorate.common.environment import MILLISECOND, Connection, Environment
+from quorate.consensus.paxos.handshake import Keys, no_key
+from quorate.consul.http.blocking_query import HOLD, PAUSE
+from quorate.kv.protocol import coordinator_auth, wire
+from quorate.kv.server.service import KvService
+
+TIMEOUT = 10_000 * MILLISECOND
+_SWEEP = 250 * MILLISECOND
+"""The interval between checks for overdue responses, in nanoseconds."""
+_CONNECT_MS = 2_000
+
+ResponseCallback = Callable[[int, bytes], None]
+"""Called once with a status of ``kv.protocol.wire`` and the response body.
+
+UNAVAILABLE means that there is no leader and the command was not applied. UNKNOWN means that it may have been applied.
+"""
+
+
+class Forwarder:
+    """Submits commands locally on the leader, and sends them to the leader from any other member.
+
+    Args:
+        env: The environment.
+        addresses: Returns the members' client addresses, by member id.
+        keys: Returns the cluster's keys.
+    """
+
+    def __init__(self, env: Environment, addresses: Callable[[], dict[int, str]], keys: Keys = no_key) -> None:
+        self._env = env
+        self._addresses = addresses
+        self._keys = keys
+        self._channels: dict[str, _Channel] = {}
+
+    def submit(self, service: KvService, command: bytes, callback: ResponseCallback) -> None:
+        """Submit a command that has passed ``kv.protocol.validation``."""
+
+        def attempt(on_response: ResponseCallback) -> None:
+            if service.leading:
+                service.submit(
+                    command,
+                    lambda result: on_response(wire.UNKNOWN, b"") if result is None else on_response(wire.DONE, result),
+                )
+            else:
+                # Sent as DECISION, because the command may finish a transaction that blocks it.
+                body = bytes((wire.WRITE,)) + wire.TWO_U32.pack(service.replica.group, 0) + command
+                self._send(service, wire.DECISION, body, on_response)
+
+        self._hold(attempt, callback, (wire.UNAVAILABLE,))
+
+    def keep_alive(self, service: KvService, lease: int, callback: ResponseCallback) -> None:
+        """Renew a lease. If the lease exists, the callback gets DONE and an empty body."""
+        ids = wire.U64.pack(lease)
+
+        def attempt(on_response: ResponseCallback) -> None:
+            if service.leading:
+                service.keep_alive(
+                    [lease],
+                    lambda gone: (
+                        on_response(wire.UNAVAILABLE, b"")
+                        if gone is None
+                        else on_response(wire.DONE, ids if gone else b"")
+                    ),
+                )
+            else:
+                self._send(service, wire.KEEP_ALIVE, wire.U32.pack(service.replica.group) + ids, on_response)
+
+        # Renewals are idempotent, so they are also retried after UNKNOWN.
+        self._hold(attempt, callback, (wire.UNAVAILABLE, wire.UNKNOWN))
+
+    def _hold(
+        self, attempt: Callable[[ResponseCallback], None], callback: ResponseCallback, retry_on: tuple[int, ...]
+    ) -> None:
+        """Repeat ``attempt`` while its status is in ``retry_on``, for at most ``HOLD``."""
+        end = self._env.now() + HOLD
+
+        @recursive
+        def on_response(itself: ResponseCallback, status: int, body: bytes) -> None:
+            if status in retry_on and self._env.now() < end:
+                self._env.call_at(self._env.now() + PAUSE, lambda: attempt(itself))
+            else:
+                callback(status, body)
+
+        attempt(on_response)
+
+    def _send(self, service: KvService, op: int, body: bytes, callback: ResponseCallback) -> None:
+        leader = service.leader
+        address = self._addresses().get(leader)
+        if address is None:
+            callback(wire.UNAVAILABLE, b"")
+            return
+        channel = self._channels.get(address)
+        if channel is None or channel.is_closed:
+            channel = self._channels[address] = _Channel(self._env, self._keys)
+            self._env.connect(*split_address(address), channel, _CONNECT_MS)
+        channel.request(op, body, callback, lambda: service.leader == leader)
+
+    def close(self) -> None:
+        for channel in self._channels.values():
+            channel.close()
+
+
+class _Channel:
+    """A connection to another member's client port. Implements ``common.environment.Handler``."""
+
+    def __init__(self, env: Environment, keys: Keys) -> None:
+        self.is_closed = False
+        self._env = env
+        self._keys = keys
+        self._greeted = False
+        self._connection: Connection | None = None
+        self._frames = wire.Frames(64 << 20)
+        self._next = 0
+        self._waiting: dict[int, tuple[ResponseCallback, int, Callable[[], bool]]] = {}
+        """By request id: the callback, the deadline, and a test of whether the peer is still the leader."""
+        self._sweeping = False
+        self._unsent: list[bytes] = []
+
+    def request(self, op: int, body: bytes, callback: ResponseCallback, leads: Callable[[], bool]) -> None:
+        self._next += 1
+        id_ = self._next
+        self._waiting[id_] = (callback, self._env.now() + TIMEOUT, leads)
+        if not self._sweeping:
+            self._sweeping = True
+            self._env.call_at(self._env.now() + _SWEEP, self._sweep)
+        data = wire.request(id_ & 0xFFFFFFFF, op, body)
+        if not self._greeted or self._connection is None:
+            self._unsent.append(data)
+        else:
+            self._connection.write(data)
+
+    def _sweep(self) -> None:
+        """Fail overdue requests, and requests to a former leader, which may never respond."""
+        now = self._env.now()
+        for id_ in [id_ for id_, (_, until, leads) in self._waiting.items() if now >= until or not leads()]:
+            callback, _, _ = self._waiting.pop(id_)
+            callback(wire.UNKNOWN, b"")
+        self._sweeping = bool(self._waiting)
+        if self._sweeping:
+            self._env.call_at(now + _SWEEP, self._sweep)
+
+    def close(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+
+    def connected(self, connection: Connection) -> None:
+        self._connection = connection
+        connection.write(wire.request(0, wire.HELLO, wire.MAGIC + bytes((wire.VERSION,))))
+
+    def _begin(self, connection: Connection, hello: dict[str, Any]) -> None:
+        """Finish the handshake. ``hello`` is the response to HELLO."""
+        self._greeted = True
+        challenge = bytes.fromhex(hello.get("challenge", ""))
+        if challenge:
+            connection.write(wire.request(0, wire.PROVE, coordinator_auth.proof(self._keys()[0], challenge)))
+        unsent, self._unsent = self._unsent, []
+        connection.write(b"".join(unsent))
+
+    def received(self, data: bytes) -> None:
+        for id_, status, body in self._frames.feed(data):
+            if not self._greeted and self._connection is not None:
+                # An older member rejects this protocol version, but still serves requests.
+                self._begin(self._connection, json.loads(body) if status == wire.DONE else {})
+            elif id_ == 0 and status == wire.REFUSED:
+                # Our proof was rejected. The next request opens a new channel with the current keys.
+                self.is_closed = True
+            waiting = self._waiting.pop(id_, None)
+            if waiting is not None:
+                waiting[0](wire.UNAVAILABLE if status in (wire.NOT_LEADER, wire.BUSY) else status, body)
+        if self.is_closed and not self._waiting:
+            self.close()
+
+    def writing_paused(self) -> None:
+        """Do nothing: the number of open HTTP requests bounds the queue."""
+
+    def writing_resumed(self) -> None:
+        """Do nothing; see ``writing_paused``."""
+
+    def closed(self, reason: str) -> None:
+        self.is_closed = True
+        never = not self._greeted
+        self._connection = None
+        waiting, self._waiting = self._waiting, {}
+        for callback, _, _ in waiting.values():
+            callback(wire.UNAVAILABLE if never else wire.UNKNOWN, b"")
