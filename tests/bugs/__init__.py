@@ -11,7 +11,7 @@ from importlib import import_module
 from typing import Any, NamedTuple
 
 from quorate.simulation.engine.result import Result
-from quorate.simulation.engine.run import Runs
+from quorate.simulation.engine.run import ProtocolSimulation
 
 
 class Patch(NamedTuple):
@@ -40,7 +40,7 @@ class Bug:
 
     def __init__(
         self,
-        simulation: Runs,
+        simulation: ProtocolSimulation,
         name: str,
         what: str,
         *patches: Patch,

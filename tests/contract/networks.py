@@ -21,8 +21,8 @@ from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.network import _FIN, End
-from quorate.simulation.engine.scheduler import MILLISECOND, Stream
+from quorate.simulation.engine.network import _FIN, ConnectionEnd
+from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream
 
 FLOOD = 3 << 20
 """More bytes than the socket buffers and the high-water mark together."""
@@ -175,9 +175,9 @@ class SimulatedNetwork(Network):
         self.world = world = TwoMachines(seed, delay=MILLISECOND // 10, split=0.3)
         self.host = world.one.address
         self.env = self._process = world.one.start(Random(seed))
-        files = VirtualFiles(Stream(seed, "files"))
-        files.created(FILE).write(0, CONTENT)
-        disk = VirtualDisk(world.scheduler, Stream(seed, "disk"), files, MILLISECOND)
+        files = VirtualFiles(RandomStream(seed, "files"))
+        files.get_or_create(FILE).write(0, CONTENT)
+        disk = VirtualDisk(world.scheduler, RandomStream(seed, "disk"), files, MILLISECOND)
         disk.open(partial(world.one.enter, self._process))
         self.file = disk.file(FILE)
 
@@ -194,5 +194,5 @@ class SimulatedNetwork(Network):
             raise self.world.failures.pop()
 
     def half_close(self, connection: Connection) -> None:
-        assert isinstance(connection, End)
+        assert isinstance(connection, ConnectionEnd)
         connection.transmit(_FIN)

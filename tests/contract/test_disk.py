@@ -30,7 +30,7 @@ from quorate.errors import StorageError
 from quorate.runtime.disk.file_disk import FileDisk
 from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.scheduler import MILLISECOND, Scheduler, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
 
 MODES: dict[str, dict[str, Any]] = {"kernel": {}, "thread": {"asynchronous": False}, "unsynced": {"sync": False}}
 """The ways in which ``FileDisk`` carries out a batch."""
@@ -134,8 +134,8 @@ class SimulatedWorld(World):
     def __init__(self, root: str) -> None:
         super().__init__(root)
         self._scheduler = Scheduler()
-        self.files = VirtualFiles(Stream(1, "files"), root)
-        self.disk = VirtualDisk(self._scheduler, Stream(1, "disk"), self.files, MILLISECOND)
+        self.files = VirtualFiles(RandomStream(1, "files"), root)
+        self.disk = VirtualDisk(self._scheduler, RandomStream(1, "disk"), self.files, MILLISECOND)
         self.restart()
 
     def wait(self, condition: Callable[[], bool]) -> None:
@@ -250,7 +250,7 @@ class Disks(RuleBasedStateMachine):
 
 def _succeeds(files: VirtualFiles, operation: Operation) -> bool:
     try:
-        files.carry_out(operation)
+        files.execute(operation)
     except StorageError:
         return False
     return True

@@ -52,7 +52,7 @@ def test_a_new_leader_gives_every_session_its_whole_time_again(store: VirtualCon
     store.ask(1, "PUT", f"/v1/kv/lock?acquire={session}", "")
     store.passes(19)
     old = store.world.leader()
-    store.world.kill(old, power=True)
+    store.world.kill(old, powered=True)
     store.until(lambda: store.world.leader() not in (0, old), "another member leads")
     began = store.now
     store.sleep_until(began + 19.5)
@@ -115,7 +115,7 @@ def test_a_change_of_leaders_is_a_delay_and_no_error(store: VirtualConsul) -> No
     store.ask(1, "PUT", "/v1/kv/key", "1")
     old = store.world.leader()
     (one, _) = [sid for sid in MEMBERS if sid != old]
-    store.world.kill(old, power=True)
+    store.world.kill(old, powered=True)
     store.until(lambda: store.world.service(one, 1).leader == 0, "the leader is missed")  # type: ignore[union-attr]  # it runs
     requests = [
         ("GET", "/v1/kv/key"),
@@ -136,7 +136,7 @@ def test_a_change_of_leaders_is_a_delay_and_no_error(store: VirtualConsul) -> No
 def test_without_a_majority_requests_are_refused_after_seven_seconds(store: VirtualConsul) -> None:
     (one, *others) = MEMBERS
     for sid in others:
-        store.world.kill(sid, power=True)
+        store.world.kill(sid, powered=True)
     store.passes(3)
     began = store.now
     for method in ("GET", "PUT"):

@@ -263,7 +263,7 @@ class Walk:
             files.remove(path)
             files.sync("t-0")
         elif kind == "shorten":
-            files.carry_out(Truncate(path, position))
+            files.execute(Truncate(path, position))
             files.sync(path)
         else:  # a flip in the first offset of a batch can go unnoticed in a compacted log, so flip a whole field
             data[position : position + 8] = bytes(byte ^ 0xFF for byte in data[position : position + 8])

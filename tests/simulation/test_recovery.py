@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND, RandomStream
 from quorate.simulation.zookeeper import options as swarm
 from quorate.simulation.zookeeper.client import Client
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
@@ -47,7 +47,7 @@ def clients(world: World) -> list[Client]:
     found = []
     for number, sid in enumerate(world.members, 1):
         env = world.client_machine(number).start(Random(f"{world.seed} {number}"))
-        stream = Stream(world.seed, f"client {number}")
+        stream = RandomStream(world.seed, f"client {number}")
         servers = [(address_of(sid), CLIENT_PORT)]
         history = History(clock=lambda: world.scheduler.now)
         found.append(Client(env, stream, f"c{number}", servers, 40_000, history, ignore))
@@ -69,9 +69,9 @@ def test_a_killed_leader_is_replaced_at_once(members: int) -> None:
                 world.scheduler.step()
             leader = world.leader()
             killed = world.scheduler.now
-            world.kill(leader, power=True)
+            world.kill(leader, powered=True)
             survivors = [client for sid, client in zip(world.members, everybody, strict=True) if sid != leader]
-            workload = Workload(world.scheduler, Stream(seed, f"killed at {killed}"), survivors, SECOND)
+            workload = Workload(world.scheduler, RandomStream(seed, f"killed at {killed}"), survivors, SECOND)
             written = workload.one_write()
             # the connections that the leader's death closed must be seen as closed first
             while not world.leader() or not written():

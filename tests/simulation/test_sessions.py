@@ -6,7 +6,7 @@ from random import Random
 import pytest
 from tests.simulation.test_recovery import ignore, quiet
 
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.zookeeper.client import Client
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
 from quorate.verification.history import NEVER, History
@@ -32,7 +32,7 @@ class Ensemble:
     def at(self, sid: int) -> Client:
         number = len(self.world.client_machines) + 1
         env = self.world.client_machine(number).start(Random(number))
-        stream = Stream(self.world.seed, f"client {number}")
+        stream = RandomStream(self.world.seed, f"client {number}")
         return Client(env, stream, f"c{number}", [(address_of(sid), CLIENT_PORT)], 40_000, self.history, ignore)
 
 
@@ -54,7 +54,7 @@ def test_a_client_that_gave_a_member_up_is_left_alone_when_that_hears_of_it_late
     member = world.member(slow)
     assert member is not None
     ensemble.until(lambda: client.session.id in member.server.by_session)
-    world.client_machines[-1].end(power=True)
+    world.client_machines[-1].end(powered=True)
     ensemble.until(lambda: client.session.id not in member.server.by_session)
     world.network.unblock(world.machines[slow], world.machines[leader])
     settled = world.scheduler.now + 100 * MILLISECOND

@@ -14,8 +14,8 @@ from quorate.kafka.protocol.frames import Frames
 from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import VirtualFiles
 from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
-from quorate.simulation.engine.network import Conditions, Network
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Scheduler, Stream
+from quorate.simulation.engine.network import Network, NetworkConditions
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream, Scheduler
 from quorate.simulation.engine.trace import Trace
 
 PORT = 9092
@@ -94,7 +94,7 @@ class Nodes:
         self.log_dirs = log_dirs
         self.scheduler = Scheduler()
         self.network = Network(
-            self.scheduler, Stream(seed, "network"), Conditions(MILLISECOND // 10, 0.0, 0.0), Trace(False)
+            self.scheduler, RandomStream(seed, "network"), NetworkConditions(MILLISECOND // 10, 0.0, 0.0), Trace(False)
         )
         self.values = {"offsets.topic.replication.factor": min(count, 3), "group.initial.rebalance.delay.ms": 0}
         self.values |= {name.replace("_", "."): value for name, value in values.items()}
@@ -107,11 +107,16 @@ class Nodes:
         self._starts = 0
         self._files: dict[tuple[int, str], VirtualFiles] = {}
         self._disks: dict[int, list[VirtualDisk]] = {}
-        self._client = Machine("client", "10.0.1.1", self.scheduler, self.network, Stream(seed, "client"), self)
+        self._client = Machine("client", "10.0.1.1", self.scheduler, self.network, RandomStream(seed, "client"), self)
         self.client_env = self._client.start(Random(seed))
         for node in range(1, count + brokers + 1):
             self.machines[node] = Machine(
-                f"n{node}", self.address(node), self.scheduler, self.network, Stream(seed, f"machine {node}"), self
+                f"n{node}",
+                self.address(node),
+                self.scheduler,
+                self.network,
+                RandomStream(seed, f"machine {node}"),
+                self,
             )
         for node in self.machines:
             self.start(node)
@@ -152,13 +157,13 @@ class Nodes:
     def files(self, node: int, folder: str = "data") -> VirtualFiles:
         """The content of a folder that the node opens as a disk."""
         if (node, folder) not in self._files:
-            self._files[node, folder] = VirtualFiles(Stream(self.seed, f"files {node} {folder}"), folder)
+            self._files[node, folder] = VirtualFiles(RandomStream(self.seed, f"files {node} {folder}"), folder)
         return self._files[node, folder]
 
     def _disk(self, node: int, env: SimulatedEnvironment, folder: str) -> LogDisk:
         files = self.files(node, folder)
         disks = self._disks.setdefault(node, [])
-        disk = VirtualDisk(self.scheduler, Stream(self.seed, f"disk {node} {len(disks)}"), files, MILLISECOND)
+        disk = VirtualDisk(self.scheduler, RandomStream(self.seed, f"disk {node} {len(disks)}"), files, MILLISECOND)
         disks.append(disk)
         machine = self.machines[node]
         disk.open(lambda call: machine.enter(env, call))
@@ -167,7 +172,7 @@ class Nodes:
     def kill(self, node: int) -> None:
         self.nodes.pop(node)
         self.ready.discard(node)
-        self.machines[node].end(power=True)
+        self.machines[node].end(powered=True)
         for disk in self._disks.pop(node):
             disk.crash()
 

@@ -13,7 +13,7 @@ from quorate.kafka.protocol import KafkaError
 from quorate.kafka.protocol.batches import Batch, Record, batches, build, check_crc, records
 from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.scheduler import MILLISECOND, Scheduler, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
 
 START_MS = 1_700_000_000_000
 TOPIC_ID = bytes(range(16))
@@ -76,8 +76,8 @@ class LogBench:
 
     def __init__(self, seed: int = 1, **values: Any) -> None:
         self.scheduler = Scheduler()
-        self.files = VirtualFiles(Stream(seed, "files"), "data")
-        self.disk = VirtualDisk(self.scheduler, Stream(seed, "disk"), self.files, MILLISECOND)
+        self.files = VirtualFiles(RandomStream(seed, "files"), "data")
+        self.disk = VirtualDisk(self.scheduler, RandomStream(seed, "disk"), self.files, MILLISECOND)
         self.values = {name.replace("_", "."): value for name, value in values.items()}
         self.failures: list[str] = []
         self.known = True
@@ -103,9 +103,9 @@ class LogBench:
         assert self.wait(lambda done: self.directory.close(epoch, done)) is None
         self.env.alive = False
 
-    def crash(self, power: bool = False) -> None:
+    def crash(self, power_lost: bool = False) -> None:
         self.env.alive = False
-        self.disk.crash(power)
+        self.disk.crash(power_lost)
 
     def log(self, topic: str = "t", partition: int = 0) -> PartitionLog:
         found = self.directory.logs.get((topic, partition))

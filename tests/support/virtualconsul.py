@@ -83,7 +83,7 @@ class VirtualConsul:
 
     def _serve(self, sid: int) -> None:
         """What node.kv does besides the host: in the member's process."""
-        life = self.world.lives[sid]
+        life = self.world.incarnations[sid]
         host = life.host
         assert host is not None
         env = life.env

@@ -4,7 +4,7 @@ from difflib import get_close_matches
 from typing import Final
 
 from quorate.errors import UsageError
-from quorate.simulation.engine.loader import import_location
+from quorate.simulation.engine.loader import import_simulation
 from quorate.simulation.engine.result import Simulation
 
 PROTOCOLS: Final[dict[str, str]] = {
@@ -23,13 +23,13 @@ def location(name: str) -> str:
     """Where the simulation of a protocol is; ``module:attribute`` is one of your own. Raises UsageError for a name that there is not."""
     if ":" in name:
         return name
-    place = PROTOCOLS.get(name)
-    if place is None:
+    found = PROTOCOLS.get(name)
+    if found is None:
         close = get_close_matches(name, PROTOCOLS, 3) or list(PROTOCOLS)
         raise UsageError(f"unknown protocol {name!r}: expected {' or '.join(close)}")
-    return place
+    return found
 
 
 def load(name: str) -> Simulation:
     """The simulation of a protocol. Raises UsageError for a name that there is not."""
-    return import_location(location(name))
+    return import_simulation(location(name))

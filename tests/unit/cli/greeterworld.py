@@ -27,26 +27,26 @@ class Life:
 
 
 class World(Cluster[Life, Volumes]):
-    present = (1, 2, 3)
+    member_ids = (1, 2, 3)
 
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(seed, options, keep_trace, BEAT)
         self.greeted: set[int] = set()
-        for sid in self.present:
+        for sid in self.member_ids:
             machine = self.machine(f"g{sid}", f"10.0.0.{sid}", f"machine {sid}")
-            self.place(sid, machine, Volumes(machine, [], []))
+            self.register_member(sid, machine, Volumes(machine, [], []))
             self.start(sid)
         self.client = self.client_machine(1).start(Random(seed))
         self.client.call_at(self.client.now() + BEAT, self.visit)
 
-    def life(self, sid: int, env: SimulatedEnvironment) -> Life:
+    def new_incarnation(self, sid: int, env: SimulatedEnvironment) -> Life:
         return Life(sid, env)
 
     def leader(self) -> int:
         return 0
 
     def visit(self) -> None:
-        for sid in self.present:
+        for sid in self.member_ids:
             self.probe("visit")
             self.client.connect(f"10.0.0.{sid}", PORT, Visit(self, sid), 1000)
         self.client.call_at(self.client.now() + BEAT, self.visit)
@@ -66,17 +66,17 @@ class Visit(Greeting):
         if self.heard == b"hello":
             self.world.greeted.add(self.sid)
         elif self.world.options["always"] or not b"hello".startswith(self.heard):
-            self.world.violate(f"a greeting is missing: member {self.sid} says {self.heard!r}")
+            self.world.report_violation(f"a greeting is missing: member {self.sid} says {self.heard!r}")
 
 
 class Run(run.Run[World]):
     def execute(self) -> Result:
         world, faults = self.world, nemesis.Nemesis(self.world)
         faults.start()
-        self.go_on(self.options["duration"])
-        faults.stop(world.present)
+        self.run_until(self.options["duration"])
+        faults.stop(world.member_ids)
         world.greeted.clear()
-        self.wait(lambda: len(world.greeted) == 3, 60 * SECOND, BEAT, lambda: "a member does not greet again")
+        self.wait_until(lambda: len(world.greeted) == 3, 60 * SECOND, BEAT, lambda: "a member does not greet again")
         return self.result(faults.schedule, world.probes["visit"], ("g1", "g2", "g3", "c1"))
 
 
@@ -93,7 +93,7 @@ class Options:
         return swarm.complete(self.draw, self.FAULTS, seed, changes)
 
     def smaller(self, options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
-        return swarm.Ways(options).found
+        return swarm.Reductions(options).found
 
 
-SIMULATION = run.Runs(lambda seed, options, trace: Run(World(seed, options, trace), options), Options())
+SIMULATION = run.ProtocolSimulation(lambda seed, options, trace: Run(World(seed, options, trace), options), Options())

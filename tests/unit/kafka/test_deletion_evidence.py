@@ -295,7 +295,7 @@ def remove_topic_id(nodes: Nodes) -> None:
 
 
 def change_topic_id(nodes: Nodes) -> None:
-    nodes.files(2, "two").carry_out(Write("t-0/partition.metadata", 0, [pack_topic_id(b"another topic id")]))
+    nodes.files(2, "two").execute(Write("t-0/partition.metadata", 0, [pack_topic_id(b"another topic id")]))
 
 
 def remove_directory(nodes: Nodes) -> None:

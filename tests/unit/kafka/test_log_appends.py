@@ -329,7 +329,7 @@ def test_a_topic_that_asks_for_syncs_later() -> None:
         while log.durable_offset < 15:
             assert bench.scheduler.step()
         assert told == [15]
-        bench.crash(power=True)
+        bench.crash(power_lost=True)
         bench.start()
         assert bench.log().end_offset == 15
 

@@ -601,7 +601,7 @@ def test_retention_does_not_pass_lost_records_that_may_be_too_new(loss: str) -> 
     if loss == "next segment":
         bench.files.remove(second.path)
     else:
-        bench.files.carry_out(Truncate(first.path, first.size // 2))
+        bench.files.execute(Truncate(first.path, first.size // 2))
     bench.start()
     log = bench.log()
     delete_old_segments(log, log.largest_time(log.segments[0]) + 1_000_001)
@@ -639,7 +639,7 @@ def test_a_segment_that_is_shortened_after_a_takeover_is_damaged(end: str) -> No
     bench.start()
     END[end](bench)
     position, first = [*batches(bytes(content(bench, short.path)))][2]
-    bench.files.carry_out(Truncate(short.path, position))
+    bench.files.execute(Truncate(short.path, position))
     for _ in range(2):
         bench.start()
         assert bench.log().damaged
@@ -664,7 +664,7 @@ def test_a_segment_from_before_its_compaction_is_damage(end: str) -> None:
     assert [each.count for each in bench.all_batches(bench.log())] == [0, 1, 1, 1]
     assert not bench.log().damaged
     END[end](bench)
-    bench.files.carry_out(Write(path, 0, [old]))
+    bench.files.execute(Write(path, 0, [old]))
     bench.start()
     assert bench.log().damaged
 
@@ -678,8 +678,8 @@ def test_a_batch_that_is_cut_out_of_a_segment_is_damage(number: int, end: str) -
     END[end](bench)
     data = bytes(content(bench, path))
     at, lost = list(batches(data))[number]
-    bench.files.carry_out(Truncate(path, at))
-    bench.files.carry_out(Write(path, at, [data[at + lost.size :]]))
+    bench.files.execute(Truncate(path, at))
+    bench.files.execute(Write(path, at, [data[at + lost.size :]]))
     bench.start()
     assert bench.log().damaged, "recovery must know: it rebuilds the transaction index, and the batch may be a marker"
     assert set(range(2 * BATCHES)) - set(readable(bench)) == {lost.base_offset, lost.last_offset}
@@ -701,8 +701,8 @@ def test_a_gap_before_a_former_truncation_is_damage() -> None:
     END["killed"](bench)
     data = bytes(content(bench, path))
     at, lost = list(batches(data))[1]
-    bench.files.carry_out(Truncate(path, at))
-    bench.files.carry_out(Write(path, at, [data[at + lost.size :]]))
+    bench.files.execute(Truncate(path, at))
+    bench.files.execute(Write(path, at, [data[at + lost.size :]]))
     bench.start()
     assert bench.log().damaged
 
@@ -732,7 +732,7 @@ def test_a_segment_whose_name_has_a_lower_offset_leaves_no_silent_gap() -> None:
     log = bench.log()
     segment = log.segments[2]
     bench.stop()
-    bench.files.carry_out(Rename(segment.path, file_names.path_of(log.folder, segment.base - 2, file_names.LOG)))
+    bench.files.execute(Rename(segment.path, file_names.path_of(log.folder, segment.base - 2, file_names.LOG)))
     bench.start()
     assert set(range(2 * BATCHES)) - set(readable(bench)) == {segment.base - 2, segment.base - 1}
     assert bench.log().damaged

@@ -167,7 +167,7 @@ class Walk:
 
     def lose_power(self) -> None:
         durable = self.log.durable_offset if self.synced else 0
-        self.bench.crash(power=True)
+        self.bench.crash(power_lost=True)
         self._restart(durable)
 
     def _restart(self, safe: int) -> None:

@@ -53,11 +53,11 @@ class Scenario:
             note(kind, sid, text)
 
         self.world.note = noted  # type: ignore[method-assign]
-        for sid in self.world.present:
+        for sid in self.world.member_ids:
             self.world.start(sid)
         self.world.start_writers()
         self.until(lambda: not self.world.astray() and self._acquainted())
-        self.go_on(SECOND)
+        self.run_until(SECOND)
 
     @property
     def now(self) -> int:
@@ -88,7 +88,7 @@ class Scenario:
         self.until(lambda: replies)
         return replies[0]
 
-    def go_on(self, duration: int) -> None:
+    def run_until(self, duration: int) -> None:
         """For ``duration`` nanoseconds."""
         end = self.now + duration
         self.world.scheduler.at(end, lambda: None)
@@ -110,7 +110,7 @@ class Scenario:
         assert not self.world.failure, self.world.failure
 
     def kill(self, sid: int) -> None:
-        self.world.kill(sid, power=True)
+        self.world.kill(sid, powered=True)
 
     def told(self, sid: int, since: int = 0) -> list[str]:
         """The names of the events of one sentinel, without those that depend on its view alone."""

@@ -37,7 +37,7 @@ def test_an_epoch_beyond_the_bound_is_refused(field: str, excess: int, caplog: p
     epoch = bound(scenario) + excess
     claim(scenario, field, epoch)
     claim(scenario, field, epoch)
-    scenario.go_on(3 * SECOND)
+    scenario.run_until(3 * SECOND)
     assert [saved(scenario, sid) for sid in ALL] == [{0}] * 3
     assert caplog.text.count(f"invalid epoch {epoch} ") == 1
     scenario.kill(FIRST)
@@ -57,7 +57,7 @@ def test_failovers_go_on_after_an_epoch_at_the_bound(field: str, behind_ms: int)
     scenario.world.machines[3].wall_offset_ms = -behind_ms
     epoch = bound(scenario)
     claim(scenario, field, epoch)
-    scenario.go_on(3 * SECOND)
+    scenario.run_until(3 * SECOND)
     scenario.kill(FIRST)
     scenario.until_switched(FIRST)
     assert all(scenario.master(sid).config_epoch > epoch for sid in ALL)
@@ -96,9 +96,9 @@ def test_a_saved_epoch_beyond_the_bound_is_logged_at_the_start(caplog: pytest.Lo
     scenario = Scenario(writers=0)
     epoch = 2 * bound(scenario)
     scenario.monitor(1).adopt_epoch(epoch, scenario.master(1))
-    scenario.go_on(3 * SECOND)
+    scenario.run_until(3 * SECOND)
     scenario.kill(1)
     scenario.world.start(1)
-    scenario.go_on(3 * SECOND)
+    scenario.run_until(3 * SECOND)
     assert f"invalid epoch {epoch} in the saved state" in caplog.text
     assert saved(scenario, 2) == {0}

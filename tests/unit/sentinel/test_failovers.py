@@ -39,7 +39,7 @@ def test_after_a_crash_one_sentinel_leads_and_the_others_follow() -> None:
     scenario.kill(FIRST)
     scenario.until_switched(FIRST)
     assert scenario.now - died < 800 * MILLISECOND  # down-after is 500
-    scenario.go_on(10 * SECOND)
+    scenario.run_until(10 * SECOND)
     first = leader(scenario)
     assert scenario.told(first, died) == LEADER
     for other in {1, 2, 3} - {first}:
@@ -74,7 +74,7 @@ def test_the_new_master_may_die_at_once() -> None:
     scenario.kill(FIRST)
     scenario.until(lambda: scenario.world.leader() != FIRST)
     second = scenario.world.leader()
-    scenario.go_on(20 * MILLISECOND)
+    scenario.run_until(20 * MILLISECOND)
     scenario.kill(second)
     scenario.until(lambda: scenario.world.leader() not in (FIRST, second), 3 * SECOND)
 
@@ -87,7 +87,7 @@ def test_a_planned_failover_loses_nothing_and_has_the_same_events() -> None:
     assert scenario.master(1).flags & FORCE_FAILOVER
     scenario.until(lambda: scenario.world.leader() != FIRST and not scenario.world.astray(), 2 * SECOND)
     assert scenario.told(1, asked) == LEADER
-    scenario.go_on(SECOND)
+    scenario.run_until(SECOND)
     kept = scenario.world.kept[scenario.world.leader()].data
     written = [key for writer in scenario.world.writers for key in writer.acknowledged]
     assert len(written) > 100
@@ -97,7 +97,7 @@ def test_a_planned_failover_loses_nothing_and_has_the_same_events() -> None:
 def test_without_a_good_replica_there_is_no_failover() -> None:
     scenario = Scenario(replicas=1)
     scenario.kill(FIRST + 1)
-    scenario.go_on(SECOND)
+    scenario.run_until(SECOND)
     assert scenario.monitor(1).failover(scenario.master(1)) == "NOGOODSLAVE No suitable replica to promote"
 
 
@@ -106,20 +106,20 @@ def test_one_failure_costs_one_failover(seed: int) -> None:
     scenario = Scenario(seed, sentinels=5, quorum=3, down_after=200 * MILLISECOND) if seed % 2 else Scenario(seed)
     scenario.kill(FIRST)
     scenario.until(lambda: scenario.world.leader() != FIRST, 2 * SECOND)
-    scenario.go_on(10 * SECOND)
+    scenario.run_until(10 * SECOND)
     assert len(scenario.world.judge.addresses) == 2
 
 
 def test_after_a_pause_a_sentinel_only_watches() -> None:
     scenario = Scenario()
     scenario.world.machines[1].pause(scenario.now + 3 * SECOND)
-    scenario.go_on(4 * SECOND)
+    scenario.run_until(4 * SECOND)
     monitor = scenario.monitor(1)
     assert monitor.tilt.active
     assert "+tilt #tilt mode entered" in {text for _, sid, text in scenario.events if sid == 1}
     answers: list[tuple[int, str, int]] = []
     scenario.kill(FIRST)
-    scenario.go_on(SECOND)
+    scenario.run_until(SECOND)
     monitor.is_master_down(f"10.0.0.{FIRST}", 6379, 0, "*", lambda *answer: answers.append(answer))
     assert answers == [(0, "*", 0)]
     scenario.until(lambda: not monitor.tilt.active, 31 * SECOND)
@@ -143,10 +143,10 @@ def test_a_sentinel_votes_once_in_an_epoch_and_after_it_is_on_disk() -> None:
 def test_a_replica_that_was_away_is_pointed_to_the_new_master() -> None:
     scenario = Scenario()
     scenario.kill(FIRST + 1)
-    scenario.go_on(SECOND)
+    scenario.run_until(SECOND)
     scenario.kill(FIRST)
     scenario.until(lambda: scenario.world.leader() == FIRST + 2)
-    scenario.go_on(3 * SECOND)
+    scenario.run_until(3 * SECOND)
     scenario.world.start(FIRST + 1)
     # the original waits for the failover-timeout
     scenario.until(lambda: not scenario.world.astray(FIRST), 4 * SECOND)

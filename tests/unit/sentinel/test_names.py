@@ -25,7 +25,7 @@ def restart_sentinels(scenario: Scenario) -> None:
     for sid in scenario.world.sentinels:
         scenario.kill(sid)
         scenario.world.start(sid)
-    scenario.go_on(100 * MILLISECOND)
+    scenario.run_until(100 * MILLISECOND)
 
 
 def suspicions(scenario: Scenario) -> list[str]:
@@ -37,9 +37,9 @@ def test_a_slow_look_up_does_not_delay_a_reconnection(scenario: Scenario, failin
     scenario.world.dns.behave(TIMEOUT, failing)
     for _ in range(8):
         drop_links(scenario)
-        scenario.go_on(50 * MILLISECOND)
+        scenario.run_until(50 * MILLISECOND)
         assert not any(scenario.master(sid).link.disconnected for sid in scenario.world.sentinels)
-        scenario.go_on(3 * SECOND)
+        scenario.run_until(3 * SECOND)
     assert suspicions(scenario) == []
 
 
@@ -54,10 +54,10 @@ def test_the_wait_for_the_first_address_is_not_down_time(scenario: Scenario, fai
     scenario.world.dns.behave(TIMEOUT, failing)
     restart_sentinels(scenario)
     assert scenario.master(1).address.ip == name_of(FIRST)
-    scenario.go_on(3 * TIMEOUT)
+    scenario.run_until(3 * TIMEOUT)
     scenario.world.dns.behave(MILLISECOND, False)
     scenario.until(lambda: not scenario.world.astray())
-    scenario.go_on(SECOND)
+    scenario.run_until(SECOND)
     assert suspicions(scenario) == []
 
 
@@ -79,7 +79,7 @@ def test_a_new_address_is_followed_when_look_ups_work_again(scenario: Scenario) 
     scenario.world.judge.stepped = lambda sid, monitor: None  # type: ignore[method-assign]
     scenario.world.dns.behave(SECOND, True)
     drop_links(scenario)
-    scenario.go_on(5 * SECOND)
+    scenario.run_until(5 * SECOND)
     scenario.world.dns.records[name_of(FIRST)] = [address_of(FIRST + 1)]
     scenario.world.dns.behave(MILLISECOND, False)
     scenario.until(lambda: any(scenario.master(sid).address.ip == address_of(FIRST + 1) for sid in (1, 2, 3)))
@@ -89,7 +89,7 @@ def test_a_working_address_is_kept_if_the_name_has_several(scenario: Scenario) -
     scenario.world.dns.records[name_of(FIRST)].append(address_of(FIRST + 1))
     scenario.world.dns.records[name_of(FIRST)].reverse()
     scenario.master(1).link.drop_subscription()
-    scenario.go_on(SECOND)
+    scenario.run_until(SECOND)
     assert scenario.master(1).address.ip == address_of(FIRST)
 
 
@@ -98,10 +98,10 @@ def test_a_server_that_was_found_by_address_before_its_name_resolved_is_one_repl
     scenario.world.dns.behave(SECOND, True)
     scenario.kill(1)
     scenario.world.start(1)
-    scenario.go_on(SECOND)
+    scenario.run_until(SECOND)
     scenario.ask(3, "SENTINEL", "FAILOVER", "mymaster")
     scenario.until(lambda: len(scenario.master(1).replicas) == 3)
     scenario.world.dns.behave(MILLISECOND, False)
-    scenario.go_on(3 * SECOND)
+    scenario.run_until(3 * SECOND)
     addresses = [replica.address.ip for replica in scenario.master(1).replicas.values()]
     assert (len(addresses), addresses.count(address_of(FIRST))) == (2, 1)

@@ -37,10 +37,10 @@ def cut(scenario: Scenario, one: int, other: int) -> None:
 
 def test_strict_waits_for_a_replica_that_may_hold_more() -> None:
     scenario = Scenario(strict=True)
-    scenario.go_on(2 * SECOND)
+    scenario.run_until(2 * SECOND)
     scenario.world.machines[FIRST + 1].pause(scenario.now + 8 * SECOND)
     scenario.kill(FIRST)
-    scenario.go_on(5 * SECOND)
+    scenario.run_until(5 * SECOND)
     assert scenario.world.leader() == FIRST
     assert "-failover-abort-no-good-slave" in {text.split()[0] for _, _, text in scenario.events}
     scenario.until(lambda: scenario.world.leader() != FIRST)
@@ -50,9 +50,9 @@ def test_strict_waits_for_a_replica_that_left_long_ago() -> None:
     """It could come back to the old master, and acknowledge its writes."""
     scenario = Scenario(strict=True)
     scenario.kill(FIRST + 1)
-    scenario.go_on(5 * SECOND)
+    scenario.run_until(5 * SECOND)
     scenario.kill(FIRST)
-    scenario.go_on(5 * SECOND)
+    scenario.run_until(5 * SECOND)
     assert scenario.world.leader() == FIRST
     assert scenario.server(FIRST + 2).master == scenario.world.address(FIRST), "fenced for nothing"
     assert scenario.ask(1, "SENTINEL", "SET", "mymaster", "consistency", "default") == "OK"
@@ -92,7 +92,7 @@ def test_a_late_hello_does_not_take_a_confirmation_back() -> None:
     scenario = Scenario(strict=True, replicas=1)
     for new in (FIRST + 1, FIRST):
         assert chosen(scenario, 1) == new
-        scenario.go_on(3 * SECOND)
+        scenario.run_until(3 * SECOND)
     for sid in (2, 3):
         my_id = scenario.monitor(sid).config.my_id
         scenario.monitor(1).hello(f"10.0.0.{sid},26379,{my_id},0,mymaster,10.0.0.{FIRST},6379,0".encode())
@@ -104,7 +104,7 @@ def test_a_replica_that_restarts_empty_is_not_promoted() -> None:
     replica = chosen(scenario, 1)
     scenario.until(lambda: scenario.master(1).handover == FENCED)
     scenario.kill(replica)
-    scenario.go_on(SECOND)
+    scenario.run_until(SECOND)
     scenario.world.start(replica)
     goes_on(scenario)
     assert lost(scenario) == []
@@ -121,7 +121,7 @@ def test_a_replica_that_restarts_from_an_older_snapshot_is_not_promoted() -> Non
     scenario.world.start(FIRST + 1)
     scenario.server(FIRST + 1).history.replace(*saved)
     scenario.server(FIRST + 1).resumable = True
-    scenario.go_on(5 * SECOND)
+    scenario.run_until(5 * SECOND)
     assert scenario.world.leader() == FIRST
 
 
@@ -129,7 +129,7 @@ def test_a_replica_that_has_restarted_and_caught_up_is_promoted() -> None:
     scenario = Scenario(strict=True, replicas=1, sync_delay=500 * MILLISECOND)
     scenario.kill(FIRST + 1)
     scenario.world.start(FIRST + 1)
-    scenario.go_on(3 * SECOND)
+    scenario.run_until(3 * SECOND)
     scenario.kill(FIRST)
     scenario.until(lambda: scenario.world.leader() != FIRST, 2 * SECOND)
     assert lost(scenario) == []
@@ -141,7 +141,7 @@ def test_a_fenced_master_that_restarts_empty_gives_way_to_a_replica() -> None:
     scenario.until(lambda: scenario.world.kept[FIRST].master)
     scenario.kill(1)
     scenario.kill(FIRST)
-    scenario.go_on(100 * MILLISECOND)
+    scenario.run_until(100 * MILLISECOND)
     scenario.world.start(FIRST)
     goes_on(scenario, 40 * SECOND)
     assert lost(scenario) == []
@@ -206,7 +206,7 @@ def test_the_new_master_gets_no_replica_until_a_majority_has_saved_it(
 ) -> None:
     scenario = Scenario(strict=True, sentinels=sentinels, quorum=sentinels // 2 + 1)
     fail_over_with_full_disks(scenario, monkeypatch, leader, others)
-    scenario.go_on(20 * SECOND)  # beyond the failover-timeout, when every sentinel repairs replicas
+    scenario.run_until(20 * SECOND)  # beyond the failover-timeout, when every sentinel repairs replicas
     assert {scenario.server(sid).master for sid in (FIRST + 1, FIRST + 2)} == {None, (NOWHERE.host, NOWHERE.port)}
     monkeypatch.undo()
     goes_on(scenario)
@@ -239,7 +239,7 @@ def test_a_fence_that_could_not_be_written_does_not_count(denied: set[bytes], ca
     replica = scenario.server(FIRST + 1)
     replica.rewrite_error, replica.denied = DISK_FULL, denied
     scenario.kill(FIRST)
-    scenario.go_on(5 * SECOND)
+    scenario.run_until(5 * SECOND)
     assert scenario.world.leader() == FIRST
     assert f"writes: 10.0.0.{FIRST + 1}:6379 cannot save its fence ({DISK_FULL})" in caplog.text
     scenario.until(lambda: replica.master == scenario.world.address(FIRST), SECOND)

@@ -48,9 +48,9 @@ def test_servers_that_have_left_the_master_are_not_chosen(second: tuple[str, str
     scenario = without("")
     for sid, whom in zip(REPLICAS, (("NO", "ONE"), second), strict=True):
         assert scenario.master(1).replicas[f"10.0.0.{sid}:6379"].link.send(None, "REPLICAOF", *whom)
-    scenario.go_on(2 * SECOND)
+    scenario.run_until(2 * SECOND)
     assert scenario.ask(1, "SENTINEL", "FAILOVER", "mymaster") == "OK"
-    scenario.go_on(SECOND)
+    scenario.run_until(SECOND)
     check_writes(scenario)
     assert "-failover-abort-no-good-slave" in scenario.told(1)
 
@@ -63,7 +63,7 @@ def test_the_master_stays_if_the_replica_does_not_catch_up(rights: str, trouble:
     if trouble == "lags":
         for session in old.sessions:
             session.online = False  # the connection stays, and the stream stalls
-        scenario.go_on(200 * MILLISECOND)
+        scenario.run_until(200 * MILLISECOND)
     master = scenario.master(1)
     assert scenario.monitor(1).failover(master) == ""
     scenario.until(lambda: master.handover)
@@ -148,7 +148,7 @@ def test_the_offsets_that_a_returning_master_had_alone_are_logged(seed: int, cap
     scenario.until(write_until_demoted)
     last = old.history.offset
     scenario.until(lambda: not scenario.world.astray())
-    scenario.go_on(SECOND)
+    scenario.run_until(SECOND)
     assert set(re.findall(r"from offset (\d+) to (\d+) are lost", caplog.text)) == {(str(shared + 1), str(last))}
 
 

@@ -11,7 +11,7 @@ from typing import Any
 from quorate.errors import UsageError
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.result import Result
-from quorate.simulation.engine.scheduler import MILLISECOND, Scheduler, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
 from quorate.simulation.engine.trace import Trace
 
 FAULTS = ("crash", "cut", "pause")
@@ -25,8 +25,8 @@ class _Run:
         self.options = options
         self.scheduler = Scheduler()
         self.trace = Trace(keep)
-        self.network = Stream(seed, "network")
-        self.nemesis = Stream(seed, "nemesis")
+        self.network = RandomStream(seed, "network")
+        self.nemesis = RandomStream(seed, "nemesis")
         self.clients = [f"c{number}" for number in range(1, options["clients"] + 1)]
         self.holding: list[str] = []
         self.disk = ""
@@ -161,11 +161,11 @@ class LockService:
         self.bug = bug
 
     def options(self, seed: int) -> dict[str, object]:
-        stream = Stream(seed, "options")
+        stream = RandomStream(seed, "options")
         return {
             "clients": stream.between(2, 5),
             "requests": stream.between(2, 10),
-            "delay": stream.spread(MILLISECOND // 10, 5 * MILLISECOND),
+            "delay": stream.log_uniform(MILLISECOND // 10, 5 * MILLISECOND),
             "loss": stream.choice((0.0, 0.0, 0.1)),
             "duration": stream.between(300, 1000) * MILLISECOND,
             "faults": stream.between(2, 20),

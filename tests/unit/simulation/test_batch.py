@@ -95,7 +95,7 @@ def test_another_worker_goes_on_where_one_died() -> None:
 
 
 def test_a_run_that_hangs_is_ended() -> None:
-    summaries, totals = run_batch(Batch(located("HANGING"), range(1, 11), patience=1.0))
+    summaries, totals = run_batch(Batch(located("HANGING"), range(1, 11), timeout=1.0))
     assert [summary.seed for summary in summaries] == [5]
     assert summaries[0].text == "the simulator broke down: the run has not ended after 1 s of real time"
     assert (totals.seeds, totals.failures) == (10, 1)
@@ -156,9 +156,9 @@ def test_a_worker_ends_with_its_input_whatever_it_is_doing() -> None:
     [worker] = batch._workers
     try:
         assert b"ready" in worker.output.readline()
-        worker.hand([4, 5])
+        worker.assign([4, 5])
         assert b'"seed": 4' in worker.output.readline()
         worker.input.close()
         assert worker.process.wait(60) == 0
     finally:
-        worker.end()
+        worker.terminate()

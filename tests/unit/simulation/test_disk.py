@@ -9,7 +9,7 @@ from quorate.errors import LocalProtocolError, StorageError
 from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import VirtualFiles
 from quorate.simulation.engine.disk.power_loss import EXTEND, RESIZE, SECTOR, WRITE, Change, survivors
-from quorate.simulation.engine.scheduler import MILLISECOND, Scheduler, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
 
 SEEDS = range(200)
 
@@ -19,8 +19,8 @@ class Bench:
 
     def __init__(self, seed: int = 1) -> None:
         self.scheduler = Scheduler()
-        self.files = VirtualFiles(Stream(seed, "files"), "data")
-        self.disk = VirtualDisk(self.scheduler, Stream(seed, "disk"), self.files, MILLISECOND)
+        self.files = VirtualFiles(RandomStream(seed, "files"), "data")
+        self.disk = VirtualDisk(self.scheduler, RandomStream(seed, "disk"), self.files, MILLISECOND)
         self.ends: list[StorageError | None] = []
         self.open()
         self.disk.make_folder("d")
@@ -181,7 +181,7 @@ class TestOperations:
         assert bench.disk.list("") == ["d", "e"]
         assert bench.disk.list("e/f") == ["g", "x"]
         assert bench.disk.list("none") == []
-        bench.disk.crash(power=True)
+        bench.disk.crash(power_lost=True)
         assert bench.disk.exists("e/f/g")
 
     def test_one_batch_after_the_other_in_time(self) -> None:
@@ -196,12 +196,12 @@ class TestOperations:
 
     def test_a_slow_disk_can_be_hurried(self) -> None:
         took: list[int] = []
-        for slowdown, hurry in ((1, False), (100_000, False), (100_000, True)):
+        for slowdown, restore_speed in ((1, False), (100_000, False), (100_000, True)):
             bench = Bench()
             bench.disk.slowdown = slowdown
             bench.submit(write("d/f", b"abc"), Sync("d/f"))
-            if hurry:
-                bench.disk.hurry()
+            if restore_speed:
+                bench.disk.restore_speed()
             while not bench.ends:
                 assert bench.scheduler.step()
             took.append(bench.scheduler.now)
@@ -300,7 +300,7 @@ class TestKill:
             assert contents(bench.disk.files.durable()) == {"f": b""}
             bench.open()
             assert bench.disk.read("d/f") == b"x"
-            bench.disk.crash(power=True)
+            bench.disk.crash(power_lost=True)
             lost += bench.disk.read("d/f") != b"x"
         assert 0 < lost < len(SEEDS)
 
@@ -320,7 +320,7 @@ class TestPower:
             bench.do(write("d/a", b"a"), Sync("d/a"), write("d/b", b"b"), Sync("d/b"), Sync("d"))
             bench.do(Allocate("d/new", 0), Rename("d/a", "d/b"), Remove("d/new"), Allocate("d/new", 0))
             assert contents(bench.disk.files.durable()) == steps[0]
-            bench.disk.crash(power=True)
+            bench.disk.crash(power_lost=True)
             found = contents(bench.disk)
             assert found in steps
             assert contents(bench.disk.files.durable()) == found
@@ -334,7 +334,7 @@ class TestPower:
             bench.do(write("d/f", b"f"), Sync("d/f"), Sync("d"), Rename("d/f", "e/f"), write("e/g", b""))
             if seed % 2:
                 bench.do(Sync("e"))
-            bench.disk.crash(power=True)
+            bench.disk.crash(power_lost=True)
             assert (bench.disk.list("d"), bench.disk.list("e")) in (
                 [([], ["f", "g"])] if seed % 2 else [(["f"], []), ([], ["f"]), ([], ["f", "g"])]
             )
@@ -345,7 +345,7 @@ class TestPower:
         for seed in SEEDS:
             bench = Bench(seed)
             bench.do(write("d/f", b"old"), Sync("d/f"), Sync("d"), write("d/t", b"new"), Rename("d/t", "d/f"))
-            bench.disk.crash(power=True)
+            bench.disk.crash(power_lost=True)
             found.add(bench.disk.read("d/f"))
         assert {b"old", b"new", b""} <= found
         assert all(data == b"old" or b"new".startswith(data.rstrip(b"\0")) for data in found)
@@ -358,7 +358,7 @@ class TestPower:
             bench = Bench(seed)
             bench.do(write("d/f", b"s" * 100), Sync("d/f"), Sync("d"))
             bench.do(write("d/f", new[:1000], 100), write("d/f", new[1000:], 1100))
-            bench.disk.crash(power=True)
+            bench.disk.crash(power_lost=True)
             data = bench.disk.read("d/f")
             assert data[:100] == b"s" * 100
             assert 100 <= len(data) <= 100 + len(new)
@@ -378,7 +378,7 @@ class TestPower:
             bench.do(Allocate("d/f", 4096), Sync("d/f"), Sync("d"))
             for number in range(10):
                 bench.do(write("d/f", b"%d" % number, number))
-            bench.disk.crash(power=True)
+            bench.disk.crash(power_lost=True)
             assert b"0123456789".startswith(bench.disk.read("d/f").rstrip(b"\0"))
 
     def test_overwritten_data_are_the_old_or_the_new(self) -> None:
@@ -388,7 +388,7 @@ class TestPower:
             bench.do(write("d/f", b"n" * 2000, 500), Truncate("d/f", 1500), write("d/f", b"m" * 500, 1500))
             view = bench.disk.files.durable()
             assert (view.read("d/f"), view.size("d/f")) == (b"o" * 3000, 3000)
-            bench.disk.crash(power=True)
+            bench.disk.crash(power_lost=True)
             data = bench.disk.read("d/f")
             if len(data) == 3000:
                 assert set(data) <= set(b"on")
@@ -400,15 +400,15 @@ class TestPower:
     def test_survivors_of_no_use_change_nothing(self) -> None:
         for seed in SEEDS:
             changes: list[Change] = [(EXTEND, 900, b""), (WRITE, 10, b"x" * 600), (RESIZE, 300, b"")]
-            for kind, at, data in survivors(list(changes), 5, Stream(seed, "s")):
+            for kind, at, data in survivors(list(changes), 5, RandomStream(seed, "s")):
                 assert kind in (WRITE, EXTEND, RESIZE)
                 assert at + len(data) <= 900
 
 
-def random_operations(stream: Stream) -> list[Operation]:
+def random_operations(stream: RandomStream) -> list[Operation]:
     path = f"d/{stream.between(0, 2)}"
     kind = stream.between(0, 9)
-    size = stream.spread(1, 3000)
+    size = stream.log_uniform(1, 3000)
     if kind == 0:
         return [Remove(path)]
     if kind == 1:
@@ -424,13 +424,13 @@ def random_operations(stream: Stream) -> list[Operation]:
 def random_life(seed: int) -> tuple[dict[str, bytes], dict[str, bytes], int]:
     """Anything, then a sync of everything, then anything unsynced on other files, and a loss of power."""
     bench = Bench(seed)
-    stream = Stream(seed, "test")
+    stream = RandomStream(seed, "test")
     for _ in range(stream.between(1, 30)):
         bench.submit(*random_operations(stream))
         if stream.chance(0.2):
             bench.run()
         if stream.chance(0.1):
-            bench.disk.crash(power=stream.chance(0.5))
+            bench.disk.crash(power_lost=stream.chance(0.5))
             bench.open()
     bench.run()
     bench.do(*[Sync(f"d/{name}") for name in bench.disk.list("d")], Sync("d"))
@@ -440,7 +440,7 @@ def random_life(seed: int) -> tuple[dict[str, bytes], dict[str, bytes], int]:
         bench.submit(Allocate(f"d/u{number}", 3000), write(f"d/u{number}", b"u" * 2000, 700))
         if stream.chance(0.5):
             bench.run()
-    bench.disk.crash(power=True)
+    bench.disk.crash(power_lost=True)
     return synced, contents(bench.disk), bench.scheduler.now
 
 
@@ -462,7 +462,7 @@ def test_the_durable_view_is_what_a_loss_of_power_leaves_at_least() -> None:
     """Model: the content when each file was last synced, and the names when the folder was."""
     for seed in range(300):
         bench = Bench(seed)
-        stream = Stream(seed, "test")
+        stream = RandomStream(seed, "test")
         model: dict[str, bytes] = {}
         for _ in range(30):
             bench.do(*random_operations(stream))
@@ -518,10 +518,10 @@ class TestFaults:
             bench = Bench(seed)
             data = b"abc" * 100
             bench.do(write("d/f", data), Allocate("d/f", 64 << 20), Sync("d/f"), write("g", b"x"), Sync("d"))
-            flip = bench.disk.files.flip_bit(Stream(seed, "flip"), "d/f")
+            flip = bench.disk.files.flip_bit(RandomStream(seed, "flip"), "d/f")
             assert flip is not None
             if seed % 2:
-                bench.disk.crash(power=True)
+                bench.disk.crash(power_lost=True)
             offset = flip.offset
             assert offset < 64 << 20
             before = data[offset] if offset < len(data) else 0
@@ -533,7 +533,7 @@ class TestFaults:
                 rest[offset] = before
             assert rest == data
             in_zeros += offset >= len(data)
-            bench.disk.files.flip_back(flip)
+            bench.disk.files.undo_flip(flip)
             assert bench.disk.read("d/f", offset, 1)[0] == before
         assert 0 < in_zeros < len(SEEDS) // 2
 
@@ -563,7 +563,7 @@ class TestBesideTheQueue:
         bench.run()
         assert bench.ends == [None, None]
         bench.do(write("d/f", b"two", 3))
-        bench.disk.crash(power=True)
+        bench.disk.crash(power_lost=True)
         assert bench.disk.read("d/f").startswith(b"one")
 
     def test_a_failed_flush_ends_the_disk(self) -> None:
@@ -581,7 +581,7 @@ class TestBesideTheQueue:
             bench = Bench(seed)
             bench.do(MakeFolder("d/loose"), MakeFolder("e"))
             bench.do(write("e/f", b"one"), Sync("e/f"), Sync("e"), Sync(""))
-            bench.disk.crash(power=True)
+            bench.disk.crash(power_lost=True)
             found.add((bench.disk.exists("d/loose"), bench.disk.exists("e/f")))
         assert found == {(True, True), (False, True)}
 
@@ -597,5 +597,5 @@ class TestBesideTheQueue:
         bench.disk.discard("d/none", bench.ends.append)
         bench.run()
         assert bench.ends == [None, None]
-        bench.disk.crash(power=True)
+        bench.disk.crash(power_lost=True)
         assert (bench.disk.list(""), contents(bench.disk)) == (["d"], {"f": b"new"})

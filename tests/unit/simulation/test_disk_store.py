@@ -18,7 +18,7 @@ from quorate.errors import StorageError
 from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import VirtualFiles
 from quorate.simulation.engine.machine import SimulatedEnvironment
-from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, Stream
+from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, RandomStream
 from quorate.zookeeper.persistence.recovery import Recovery
 from quorate.zookeeper.persistence.store import Store, StoreSettings
 from quorate.zookeeper.persistence.txn_log import HEADER, SECTOR
@@ -44,13 +44,13 @@ class StoreRun:
     """One member's store over many lives. ``folders``: 2 for a log and data folder each, 1 for both in one."""
 
     def __init__(self, seed: int, folders: int) -> None:
-        self.stream = Stream(seed, "run")
+        self.stream = RandomStream(seed, "run")
         self.world = TwoMachines(seed)
         self.scheduler = self.world.scheduler
         self.machine = self.world.one
-        self.files = [VirtualFiles(Stream(seed, f"files {number}")) for number in range(folders)]
+        self.files = [VirtualFiles(RandomStream(seed, f"files {number}")) for number in range(folders)]
         self.disks = [
-            VirtualDisk(self.scheduler, Stream(seed, f"disk {number}"), self.files[number % folders], MILLISECOND)
+            VirtualDisk(self.scheduler, RandomStream(seed, f"disk {number}"), self.files[number % folders], MILLISECOND)
             for number in range(2)
         ]
         for disk in self.disks:
@@ -81,7 +81,7 @@ class StoreRun:
             power_lost = self.stream.chance(0.6)
         self.steps_left = -1
         self.crashes += 1
-        self.machine.end(power=not power_lost)
+        self.machine.end(powered=not power_lost)
         for disk in self.disks:
             disk.crash()
         if power_lost:
@@ -91,7 +91,7 @@ class StoreRun:
     def live(self) -> None:
         """From recovery to a crash."""
         env = self.machine.start(Random(self.stream.between(0, 1 << 30)))
-        self.steps_left = self.stream.spread(1, 120)
+        self.steps_left = self.stream.log_uniform(1, 120)
         for disk in self.disks:
             disk.open(lambda call: self.machine.enter(env, call))
         self.store = Store(self.disks[0], self.disks[1], env, self.settings)
@@ -158,7 +158,7 @@ class StoreRun:
     def call(self) -> None:
         kind = self.stream.between(0, 19)
         if kind < 15:
-            self.append(self.stream.spread(1, 12))
+            self.append(self.stream.log_uniform(1, 12))
         elif kind < 17:
             self.floor = max(self.floor, self.tree.last_zxid)
             self.store.take_snapshot(self.tree, self.snapshot_taken)
@@ -170,7 +170,7 @@ class StoreRun:
 
     def data(self) -> bytes:
         self.written += 1
-        return (b"%d " % self.written) * self.stream.spread(1, 600)
+        return (b"%d " % self.written) * self.stream.log_uniform(1, 600)
 
     def append(self, count: int) -> None:
         history, accepted, current = self.states[-1]
@@ -345,7 +345,7 @@ class TestFound:
         run.store = Store(run.disks[0], run.disks[1], env, run.settings)
         found = run.store.recover()
         self.wait(run, run.store.settle)
-        run.machine.end(power=True)
+        run.machine.end(powered=True)
         return found.accepted_epoch, found.current_epoch
 
     def wait(self, run: StoreRun, call: Callable[[Done], None]) -> None:
@@ -375,7 +375,7 @@ class TestFound:
         tree = apply(DataTree(), [create(zxid)])
         self.wait(run, lambda done: run.store.store_accepted_epoch(6, done))
         self.wait(run, lambda done: run.store.install(tree, zxid, [], done))
-        run.machine.end(power=True)
+        run.machine.end(powered=True)
         assert self.start(run) == (6, 0), "epoch 5 was never begun with this history"
 
     @pytest.mark.parametrize("kept", range(1, 16))

@@ -15,7 +15,7 @@ from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.result import Result
 from quorate.simulation.engine.trace import Event
 from quorate.simulation.engine.trace_file import lines
-from quorate.simulation.engine.trace_html import page, strikes
+from quorate.simulation.engine.trace_html import fault_events, page
 
 NODE = shutil.which("node")
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
@@ -91,7 +91,7 @@ def test_the_page_holds_every_event_and_every_fault_in_order() -> None:
     assert result.trace is not None
     data, _, _ = parsed(page(result))
     shown = [(time, data["kinds"][kind], text) for time, kind, _, _, text, _ in data["events"]]
-    given = [(event.time, event.kind, event.text) for event in (*result.trace, *strikes(result.options))]
+    given = [(event.time, event.kind, event.text) for event in (*result.trace, *fault_events(result.options))]
     assert sorted(shown) == sorted(given)
     assert [time for time, _, _ in shown] == sorted(time for time, _, _ in shown)
     assert data["failure"] == result.failure
@@ -121,11 +121,11 @@ def test_no_text_of_a_run_ends_the_script_it_stands_in() -> None:
 
 
 def test_a_schedule_becomes_events_of_the_whole_run() -> None:
-    assert strikes({"schedule": [[7, "partition", [1], [2, 3], 14], [9, "wipe", 2]]}) == [
+    assert fault_events({"schedule": [[7, "partition", [1], [2, 3], 14], [9, "wipe", 2]]}) == [
         Event(7, kinds.FAULT, "", "", "partition [1] [2, 3] 14", 0),
         Event(9, kinds.FAULT, "", "", "wipe 2", 0),
     ]
-    assert strikes({"schedule": None}) == []
+    assert fault_events({"schedule": None}) == []
 
 
 def test_an_empty_run_can_be_drawn() -> None:

@@ -91,7 +91,7 @@ def test_events_of_a_dead_process_do_not_reach_the_next() -> None:
     fired: list[str] = []
     env.call_at(env.now() + MILLISECOND, lambda: fired.append("old"))
     env.call_soon(lambda: fired.append("old"))
-    world.one.end(power=True)
+    world.one.end(powered=True)
     new = world.one.start(Random(2))
     new.call_at(new.now() + 2 * MILLISECOND, lambda: fired.append("new"))
     world.one.enter(env, fired.append, "old")

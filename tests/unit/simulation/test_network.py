@@ -7,7 +7,7 @@ from quorate.errors import UsageError
 from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import VirtualFiles
 from quorate.simulation.engine.network import HIGH_WATER, KERNEL_BUFFER
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 
 
 def blob(size: int) -> bytes:
@@ -151,7 +151,7 @@ def test_no_connection_through_a_partition_and_one_after_it() -> None:
 def test_a_killed_process_closes_its_connections() -> None:
     world = TwoMachines()
     world.connected()
-    world.two.end(power=True)
+    world.two.end(powered=True)
     world.run()
     assert world.client.events == ["connected", "closed: closed by the peer"]
 
@@ -159,7 +159,7 @@ def test_a_killed_process_closes_its_connections() -> None:
 def test_lost_power_is_noticed_only_when_the_machine_is_back() -> None:
     world = TwoMachines()
     world.connected()
-    world.two.end(power=False)
+    world.two.end(powered=False)
     world.write(b"into the void")
     world.run()
     assert world.client.events == ["connected"]
@@ -212,9 +212,9 @@ class Files:
         world.connected()
         env = world.one.environment
         assert env is not None
-        self.files = VirtualFiles(Stream(seed, "files"))
-        self.files.created("f").write(0, blob(5000))
-        self.disk = VirtualDisk(world.scheduler, Stream(seed, "disk"), self.files, MILLISECOND)
+        self.files = VirtualFiles(RandomStream(seed, "files"))
+        self.files.get_or_create("f").write(0, blob(5000))
+        self.disk = VirtualDisk(world.scheduler, RandomStream(seed, "disk"), self.files, MILLISECOND)
         self.disk.open(lambda call: world.one.enter(env, call))
         assert world.client.connection is not None
         self.connection = world.client.connection

@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 from tests.unit.simulation.lockservice import EXPLODING, FORGETFUL
 
-from quorate.simulation.engine.guarded import Guarded
+from quorate.simulation.engine.guarded import GuardedSimulation
 from quorate.simulation.engine.result import Result
-from quorate.simulation.engine.shrinker import differences, kind_of, shrink
+from quorate.simulation.engine.shrinker import differences, failure_kind, shrink
 
 
 class Bench:
@@ -105,7 +105,7 @@ def test_the_number_of_runs_is_bounded() -> None:
     first = bench.run(1)
     smallest, _ = shrink(bench, first, None, runs_max=5)
     assert bench.runs == 6
-    assert kind_of(smallest.failure) == kind_of(first.failure)
+    assert failure_kind(smallest.failure) == failure_kind(first.failure)
 
 
 def test_a_time_budget_that_is_over_leaves_the_run_as_it_is() -> None:
@@ -120,10 +120,10 @@ def test_real_runs_shrink_to_crashes_alone_none_to_spare() -> None:
     assert failing
     for result in failing:
         told: list[str] = []
-        smallest, options = shrink(FORGETFUL, result, None, tell=told.append)
+        smallest, options = shrink(FORGETFUL, result, None, progress=told.append)
         again = FORGETFUL.run(result.seed, options)
         assert (again.failure, again.digest) == (smallest.failure, smallest.digest)
-        assert kind_of(again.failure) == "mutual exclusion"
+        assert failure_kind(again.failure) == "mutual exclusion"
         schedule = options["schedule"]
         assert isinstance(schedule, list)
         assert {strike[1] for strike in schedule} == {"crash"}
@@ -134,7 +134,7 @@ def test_real_runs_shrink_to_crashes_alone_none_to_spare() -> None:
 
 
 def test_breakdowns_shrink_too() -> None:
-    guarded = Guarded(EXPLODING)
+    guarded = GuardedSimulation(EXPLODING)
     first = guarded.run(5)
     assert first.failure == "the simulator broke down: ZeroDivisionError: the simulator itself is wrong"
     assert "lockservice.py" in guarded.crash

@@ -4,8 +4,8 @@ from random import Random
 
 from quorate.common.environment import Connection
 from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
-from quorate.simulation.engine.network import Conditions, End, Network
-from quorate.simulation.engine.scheduler import MILLISECOND, Scheduler, Stream
+from quorate.simulation.engine.network import ConnectionEnd, Network, NetworkConditions
+from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
 from quorate.simulation.engine.trace import Trace
 
 PORT = 7000
@@ -46,7 +46,9 @@ class TwoMachines:
     def __init__(self, seed: int = 1, delay: int = MILLISECOND, split: float = 0.0, loss: float = 0.0) -> None:
         self.scheduler = Scheduler()
         self.trace = Trace(keep=True)
-        self.network = Network(self.scheduler, Stream(seed, "network"), Conditions(delay, split, loss), self.trace)
+        self.network = Network(
+            self.scheduler, RandomStream(seed, "network"), NetworkConditions(delay, split, loss), self.trace
+        )
         self.failures: list[Exception] = []
         self.deaths = 0
         self.one = self._machine("one", "10.0.0.1")
@@ -55,11 +57,11 @@ class TwoMachines:
         self.client = Recorder()
 
     def _machine(self, name: str, address: str) -> Machine:
-        return Machine(name, address, self.scheduler, self.network, Stream(1, name), self)
+        return Machine(name, address, self.scheduler, self.network, RandomStream(1, name), self)
 
     def crashed(self, machine: Machine) -> None:
         self.deaths += 1
-        machine.end(power=True)
+        machine.end(powered=True)
 
     def failed(self, machine: Machine, error: Exception) -> None:
         self.failures.append(error)
@@ -97,6 +99,6 @@ class TwoMachines:
         assert env is not None
         self.one.enter(env, connection.write, data)
 
-    def end(self, recorder: Recorder) -> End:
-        assert isinstance(recorder.connection, End)
+    def end(self, recorder: Recorder) -> ConnectionEnd:
+        assert isinstance(recorder.connection, ConnectionEnd)
         return recorder.connection

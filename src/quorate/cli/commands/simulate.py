@@ -20,8 +20,8 @@ from quorate.cli.duration import seconds
 from quorate.errors import UsageError
 from quorate.simulation import protocols
 from quorate.simulation.engine import shrinker, trace_file, trace_html
-from quorate.simulation.engine.batch import Batch, RunSummary, Totals, options_of
-from quorate.simulation.engine.guarded import Guarded
+from quorate.simulation.engine.batch import Batch, RunSummary, Totals, options_with
+from quorate.simulation.engine.guarded import GuardedSimulation
 from quorate.simulation.engine.result import Result, Simulation
 
 SEEDS_DEFAULT: Final = "1..1000"
@@ -215,8 +215,8 @@ class _Progress:
 
 def _one(arguments: argparse.Namespace, simulation: Simulation, changes: dict[str, object]) -> int:
     seed: int = arguments.seed
-    guarded = Guarded(simulation)
-    options = options_of(simulation, seed, changes)
+    guarded = GuardedSimulation(simulation)
+    options = options_with(simulation, seed, changes)
     result = guarded.run(seed, options)
     if guarded.crash:
         sys.stderr.write(guarded.crash)
@@ -227,7 +227,7 @@ def _one(arguments: argparse.Namespace, simulation: Simulation, changes: dict[st
         result = guarded.run(seed, options)
     if arguments.trace is not None or arguments.trace_json is not None:
         result = guarded.run(seed, options, trace=True)
-    _tell(result)
+    _progress(result)
     if result.trace is None:
         return 1 if result.failure else 0
     if arguments.trace is not None:
@@ -249,7 +249,7 @@ def _shrink(
         sys.stderr.write(f"{text}\n")
 
     budget = seconds("--time-budget", arguments.time_budget)
-    smallest, options = shrinker.shrink(simulation, result, given, time_budget=budget, tell=say)
+    smallest, options = shrinker.shrink(simulation, result, given, time_budget=budget, progress=say)
     name = f"{arguments.protocol.rpartition(':')[2]}-{arguments.seed}.json"
     file = Path(name) if arguments.trace is None else arguments.trace.with_name(name)
     file.write_text(json.dumps(options, indent=1) + "\n", encoding="utf-8")
@@ -260,7 +260,7 @@ def _shrink(
     return options
 
 
-def _tell(result: Result) -> None:
+def _progress(result: Result) -> None:
     if result.failure:
         sys.stdout.write(f"seed {result.seed} failed: {result.failure}\n")
     sys.stdout.write(

@@ -21,13 +21,13 @@ from quorate.simulation.engine.result import Simulation
 
 CHUNK_SECONDS: Final = 0.25
 CHUNK_MAX: Final = 256
-PATIENCE: Final = 600.0
+RUN_TIMEOUT: Final = 600.0
 """Seconds of real time within which a run must end."""
-_TICK: Final = 0.2
+_POLL_SECONDS: Final = 0.2
 _SECOND: Final = 1_000_000_000
 
 
-def options_of(simulation: Simulation, seed: int, changes: Mapping[str, object]) -> dict[str, object] | None:
+def options_with(simulation: Simulation, seed: int, changes: Mapping[str, object]) -> dict[str, object] | None:
     """What to run a seed with; None for just what it draws. Raises UsageError for an option that there is not."""
     if not changes:
         return None
@@ -39,27 +39,27 @@ def options_of(simulation: Simulation, seed: int, changes: Mapping[str, object])
         options[name] = value
     schedule = options.get("schedule")
     if isinstance(schedule, list):
-        _check(schedule, getattr(simulation, "faults", ()))
+        _check_schedule(schedule, getattr(simulation, "faults", ()))
     return options
 
 
-def _check(schedule: list[Any], faults: Collection[str]) -> None:
+def _check_schedule(schedule: list[Any], faults: Collection[str]) -> None:
     """That each strike is [time, kind, ...], of a kind that there is if the simulation names its ``faults``."""
-    for place, strike in enumerate(schedule):
-        match strike:
+    for index, fault in enumerate(schedule):
+        match fault:
             case [int() as when, str() as kind, *_] if when >= 0 and not isinstance(when, bool):
                 if faults and kind not in faults:
                     close = get_close_matches(kind, faults, 3) or list(faults)
                     raise UsageError(
-                        f"simulation option schedule: fault {place + 1}: unknown kind {kind!r}, expected {', '.join(close)}"
+                        f"simulation option schedule: fault {index + 1}: unknown kind {kind!r}, expected {', '.join(close)}"
                     )
             case _:
                 raise UsageError(
-                    f"simulation option schedule: fault {place + 1}: expected [nanoseconds, kind, ...], not {strike!r:.80}"
+                    f"simulation option schedule: fault {index + 1}: expected [nanoseconds, kind, ...], not {fault!r:.80}"
                 )
 
 
-def breakdown(crash: str) -> str:
+def crash_summary(crash: str) -> str:
     """One line for an exception's traceback, or for what became of a worker."""
     lines = crash.strip().splitlines()
     return f"the simulator broke down: {lines[-1] if lines else 'no reason given'}"
@@ -86,24 +86,24 @@ class RunSummary:
         "virtual",
     )
 
-    def __init__(self, answer: Mapping[str, Any]) -> None:
-        self.seed: int = answer["seed"]
-        self.failure: str = answer.get("failure", "")
-        self.crash: str = answer.get("crash", "")
-        self.cpu: int = answer.get("cpu", 0)
-        self.events: int = answer.get("events", 0)
-        self.virtual: int = answer.get("virtual", 0)
-        self.recovery: int = answer.get("recovery", 0)
-        self.commits: int = answer.get("commits", 0)
-        self.operations: int = answer.get("operations", 0)
-        self.digest: int = answer.get("digest", 0)
-        self.probes: Mapping[str, int] = answer.get("probes", {})
-        self.options: Mapping[str, object] = answer.get("options", {})
+    def __init__(self, response: Mapping[str, Any]) -> None:
+        self.seed: int = response["seed"]
+        self.failure: str = response.get("failure", "")
+        self.crash: str = response.get("crash", "")
+        self.cpu: int = response.get("cpu", 0)
+        self.events: int = response.get("events", 0)
+        self.virtual: int = response.get("virtual", 0)
+        self.recovery: int = response.get("recovery", 0)
+        self.commits: int = response.get("commits", 0)
+        self.operations: int = response.get("operations", 0)
+        self.digest: int = response.get("digest", 0)
+        self.probes: Mapping[str, int] = response.get("probes", {})
+        self.options: Mapping[str, object] = response.get("options", {})
 
     @property
     def text(self) -> str:
         """What went wrong, in one line."""
-        return breakdown(self.crash) if self.crash else self.failure
+        return crash_summary(self.crash) if self.crash else self.failure
 
 
 class Totals:
@@ -159,22 +159,22 @@ class _Worker:
         """Handed out and not answered yet, in the order in which they are run."""
         self.ready = False
         self.buffer = b""
-        self.heard = time.monotonic()
-        self.say(task)
+        self.last_activity = time.monotonic()
+        self.send(task)
 
-    def say(self, line: bytes) -> None:
+    def send(self, line: bytes) -> None:
         try:
             self.input.write(line + b"\n")
             self.input.flush()
         except BrokenPipeError:
             return  # it is dead, which its output tells
 
-    def hand(self, seeds: list[int]) -> None:
+    def assign(self, seeds: list[int]) -> None:
         self.seeds.extend(seeds)
-        self.heard = time.monotonic()
-        self.say(json.dumps(seeds).encode())
+        self.last_activity = time.monotonic()
+        self.send(json.dumps(seeds).encode())
 
-    def end(self) -> int:
+    def terminate(self) -> int:
         """Its exit status."""
         self.process.kill()
         status = self.process.wait()
@@ -190,7 +190,7 @@ class Batch:
     """``location`` is where the simulation is (``module:attribute``), ``options`` replace what each seed draws.
 
     ``stop_after``: failures after which the batch ends, 0 for never; ``time_budget``: seconds after which no more seeds are
-    begun, counted from when the first worker is ready, 0 for no limit; ``patience``: seconds after which a run counts as hanging.
+    begun, counted from when the first worker is ready, 0 for no limit; ``timeout``: seconds after which a run counts as hanging.
     """
 
     def __init__(
@@ -202,20 +202,20 @@ class Batch:
         options: Mapping[str, object] | None = None,
         stop_after: int = 0,
         time_budget: float = 0.0,
-        patience: float = PATIENCE,
+        timeout: float = RUN_TIMEOUT,
     ) -> None:
         self.totals = Totals()
         self._task = json.dumps({"location": location, "options": dict(options or {})}).encode()
         self._seeds: Iterator[int] = iter(seeds)
-        self._again: deque[int] = deque()
+        self._retry_seeds: deque[int] = deque()
         """Seeds that a worker left behind when it died."""
-        self._wanted = workers
+        self._worker_count = workers
         self._stop_after = stop_after
         self._time_budget = time_budget
-        self._patience = patience
+        self._timeout = timeout
         self._workers: list[_Worker] = []
         self._selector = selectors.DefaultSelector()
-        self._handing = True
+        self._assigning = True
 
     def run(
         self,
@@ -230,29 +230,29 @@ class Batch:
         """
         deadline = float("inf")
         try:
-            for _ in range(self._wanted):
+            for _ in range(self._worker_count):
                 self._start()
             while self._workers:
                 if time.monotonic() >= deadline:
-                    self._handing = False
-                heard = self._selector.select(_TICK)
+                    self._assigning = False
+                events = self._selector.select(_POLL_SECONDS)
                 if interrupted():
                     return self.totals
-                for key, _ in heard:
-                    self._hear(key.data, report)
+                for key, _ in events:
+                    self._read(key.data, report)
                     if self._stop_after and self.totals.failures >= self._stop_after:
                         return self.totals
-                self._look_for_hanging(report)
+                self._check_timeouts(report)
                 for worker in list(self._workers):
                     if worker.ready and not worker.seeds:
                         if self._time_budget and deadline == float("inf"):
                             deadline = time.monotonic() + self._time_budget
-                        self._hand(worker)
+                        self._assign(worker)
                 if progress is not None:
                     progress(self.totals)
         finally:
             for worker in self._workers:
-                worker.end()
+                worker.terminate()
             self._selector.close()
         return self.totals
 
@@ -264,42 +264,42 @@ class Batch:
     def _drop(self, worker: _Worker) -> int:
         self._selector.unregister(worker.output)
         self._workers.remove(worker)
-        return worker.end()
+        return worker.terminate()
 
-    def _hand(self, worker: _Worker) -> None:
+    def _assign(self, worker: _Worker) -> None:
         """Give it the next chunk, or let it go if there is none."""
         totals = self.totals
         each = totals.cpu / totals.seeds / _SECOND if totals.seeds else CHUNK_SECONDS
         size = max(1, min(CHUNK_MAX, int(CHUNK_SECONDS / max(each, 1e-9))))
         chunk: list[int] = []
-        while self._handing and len(chunk) < size:
-            seed = self._again.popleft() if self._again else next(self._seeds, None)
+        while self._assigning and len(chunk) < size:
+            seed = self._retry_seeds.popleft() if self._retry_seeds else next(self._seeds, None)
             if seed is None:
                 break
             chunk.append(seed)
         if chunk:
-            worker.hand(chunk)
+            worker.assign(chunk)
         else:
             self._drop(worker)
 
-    def _hear(self, worker: _Worker, report: Callable[[RunSummary], None]) -> None:
+    def _read(self, worker: _Worker, report: Callable[[RunSummary], None]) -> None:
         data = os.read(worker.output.fileno(), 1 << 16)
         if not data:
             self._died(worker, report)
             return
-        worker.heard = time.monotonic()
+        worker.last_activity = time.monotonic()
         *lines, worker.buffer = (worker.buffer + data).split(b"\n")
         for line in lines:
-            answer = json.loads(line)
-            if "broken" in answer:
-                raise QuorateError(f"a worker cannot load the simulation: {answer['broken']}")
-            if "usage" in answer:
-                raise UsageError(answer["usage"])
-            if "ready" in answer:
+            response = json.loads(line)
+            if "broken" in response:
+                raise QuorateError(f"a worker cannot load the simulation: {response['broken']}")
+            if "usage" in response:
+                raise UsageError(response["usage"])
+            if "ready" in response:
                 worker.ready = True
                 continue
             worker.seeds.popleft()
-            self._count(RunSummary(answer), report)
+            self._count(RunSummary(response), report)
 
     def _count(self, summary: RunSummary, report: Callable[[RunSummary], None]) -> None:
         self.totals.add(summary)
@@ -310,18 +310,18 @@ class Batch:
         status = self._drop(worker)
         if not worker.seeds:
             raise QuorateError(f"a worker ended with status {status} before it ran anything")
-        self._lost(worker, f"the worker ended with status {status} during this run", report)
+        self._fail_current_seed(worker, f"the worker ended with status {status} during this run", report)
 
-    def _look_for_hanging(self, report: Callable[[RunSummary], None]) -> None:
+    def _check_timeouts(self, report: Callable[[RunSummary], None]) -> None:
         now = time.monotonic()
         for worker in list(self._workers):
-            if worker.seeds and now - worker.heard > self._patience:
+            if worker.seeds and now - worker.last_activity > self._timeout:
                 self._drop(worker)
-                self._lost(worker, f"the run has not ended after {self._patience:g} s of real time", report)
+                self._fail_current_seed(worker, f"the run has not ended after {self._timeout:g} s of real time", report)
 
-    def _lost(self, worker: _Worker, why: str, report: Callable[[RunSummary], None]) -> None:
+    def _fail_current_seed(self, worker: _Worker, reason: str, report: Callable[[RunSummary], None]) -> None:
         """The first seed it had not answered is to blame; other workers run the rest."""
         seed = worker.seeds.popleft()
-        self._again.extend(worker.seeds)
-        self._count(RunSummary({"seed": seed, "crash": why}), report)
+        self._retry_seeds.extend(worker.seeds)
+        self._count(RunSummary({"seed": seed, "crash": reason}), report)
         self._start()

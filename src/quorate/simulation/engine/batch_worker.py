@@ -16,60 +16,60 @@ from queue import SimpleQueue
 from typing import Any, BinaryIO, Final
 
 from quorate.errors import UsageError
-from quorate.simulation.engine.batch import options_of
-from quorate.simulation.engine.loader import import_location
+from quorate.simulation.engine.batch import options_with
+from quorate.simulation.engine.loader import import_simulation
 from quorate.simulation.engine.result import Simulation
 
-_COLLECTED_EVERY: Final = 10
+_GC_INTERVAL: Final = 10
 """Runs."""
 
 
 def main() -> int:
     # what the code under test prints must not get between our lines
-    answers = os.fdopen(os.dup(1), "wb")
+    output = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)
-    orders: SimpleQueue[Any] = SimpleQueue()
-    threading.Thread(target=_listen, args=(sys.stdin.buffer, orders), daemon=True).start()
-    task = orders.get()
+    commands: SimpleQueue[Any] = SimpleQueue()
+    threading.Thread(target=_read_commands, args=(sys.stdin.buffer, commands), daemon=True).start()
+    task = commands.get()
     try:
-        simulation = import_location(task["location"])
+        simulation = import_simulation(task["location"])
     except UsageError as error:
-        _tell(answers, {"usage": str(error)})
+        _send(output, {"usage": str(error)})
         return 1
     except Exception:
-        _tell(answers, {"broken": traceback.format_exc()})
+        _send(output, {"broken": traceback.format_exc()})
         return 1
-    _tell(answers, {"ready": True})
+    _send(output, {"ready": True})
     # a run leaves a few megabytes in cycles: they are collected between runs, not looked for in their midst
     gc.collect()
     gc.freeze()
     gc.disable()
     runs = 0
     while True:
-        for seed in orders.get():
-            _tell(answers, _run(simulation, seed, task["options"]))
+        for seed in commands.get():
+            _send(output, _run(simulation, seed, task["options"]))
             runs += 1
-            if runs % _COLLECTED_EVERY == 0:
+            if runs % _GC_INTERVAL == 0:
                 gc.collect()
 
 
-def _listen(source: BinaryIO, orders: "SimpleQueue[Any]") -> None:
+def _read_commands(source: BinaryIO, commands: "SimpleQueue[Any]") -> None:
     for line in source:
-        orders.put(json.loads(line))
+        commands.put(json.loads(line))
     os._exit(0)
 
 
 def _run(simulation: Simulation, seed: int, changes: Mapping[str, object]) -> dict[str, object]:
-    began = time.process_time_ns()
+    started = time.process_time_ns()
     try:
-        result = simulation.run(seed, options_of(simulation, seed, changes))
+        result = simulation.run(seed, options_with(simulation, seed, changes))
     except UsageError as error:
         return {"seed": seed, "usage": str(error)}
     except Exception:
-        return {"seed": seed, "crash": traceback.format_exc(), "cpu": time.process_time_ns() - began}
-    answer: dict[str, object] = {
+        return {"seed": seed, "crash": traceback.format_exc(), "cpu": time.process_time_ns() - started}
+    response: dict[str, object] = {
         "seed": seed,
-        "cpu": time.process_time_ns() - began,
+        "cpu": time.process_time_ns() - started,
         "failure": result.failure,
         "events": result.events,
         "virtual": result.virtual,
@@ -80,13 +80,13 @@ def _run(simulation: Simulation, seed: int, changes: Mapping[str, object]) -> di
         "probes": dict(result.probes),
     }
     if result.failure:
-        answer["options"] = dict(result.options)
-    return answer
+        response["options"] = dict(result.options)
+    return response
 
 
-def _tell(answers: BinaryIO, answer: Mapping[str, object]) -> None:
-    answers.write(json.dumps(answer).encode() + b"\n")
-    answers.flush()
+def _send(output: BinaryIO, response: Mapping[str, object]) -> None:
+    output.write(json.dumps(response).encode() + b"\n")
+    output.flush()
 
 
 if __name__ == "__main__":

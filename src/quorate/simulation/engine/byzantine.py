@@ -8,15 +8,15 @@ The nemesis appoints one liar at a time. Each protocol has its lies in a module 
 
 from typing import Final, NamedTuple
 
-from quorate.simulation.engine.scheduler import Stream
+from quorate.simulation.engine.scheduler import RandomStream
 
 ABSURD_32: Final = (3 << 29, (1 << 31) - 2, (1 << 31) - 1)
 ABSURD_64: Final = (3 << 61, (1 << 63) - 2, (1 << 63) - 1)
 """Numbers that fit a signed field of so many bits, and that no cluster can have reached. The least comes first."""
 
 
-class Liar(NamedTuple):
+class FaultyPeer(NamedTuple):
     """All lies are drawn from ``stream``, so they shift no other draw of the run."""
 
     sid: int
-    stream: Stream
+    stream: RandomStream

@@ -1,6 +1,6 @@
 """A world of members: processes that run the production code, each on a machine and disks of its own, and their lives.
 
-A protocol says how a member is made (``life``), who leads, and what it judges. ``nemesis`` has the faults that any cluster can have.
+A protocol says how a member is made (``new_incarnation``), who leads, and what it judges. ``nemesis`` has the faults that any cluster can have.
 """
 
 import logging
@@ -10,17 +10,17 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from quorate.errors import QuorateError, StorageError
 from quorate.simulation.engine import trace as kinds
-from quorate.simulation.engine.byzantine import Liar
+from quorate.simulation.engine.byzantine import FaultyPeer
 from quorate.simulation.engine.disk.volumes import Volumes
 from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
-from quorate.simulation.engine.network import Conditions, Network
-from quorate.simulation.engine.result import Violation
-from quorate.simulation.engine.scheduler import Stream
+from quorate.simulation.engine.network import Network, NetworkConditions
+from quorate.simulation.engine.result import InvariantError
+from quorate.simulation.engine.scheduler import RandomStream
 from quorate.simulation.engine.world import World
 from quorate.verification.checkers.log_agreement import BrokenPromise
 
 
-class Life(Protocol):
+class Incarnation(Protocol):
     """A process from its start to its end."""
 
     sid: int
@@ -30,23 +30,23 @@ class Life(Protocol):
         """In the process. Raises what recovery raises."""
 
 
-_JUDGED = Violation | BrokenPromise
+_CHECKER_ERRORS = InvariantError | BrokenPromise
 """What a judge raises in the midst of the production code."""
-AnyLife = TypeVar("AnyLife", bound=Life)
+AnyIncarnation = TypeVar("AnyIncarnation", bound=Incarnation)
 AnyDisks = TypeVar("AnyDisks", bound=Volumes)
 
 
-class Cluster(World, Generic[AnyLife, AnyDisks]):
+class Cluster(World, Generic[AnyIncarnation, AnyDisks]):
     """Implements machine.Watcher. Options that every cluster has: ``delay``, ``split``, ``batching``, ``drift_ppm``, ``disk_latency``, ``duration``, and
     those of the nemesis."""
 
-    def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool, beat: int) -> None:
-        """``beat``: the protocol's unit of time in nanoseconds, such as an election timeout; faults last so long."""
+    def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool, time_unit: int) -> None:
+        """``time_unit``: the protocol's unit of time in nanoseconds, such as an election timeout; faults last so long."""
         super().__init__(seed, options, keep_trace)
-        self.beat = beat
-        conditions = Conditions(options["delay"], options["split"], 0.0)
-        self.network = Network(self.scheduler, Stream(seed, "network"), conditions, self.trace)
-        self.lives: dict[int, AnyLife] = {}
+        self.time_unit = time_unit
+        conditions = NetworkConditions(options["delay"], options["split"], 0.0)
+        self.network = Network(self.scheduler, RandomStream(seed, "network"), conditions, self.trace)
+        self.incarnations: dict[int, AnyIncarnation] = {}
         """The running process of each member that runs."""
         self.machines: dict[int, Machine] = {}
         self.disks: dict[int, AnyDisks] = {}
@@ -54,26 +54,26 @@ class Cluster(World, Generic[AnyLife, AnyDisks]):
         self._names: dict[Machine, int] = {}
         self.starts = 0
         """Of all members."""
-        self.liar: Liar | None = None
-        self._drift = Stream(seed, "drift")
+        self.faulty_peer: FaultyPeer | None = None
+        self._drift = RandomStream(seed, "drift")
 
     # ---- what a protocol says
 
     @property
-    def present(self) -> Sequence[int]:
+    def member_ids(self) -> Sequence[int]:
         """The members that there are, running or not."""
         raise NotImplementedError
 
-    def life(self, sid: int, env: SimulatedEnvironment) -> AnyLife:
+    def new_incarnation(self, sid: int, env: SimulatedEnvironment) -> AnyIncarnation:
         raise NotImplementedError
 
     def leader(self) -> int:
         """The member that leads, 0 if none does."""
         raise NotImplementedError
 
-    def refused(self, life: AnyLife, error: QuorateError) -> None:
+    def start_failed(self, incarnation: AnyIncarnation, error: QuorateError) -> None:
         """The member does not start."""
-        self.violate(f"recovery: member {life.sid} does not start: {error}")
+        self.report_violation(f"recovery: member {incarnation.sid} does not start: {error}")
 
     def may_stop(self, sid: int) -> bool:
         """Whether the member is right to stop by itself."""
@@ -82,11 +82,11 @@ class Cluster(World, Generic[AnyLife, AnyDisks]):
     # ---- machines
 
     def machine(self, name: str, address: str, stream: str) -> Machine:
-        machine = Machine(name, address, self.scheduler, self.network, Stream(self.seed, stream), self)
+        machine = Machine(name, address, self.scheduler, self.network, RandomStream(self.seed, stream), self)
         machine.batching = self.options["batching"]
         return machine
 
-    def place(self, sid: int, machine: Machine, disks: AnyDisks) -> None:
+    def register_member(self, sid: int, machine: Machine, disks: AnyDisks) -> None:
         """Give a member its machine, whose clock has a rate of its own, and its disks."""
         ppm = self.options["drift_ppm"]
         machine.change_clock(0, self._drift.between(-ppm, ppm))
@@ -101,15 +101,15 @@ class Cluster(World, Generic[AnyLife, AnyDisks]):
         self.client_machines.append(machine)
         return machine
 
-    def lying(self, sid: int) -> Stream | None:
+    def byzantine_stream(self, sid: int) -> RandomStream | None:
         """The stream of the member's lies, while it is the liar."""
-        return self.liar.stream if self.liar is not None and self.liar.sid == sid else None
+        return self.faulty_peer.stream if self.faulty_peer is not None and self.faulty_peer.sid == sid else None
 
     # ---- lives
 
     def start(self, sid: int) -> None:
         """Start the member if it does not run."""
-        if sid in self.lives or self.failure:
+        if sid in self.incarnations or self.failure:
             return
         self.note(kinds.START, sid)
         self.probe("start")
@@ -117,47 +117,49 @@ class Cluster(World, Generic[AnyLife, AnyDisks]):
         machine = self.machines[sid]
         env = machine.start(Random(f"{self.seed}/process {self.starts}"))
         self.disks[sid].open(env)
-        life = self.lives[sid] = self.life(sid, env)
-        machine.enter(env, self._begin, life)
+        incarnation = self.incarnations[sid] = self.new_incarnation(sid, env)
+        machine.enter(env, self._begin, incarnation)
 
-    def _begin(self, life: AnyLife) -> None:
+    def _begin(self, incarnation: AnyIncarnation) -> None:
         try:
-            life.begin()
+            incarnation.begin()
         except QuorateError as error:
-            if isinstance(error, StorageError) and self.disks[life.sid].unreadable:
+            if isinstance(error, StorageError) and self.disks[incarnation.sid].unreadable:
                 self.probe("refused to start after a failed read")
-                self.scheduler.after(0, self._stop, life, f"does not start: {error}")
+                self.scheduler.after(0, self._stop, incarnation, f"does not start: {error}")
             else:
-                self.refused(life, error)
+                self.start_failed(incarnation, error)
 
-    def kill(self, sid: int, power: bool, why: str = "killed") -> None:
-        """End the process; with it the machine, unless ``power``."""
-        if self.lives.pop(sid, None) is None:
+    def kill(self, sid: int, powered: bool, reason: str = "killed") -> None:
+        """End the process; with it the machine, unless ``powered``."""
+        if self.incarnations.pop(sid, None) is None:
             return
-        self.note(kinds.CRASH, sid, why if power else "power lost")
-        self.machines[sid].end(power)
-        self.disks[sid].crash(power_lost=not power)
+        self.note(kinds.CRASH, sid, reason if powered else "power lost")
+        self.machines[sid].end(powered)
+        self.disks[sid].crash(power_lost=not powered)
 
-    def stopped(self, life: AnyLife, reason: str) -> None:
+    def stopped(self, incarnation: AnyIncarnation, reason: str) -> None:
         """The member stops by itself: right only because of its disk. It is started again."""
-        if not self.may_stop(life.sid):
-            self.violate(f"member {life.sid} stops: {reason}")
+        if not self.may_stop(incarnation.sid):
+            self.report_violation(f"member {incarnation.sid} stops: {reason}")
             return
         self.probe("stopped by its disk")
-        self.scheduler.after(0, self._stop, life, reason)
+        self.scheduler.after(0, self._stop, incarnation, reason)
 
-    def _stop(self, life: AnyLife, reason: str) -> None:
-        if self.lives.get(life.sid) is life:
-            self.kill(life.sid, power=True, why=reason)
-            self.scheduler.after(self.beat, self.start, life.sid)
+    def _stop(self, incarnation: AnyIncarnation, reason: str) -> None:
+        if self.incarnations.get(incarnation.sid) is incarnation:
+            self.kill(incarnation.sid, powered=True, reason=reason)
+            self.scheduler.after(self.time_unit, self.start, incarnation.sid)
 
     # ---- machine.Watcher
 
     def crashed(self, machine: Machine) -> None:
-        self.kill(self._names[machine], power=True, why="killed in the middle of an event")
+        self.kill(self._names[machine], powered=True, reason="killed in the middle of an event")
 
     def failed(self, machine: Machine, error: Exception) -> None:
-        self.violate(str(error) if isinstance(error, _JUDGED) else f"{machine.name}: {told(error)}")
+        self.report_violation(
+            str(error) if isinstance(error, _CHECKER_ERRORS) else f"{machine.name}: {describe_error(error)}"
+        )
         self.error = error
 
     def stepped(self, machine: Machine) -> None:
@@ -171,14 +173,14 @@ class Cluster(World, Generic[AnyLife, AnyDisks]):
     def logged(self, record: logging.LogRecord) -> None:
         """The production code says that something is wrong with itself."""
         error = record.exc_info[1] if record.exc_info else None
-        if isinstance(error, _JUDGED):
-            self.violate(str(error))
+        if isinstance(error, _CHECKER_ERRORS):
+            self.report_violation(str(error))
         elif error is not None:
-            self.violate(f"{record.getMessage()}: {told(error)}")
+            self.report_violation(f"{record.getMessage()}: {describe_error(error)}")
             self.error = error
 
 
-def told(error: BaseException) -> str:
+def describe_error(error: BaseException) -> str:
     """An exception as the failure of a run: what, and where in our code."""
     frame = error.__traceback__
     while frame is not None and frame.tb_next is not None:

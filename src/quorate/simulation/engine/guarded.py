@@ -4,11 +4,11 @@ import traceback
 from collections.abc import Mapping
 
 from quorate.errors import UsageError
-from quorate.simulation.engine.batch import breakdown
+from quorate.simulation.engine.batch import crash_summary
 from quorate.simulation.engine.result import Result, Simulation
 
 
-class Guarded:
+class GuardedSimulation:
     """``simulation`` with its exceptions turned into results without a trace; a UsageError is the caller's and stays one.
 
     ``crash`` is the traceback of the latest run, empty if it came to its end.
@@ -33,5 +33,5 @@ class Guarded:
         except Exception:
             self.crash = traceback.format_exc()
             result = Result(seed, {**self._simulation.options(seed), **(options or {})})
-            result.failure = breakdown(self.crash)
+            result.failure = crash_summary(self.crash)
             return result

@@ -6,11 +6,11 @@ from quorate.errors import UsageError
 from quorate.simulation.engine.result import Simulation
 
 
-def import_location(place: str) -> Simulation:
+def import_simulation(location: str) -> Simulation:
     """The simulation at ``module:attribute``. Raises UsageError if there is none."""
-    module, _, attribute = place.partition(":")
+    module, _, attribute = location.partition(":")
     try:
         simulation: Simulation = getattr(import_module(module), attribute)
     except (ImportError, AttributeError, ValueError) as error:
-        raise UsageError(f"no simulation at {place}: {error}") from None
+        raise UsageError(f"no simulation at {location}: {error}") from None
     return simulation

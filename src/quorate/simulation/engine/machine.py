@@ -2,7 +2,7 @@
 
 Every event (bytes, a timer, a completion of the disk) enters the process through :meth:`Machine.enter`. A pause holds events
 back and lets them in as one burst; a crash ends the process between two events or in the middle of one: then the
-effect that it was about to have (a write to a connection, say) raises :class:`Crashed` through the code that asked for it.
+effect that it was about to have (a write to a connection, say) raises :class:`ProcessKilledError` through the code that asked for it.
 """
 
 from collections import deque
@@ -11,17 +11,17 @@ from random import Random
 from typing import Protocol
 
 from quorate.common.environment import Handler, Listener
-from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, Call, Clock, Scheduler, Stream
+from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, Call, Clock, RandomStream, Scheduler
 
 WALL_ORIGIN_MS = 1_700_000_000_000
 """The wall clock's time when a run begins."""
 
 
-class Crashed(BaseException):
+class ProcessKilledError(BaseException):
     """The process ends here and now. No ``Exception``: nothing that a process does may stop it from dying."""
 
 
-class Watcher(Protocol):
+class MachineObserver(Protocol):
     """Whoever looks after the machines of a run."""
 
     def crashed(self, machine: "Machine") -> None:
@@ -39,7 +39,7 @@ class MachineNetwork(Protocol):
 
     def attach(self, machine: "Machine") -> None: ...
 
-    def ended(self, machine: "Machine", power: bool) -> None: ...
+    def ended(self, machine: "Machine", powered: bool) -> None: ...
 
     def listen(self, environment: "SimulatedEnvironment", port: int, accept: Callable[[], Handler]) -> Listener: ...
 
@@ -63,23 +63,29 @@ class Machine:
         "environment",
         "name",
         "network",
+        "observer",
         "paused_until",
         "powered",
         "scheduler",
         "stream",
         "wall_offset_ms",
-        "watcher",
     )
 
     def __init__(
-        self, name: str, address: str, scheduler: Scheduler, network: MachineNetwork, stream: Stream, watcher: Watcher
+        self,
+        name: str,
+        address: str,
+        scheduler: Scheduler,
+        network: MachineNetwork,
+        stream: RandomStream,
+        observer: MachineObserver,
     ) -> None:
         self.name = name
         self.address = address
         self.scheduler = scheduler
         self.network = network
         self.stream = stream
-        self.watcher = watcher
+        self.observer = observer
         self.clock = Clock(stream.between(0, 1 << 40))
         self.wall_offset_ms = 0
         self.batching = 0.0
@@ -110,17 +116,17 @@ class Machine:
         self.environment = environment = SimulatedEnvironment(self, random)
         return environment
 
-    def end(self, power: bool) -> None:
-        """The process is gone; without ``power`` the machine as well, and nobody is told."""
+    def end(self, powered: bool) -> None:
+        """The process is gone; without ``powered`` the machine as well, and nobody is told."""
         environment = self.environment
         if environment is not None:
             environment.alive = False
             self.environment = None
-        self.powered = power
+        self.powered = powered
         self._backlog.clear()
         self._ready.clear()
         self._timers.clear()
-        self.network.ended(self, power)
+        self.network.ended(self, powered)
 
     def pause(self, until: int) -> None:
         if until > self.paused_until:
@@ -160,13 +166,13 @@ class Machine:
                     self.scheduler.after(self.stream.around(MILLISECOND // 4), self._run_ready)
                 else:
                     self._call_ready()
-        except Crashed:
-            self.watcher.crashed(self)
+        except ProcessKilledError:
+            self.observer.crashed(self)
             return
         except Exception as error:
-            self.watcher.failed(self, error)
+            self.observer.failed(self, error)
             return
-        self.watcher.stepped(self)
+        self.observer.stepped(self)
 
     def _run_ready(self) -> None:
         self._ready_due = False
@@ -175,13 +181,13 @@ class Machine:
             return
         try:
             self._call_ready()
-        except Crashed:
-            self.watcher.crashed(self)
+        except ProcessKilledError:
+            self.observer.crashed(self)
             return
         except Exception as error:
-            self.watcher.failed(self, error)
+            self.observer.failed(self, error)
             return
-        self.watcher.stepped(self)
+        self.observer.stepped(self)
 
     def _call_ready(self) -> None:
         """One turn of the loop; what these calls ask for comes in the next."""
@@ -203,7 +209,7 @@ class Machine:
         """The process is about to have an effect on the world. Raises Crashed if it does not live to."""
         if self.effects_left >= 0:
             if self.effects_left == 0:
-                raise Crashed
+                raise ProcessKilledError
             self.effects_left -= 1
 
     # ---- time

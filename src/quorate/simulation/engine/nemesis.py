@@ -10,11 +10,11 @@ that only it knows in a subclass: ``_draw_NAME(stream)`` gives the arguments (or
 from typing import Any, Final
 
 from quorate.simulation.engine import trace as kinds
-from quorate.simulation.engine.byzantine import Liar
+from quorate.simulation.engine.byzantine import FaultyPeer
 from quorate.simulation.engine.cluster import Cluster
 from quorate.simulation.engine.machine import Machine
-from quorate.simulation.engine.network import End
-from quorate.simulation.engine.scheduler import MILLISECOND, Stream
+from quorate.simulation.engine.network import ConnectionEnd
+from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream
 from quorate.simulation.engine.world import World
 
 FAULTS: Final = (
@@ -35,26 +35,33 @@ FAULTS: Final = (
     "failing_sync",
 )
 """Those that every cluster has."""
-SHARE: Final = 0.4
+ENABLED_SHARE: Final = 0.4
 """Of the kinds of faults that are on in a run."""
 _HOUR_MS: Final = 3_600_000
 
-Strike = list[Any]
+_METHOD_NAMES: Final = {"liar": "byzantine", "late_answers": "delayed_replies"}
+"""Fault kinds whose methods have another name. A kind cannot be renamed: it seeds a stream and is in saved schedules."""
+
+FaultEvent = list[Any]
 
 
 def enabled(seed: int, faults: tuple[str, ...]) -> list[str]:
     """Those of a run. Each is drawn by itself."""
-    return [fault for fault in faults if Stream(seed, f"with {fault}").chance(SHARE)]
+    return [fault for fault in faults if RandomStream(seed, f"with {fault}").chance(ENABLED_SHARE)]
+
+
+def _method_name(kind: str) -> str:
+    return _METHOD_NAMES.get(kind, kind)
 
 
 class BaseNemesis:
     """Draws, records and repeats strikes in any world. Its subclasses bring the faults."""
 
-    typical = 8
+    typical_kinds = 8
     """Kinds that strike in a typical run; the option ``faults`` counts all strikes of such a run."""
 
     def __init__(self, world: World) -> None:
-        self.schedule: list[Strike] = []
+        self.schedule: list[FaultEvent] = []
         """Every strike so far."""
         self._target = world
         self._options = world.options
@@ -63,33 +70,33 @@ class BaseNemesis:
     def start(self) -> None:
         given = self._options["schedule"]
         if given is not None:
-            for strike in given:
-                self._target.scheduler.at(strike[0], self._repeat, strike)
+            for fault in given:
+                self._target.scheduler.at(fault[0], self._replay, fault)
             return
         for kind in self._options["enabled"]:
-            if hasattr(self, f"_draw_{kind}"):
-                self._next(kind, Stream(self._target.seed, f"fault {kind}"))
+            if hasattr(self, f"_draw_{_method_name(kind)}"):
+                self._next(kind, RandomStream(self._target.seed, f"fault {kind}"))
 
-    def _next(self, kind: str, stream: Stream) -> None:
-        mean = self._options["duration"] * self.typical // max(self._options["faults"], 1)
+    def _next(self, kind: str, stream: RandomStream) -> None:
+        mean = self._options["duration"] * self.typical_kinds // max(self._options["faults"], 1)
         self._target.scheduler.after(stream.around(mean), self._draw, kind, stream)
 
-    def _draw(self, kind: str, stream: Stream) -> None:
+    def _draw(self, kind: str, stream: RandomStream) -> None:
         if self._active:
-            arguments = getattr(self, f"_draw_{kind}")(stream)
+            arguments = getattr(self, f"_draw_{_method_name(kind)}")(stream)
             if arguments is not None:
-                self._strike(kind, arguments)
+                self._inject(kind, arguments)
             self._next(kind, stream)
 
-    def _strike(self, kind: str, arguments: list[Any]) -> None:
+    def _inject(self, kind: str, arguments: list[Any]) -> None:
         world = self._target
         self.schedule.append([world.scheduler.now, kind, *arguments])
         world.probe(f"fault: {kind}")
-        getattr(self, f"_{kind}")(*arguments)
+        getattr(self, f"_{_method_name(kind)}")(*arguments)
 
-    def _repeat(self, strike: Strike) -> None:
+    def _replay(self, fault: FaultEvent) -> None:
         if self._active:
-            self._strike(strike[1], strike[2:])
+            self._inject(fault[1], fault[2:])
 
 
 class Nemesis(BaseNemesis):
@@ -103,16 +110,16 @@ class Nemesis(BaseNemesis):
         """No more faults; these members are up, all others down."""
         self._active = False
         world = self._cluster
-        world.liar = None
+        world.faulty_peer = None
         world.network.heal()
         for machine in world.client_machines:
             machine.resume()
-        for sid in world.present:
+        for sid in world.member_ids:
             world.disks[sid].heal()
             machine = world.machines[sid]
             machine.effects_left = -1
             if sid not in up:
-                world.kill(sid, power=False, why="stays down")
+                world.kill(sid, powered=False, reason="stays down")
             elif machine.alive:
                 machine.resume()
         for sid in up:
@@ -120,21 +127,21 @@ class Nemesis(BaseNemesis):
 
     # ---- draws
 
-    def _member(self, stream: Stream) -> int:
+    def _pick_member(self, stream: RandomStream) -> int:
         leader = self._cluster.leader()
         if leader and stream.chance(0.3):
             return leader
-        return stream.choice(self._cluster.present)
+        return stream.choice(self._cluster.member_ids)
 
-    def _down_for(self, stream: Stream) -> int:
-        return stream.spread(MILLISECOND, 10 * self._cluster.beat)
+    def _downtime(self, stream: RandomStream) -> int:
+        return stream.log_uniform(MILLISECOND, 10 * self._cluster.time_unit)
 
-    def _cut_for(self, stream: Stream) -> int:
-        return stream.spread(5 * MILLISECOND, 20 * self._cluster.beat)
+    def _cut_duration(self, stream: RandomStream) -> int:
+        return stream.log_uniform(5 * MILLISECOND, 20 * self._cluster.time_unit)
 
-    def _sides(self, stream: Stream) -> tuple[list[int], list[int]]:
+    def _pick_sides(self, stream: RandomStream) -> tuple[list[int], list[int]]:
         """Two sides, or one member and some of the others (so that the connectivity is partial)."""
-        members = stream.shuffled(self._cluster.present)
+        members = stream.shuffled(self._cluster.member_ids)
         if len(members) == 1:
             return members, []
         size = stream.between(1, len(members) - 1)
@@ -145,45 +152,45 @@ class Nemesis(BaseNemesis):
 
     # ---- processes and machines: (sid, nanoseconds down)
 
-    def _draw_crash(self, stream: Stream) -> list[int]:
-        return [self._member(stream), self._down_for(stream)]
+    def _draw_crash(self, stream: RandomStream) -> list[int]:
+        return [self._pick_member(stream), self._downtime(stream)]
 
     def _crash(self, sid: int, down: int) -> None:
-        self._cluster.kill(sid, power=True)
+        self._cluster.kill(sid, powered=True)
         self._restart_after(sid, down)
 
     _draw_power = _draw_crash
 
     def _power(self, sid: int, down: int) -> None:
-        self._cluster.kill(sid, power=False)
+        self._cluster.kill(sid, powered=False)
         self._restart_after(sid, down)
 
-    def _draw_blackout(self, stream: Stream) -> list[int]:
-        return [self._down_for(stream)]
+    def _draw_blackout(self, stream: RandomStream) -> list[int]:
+        return [self._downtime(stream)]
 
     def _blackout(self, down: int) -> None:
         """Every machine loses power at once: what was not synced is gone everywhere."""
-        for sid in self._cluster.present:
+        for sid in self._cluster.member_ids:
             self._power(sid, down)
 
-    def _draw_crash_at_effect(self, stream: Stream) -> list[int]:
-        return [self._member(stream), stream.between(0, 30), self._down_for(stream)]
+    def _draw_crash_at_effect(self, stream: RandomStream) -> list[int]:
+        return [self._pick_member(stream), stream.between(0, 30), self._downtime(stream)]
 
     def _crash_at_effect(self, sid: int, effects: int, down: int) -> None:
         machine = self._cluster.machines[sid]
         if machine.alive:
             machine.effects_left = effects
-            self._restart_after(sid, down + self._cluster.beat)
+            self._restart_after(sid, down + self._cluster.time_unit)
 
-    def _draw_crash_at_disk(self, stream: Stream) -> list[int]:
-        return [self._member(stream), stream.between(0, 40), int(stream.chance(0.5)), self._down_for(stream)]
+    def _draw_crash_at_disk(self, stream: RandomStream) -> list[int]:
+        return [self._pick_member(stream), stream.between(0, 40), int(stream.chance(0.5)), self._downtime(stream)]
 
     def _crash_at_disk(self, sid: int, operations: int, power: int, down: int) -> None:
         world = self._cluster
 
         def crash() -> None:
             if self._active:
-                world.kill(sid, power=bool(power), why="killed at a write")
+                world.kill(sid, powered=bool(power), reason="killed at a write")
                 self._restart_after(sid, down)
 
         world.disks[sid].crash_after(operations, crash)
@@ -195,8 +202,8 @@ class Nemesis(BaseNemesis):
         if self._active:
             self._cluster.start(sid)
 
-    def _draw_pause(self, stream: Stream) -> list[int]:
-        return [self._member(stream), self._down_for(stream)]
+    def _draw_pause(self, stream: RandomStream) -> list[int]:
+        return [self._pick_member(stream), self._downtime(stream)]
 
     def _pause(self, sid: int, duration: int) -> None:
         world = self._cluster
@@ -204,12 +211,12 @@ class Nemesis(BaseNemesis):
         world.machines[sid].pause(world.scheduler.now + duration)
         world.scheduler.after(duration, world.note, kinds.RESUME, sid)
 
-    def _draw_clock(self, stream: Stream) -> list[int]:
-        jump = stream.spread(MILLISECOND, 20 * self._cluster.beat) if stream.chance(0.5) else 0
+    def _draw_clock(self, stream: RandomStream) -> list[int]:
+        jump = stream.log_uniform(MILLISECOND, 20 * self._cluster.time_unit) if stream.chance(0.5) else 0
         drift = self._options["drift_ppm"] or 200
-        return [self._member(stream), jump, stream.between(-drift, drift), self._wall(stream)]
+        return [self._pick_member(stream), jump, stream.between(-drift, drift), self._wall_clock_jump(stream)]
 
-    def _wall(self, stream: Stream) -> int:
+    def _wall_clock_jump(self, stream: RandomStream) -> int:
         """By up to an hour, a day or a year."""
         if not stream.chance(0.5):
             return 0
@@ -224,7 +231,7 @@ class Nemesis(BaseNemesis):
 
     # ---- the network
 
-    def _draw_reset(self, stream: Stream) -> list[int]:
+    def _draw_reset(self, stream: RandomStream) -> list[int]:
         return [stream.between(0, 1 << 20)]
 
     def _reset(self, which: int) -> None:
@@ -233,9 +240,9 @@ class Nemesis(BaseNemesis):
         if ends:
             network.reset(ends[which % len(ends)])
 
-    def _draw_partition(self, stream: Stream) -> list[Any]:
-        one, other = self._sides(stream)
-        return [one, other, 1, self._cut_for(stream), stream.between(0, 1 << 20)]
+    def _draw_partition(self, stream: RandomStream) -> list[Any]:
+        one, other = self._pick_sides(stream)
+        return [one, other, 1, self._cut_duration(stream), stream.between(0, 1 << 20)]
 
     def _partition(self, one: list[int], other: list[int], both: int, duration: int, resets: int) -> None:
         """Cut ``one`` off from ``other``, in one direction or both; TCP gives up on some of the connections meanwhile, on none if ``resets`` is 0."""
@@ -246,13 +253,13 @@ class Nemesis(BaseNemesis):
             pairs += [(b, a) for a, b in pairs]
         for source, target in pairs:
             self._cut(machines[source], machines[target], duration)
-        stream = Stream(resets, "resets")
+        stream = RandomStream(resets, "resets")
         for end in network.ends if resets else ():
             cut = any(end.machine is machines[b] and end.other.machine is machines[a] for a, b in pairs)
             if end.open and cut and stream.chance(0.3):
-                scheduler.after(stream.between(0, duration), self._give_up, end)
+                scheduler.after(stream.between(0, duration), self._reset_if_open, end)
 
-    def _give_up(self, end: End) -> None:
+    def _reset_if_open(self, end: ConnectionEnd) -> None:
         if self._active and end.open:
             self._cluster.network.reset(end)
 
@@ -267,21 +274,21 @@ class Nemesis(BaseNemesis):
         world.network.unblock(a, b)
         world.trace.note(world.scheduler.now, kinds.FAULT, a.name, b.name, "cut ends")
 
-    def _draw_oneway(self, stream: Stream) -> list[Any]:
-        one, other = self._sides(stream)
+    def _draw_oneway(self, stream: RandomStream) -> list[Any]:
+        one, other = self._pick_sides(stream)
         if stream.chance(0.5):
             one, other = other, one
-        return [one, other, 0, self._cut_for(stream), stream.between(0, 1 << 20)]
+        return [one, other, 0, self._cut_duration(stream), stream.between(0, 1 << 20)]
 
     _oneway = _partition
 
-    def _draw_slow_network(self, stream: Stream) -> list[int]:
+    def _draw_slow_network(self, stream: RandomStream) -> list[int]:
         return [stream.choice((1, 1, 5, 50))]
 
     def _slow_network(self, factor: int) -> None:
         self._cluster.network.conditions.slowdown = factor
 
-    def _draw_loss(self, stream: Stream) -> list[int]:
+    def _draw_loss(self, stream: RandomStream) -> list[int]:
         return [stream.choice((0, 1, 5, 20))]
 
     def _loss(self, percent: int) -> None:
@@ -289,37 +296,37 @@ class Nemesis(BaseNemesis):
 
     # ---- a member that lies, where the protocol has the fault "liar"
 
-    def _draw_liar(self, stream: Stream) -> list[int]:
-        return [self._member(stream), stream.between(0, 1 << 20), self._cluster.beat * stream.between(1, 6)]
+    def _draw_byzantine(self, stream: RandomStream) -> list[int]:
+        return [self._pick_member(stream), stream.between(0, 1 << 20), self._cluster.time_unit * stream.between(1, 6)]
 
-    def _liar(self, sid: int, seed: int, duration: int) -> None:
+    def _byzantine(self, sid: int, seed: int, duration: int) -> None:
         world = self._cluster
-        world.liar = Liar(sid, Stream(seed, "liar"))
-        self._keep_lying(world.liar, world.scheduler.now + duration)
+        world.faulty_peer = FaultyPeer(sid, RandomStream(seed, "liar"))
+        self._continue_byzantine(world.faulty_peer, world.scheduler.now + duration)
 
-    def _keep_lying(self, liar: Liar, ends: int) -> None:
+    def _continue_byzantine(self, faulty_peer: FaultyPeer, ends: int) -> None:
         world = self._cluster
-        if world.liar is not liar:
+        if world.faulty_peer is not faulty_peer:
             return
         if world.scheduler.now >= ends:
-            world.liar = None
+            world.faulty_peer = None
         else:
-            world.scheduler.after(self._lie(liar), self._keep_lying, liar, ends)
+            world.scheduler.after(self._byzantine_turn(faulty_peer), self._continue_byzantine, faulty_peer, ends)
 
-    def _lie(self, liar: Liar) -> int:
+    def _byzantine_turn(self, faulty_peer: FaultyPeer) -> int:
         """The liar's turn to send a message of its own, if the protocol has such lies. Returns the nanoseconds until its next turn."""
-        return self._cluster.beat
+        return self._cluster.time_unit
 
     # ---- disks
 
-    def _draw_slow_disk(self, stream: Stream) -> list[int]:
-        return [self._member(stream), stream.choice((1, 10, 100, 1000))]
+    def _draw_slow_disk(self, stream: RandomStream) -> list[int]:
+        return [self._pick_member(stream), stream.choice((1, 10, 100, 1000))]
 
     def _slow_disk(self, sid: int, factor: int) -> None:
         self._cluster.disks[sid].slow(factor)
 
-    def _draw_full_disk(self, stream: Stream) -> list[int]:
-        return [self._member(stream), self._down_for(stream)]
+    def _draw_full_disk(self, stream: RandomStream) -> list[int]:
+        return [self._pick_member(stream), self._downtime(stream)]
 
     def _full_disk(self, sid: int, duration: int) -> None:
         """No space for a while; the member stops at its next write, and is started again when there is some."""
@@ -329,10 +336,10 @@ class Nemesis(BaseNemesis):
     def _free(self, sid: int) -> None:
         self._cluster.disks[sid].free()
         if self._active:
-            self._restart_after(sid, self._cluster.beat)
+            self._restart_after(sid, self._cluster.time_unit)
 
-    def _draw_failing_read(self, stream: Stream) -> list[int]:
-        return [self._member(stream), stream.between(1, 3), int(stream.chance(0.5)), self._down_for(stream)]
+    def _draw_failing_read(self, stream: RandomStream) -> list[int]:
+        return [self._pick_member(stream), stream.between(1, 3), int(stream.chance(0.5)), self._downtime(stream)]
 
     def _failing_read(self, sid: int, count: int, restart: int, down: int) -> None:
         """The member cannot read some of what it asks its disk for next; with ``restart`` that is what it recovers from."""
@@ -340,9 +347,9 @@ class Nemesis(BaseNemesis):
         if restart:
             self._crash(sid, down)
 
-    def _draw_failing_sync(self, stream: Stream) -> list[int]:
-        return [self._member(stream), self._down_for(stream)]
+    def _draw_failing_sync(self, stream: RandomStream) -> list[int]:
+        return [self._pick_member(stream), self._downtime(stream)]
 
     def _failing_sync(self, sid: int, down: int) -> None:
         self._cluster.disks[sid].fail_next_sync()
-        self._restart_after(sid, down + self._cluster.beat)
+        self._restart_after(sid, down + self._cluster.time_unit)

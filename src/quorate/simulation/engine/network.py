@@ -16,23 +16,23 @@ from quorate.common.environment import Handler
 from quorate.errors import RemoteProtocolError, StorageError, UnavailableError, UsageError
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
-from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND, Scheduler, Stream
+from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND, RandomStream, Scheduler
 from quorate.simulation.engine.trace import Trace
 
 HIGH_WATER = 1 << 20
 LOW_WATER = 1 << 18
 KERNEL_BUFFER = 1 << 17
 """Bytes that the network takes before they count as queued."""
-SHUTDOWN = 30 * SECOND
+LINGER_TIMEOUT = 30 * SECOND
 """A closing connection is aborted when its peer has taken nothing for this long."""
 _SYN_RETRY = SECOND
 
 
-class Describer(Protocol):
+class TraceFormatter(Protocol):
     def feed(self, data: bytes) -> str: ...
 
 
-class Conditions:
+class NetworkConditions:
     """``delay``: typical nanoseconds one way; ``slowdown`` multiplies it. ``split``: the chance that data come in two pieces.
     ``loss``: the chance that a packet is lost and sent again after about ``retransmission`` ns."""
 
@@ -47,15 +47,15 @@ class Conditions:
 
 
 class Network:
-    def __init__(self, scheduler: Scheduler, stream: Stream, conditions: Conditions, trace: Trace) -> None:
+    def __init__(self, scheduler: Scheduler, stream: RandomStream, conditions: NetworkConditions, trace: Trace) -> None:
         self.scheduler = scheduler
         self.conditions = conditions
         self.trace = trace
-        self.ends: list[End] = []
+        self.ends: list[ConnectionEnd] = []
         """Every end of a connection that is not over, in the order in which they were made."""
-        self.describe: Callable[[int, bool], Describer] | None = None
+        self.new_formatter: Callable[[int, bool], TraceFormatter] | None = None
         """Makes what puts the bytes of a connection in words, from (the listener's port, whether toward the listener)."""
-        self.paired: Callable[[End, End], None] | None = None
+        self.on_connection: Callable[[ConnectionEnd, ConnectionEnd], None] | None = None
         """Told of each new connection: the end that called, and the end that accepts."""
         self._stream = stream
         self._machines: dict[str, Machine] = {}
@@ -123,41 +123,41 @@ class Network:
 
     def _release(self, source: Machine, target: Machine) -> None:
         for end in self.ends:
-            if end.machine is target and end.other.machine is source and end.stuck:
-                self.scheduler.after(self.delay(), end.unstick)
+            if end.machine is target and end.other.machine is source and end.held:
+                self.scheduler.after(self.delay(), end.release_held)
 
-    def reset(self, end: "End") -> None:
+    def reset(self, end: "ConnectionEnd") -> None:
         """Break a connection in the middle of whatever is on its way."""
         end.sever("connection reset by peer")
         end.other.sever("connection reset by peer")
 
-    def ended(self, machine: Machine, power: bool) -> None:
+    def ended(self, machine: Machine, powered: bool) -> None:
         """The machine's process is gone."""
         for key in [key for key, listener in self._listeners.items() if listener.environment.machine is machine]:
             del self._listeners[key]
         for end in [end for end in self.ends if end.machine is machine and end.connected]:
             end.open = False
-            end.gone = True
-            if power:
+            end.process_dead = True
+            if powered:
                 end.other.sever("closed by the peer", whole=self._stream.chance(0.5))
 
-    def pair(self, attempt: "_Attempt", listener: "_Listener") -> "tuple[End, End]":
+    def pair(self, attempt: "_Attempt", listener: "_Listener") -> "tuple[ConnectionEnd, ConnectionEnd]":
         self._ports += 1
         here = (attempt.environment.machine.address, self._ports)
         there = (listener.environment.machine.address, listener.port)
-        client = End(self, attempt.environment, attempt.handler, here, there)
-        server = End(self, listener.environment, None, there, here)
+        client = ConnectionEnd(self, attempt.environment, attempt.handler, here, there)
+        server = ConnectionEnd(self, listener.environment, None, there, here)
         client.other, server.other = server, client
-        if self.describe is not None:
-            client.describer = self.describe(listener.port, True)
-            server.describer = self.describe(listener.port, False)
-        if self.paired is not None:
-            self.paired(client, server)
+        if self.new_formatter is not None:
+            client.formatter = self.new_formatter(listener.port, True)
+            server.formatter = self.new_formatter(listener.port, False)
+        if self.on_connection is not None:
+            self.on_connection(client, server)
         self.ends += (client, server)
         return client, server
 
-    def forget(self, end: "End") -> None:
-        if end.over and end.other.over:
+    def forget(self, end: "ConnectionEnd") -> None:
+        if end.finished and end.other.finished:
             self.ends = [other for other in self.ends if other is not end and other is not end.other]
 
     def next_link(self) -> int:
@@ -188,20 +188,20 @@ class _Listener:
 class _Attempt:
     """A connection being made."""
 
-    __slots__ = ("_network", "_over", "environment", "handler", "host", "port")
+    __slots__ = ("_finished", "_network", "environment", "handler", "host", "port")
 
     def __init__(
         self, network: Network, environment: SimulatedEnvironment, host: str, port: int, handler: Handler
     ) -> None:
         self._network = network
-        self._over = False
+        self._finished = False
         self.environment = environment
         self.host = host
         self.port = port
         self.handler = handler
 
     def arrive(self) -> None:
-        if self._over or not self.environment.alive:
+        if self._finished or not self.environment.alive:
             return
         network = self._network
         source = self.environment.machine
@@ -218,15 +218,15 @@ class _Attempt:
         if listener is None:
             network.scheduler.after(network.delay(), self.fail, "connection refused")
             return
-        self._over = True
+        self._finished = True
         _, server = network.pair(self, listener)
         network.trace.note(network.scheduler.now, kinds.CONNECT, source.name, target.name, str(self.port))
         server.transmit(_CONNECTED)
         target.enter(listener.environment, server.accepted, listener.accept)
 
     def fail(self, reason: str) -> None:
-        if not self._over:
-            self._over = True
+        if not self._finished:
+            self._finished = True
             self.environment.machine.enter(self.environment, self.handler.closed, reason)
 
 
@@ -235,16 +235,16 @@ _CONNECTED = b"connected"
 _FIN = b"fin"
 
 
-class End:
+class ConnectionEnd:
     """One end of a connection: quorate.common.environment.Connection for the process at it."""
 
     __slots__ = (
-        "_arrived",
-        "_broken_off",
         "_draining",
-        "_flying",
         "_handler",
+        "_in_flight",
         "_inbox",
+        "_is_severed",
+        "_last_arrival",
         "_network",
         "_outstanding",
         "_reading",
@@ -252,20 +252,20 @@ class End:
         "_sending",
         "_writing",
         "connected",
-        "describer",
         "environment",
+        "finished",
         "forge",
-        "gone",
+        "formatter",
+        "held",
         "local",
         "machine",
         "open",
         "other",
-        "over",
         "peer",
-        "stuck",
+        "process_dead",
     )
 
-    other: "End"
+    other: "ConnectionEnd"
 
     def __init__(
         self,
@@ -283,23 +283,23 @@ class End:
         """Not closed by this end, nor known by it to be closed."""
         self.connected = handler is None
         """Whether this end knows that the connection is there; the one that asked for it learns later."""
-        self.gone = False
+        self.process_dead = False
         """The process is dead."""
-        self.over = False
-        self.stuck: deque[bytes] = deque()
+        self.finished = False
+        self.held: deque[bytes] = deque()
         """What would have arrived but for a blocked direction, in order."""
-        self.describer: Describer | None = None
+        self.formatter: TraceFormatter | None = None
         self.forge: Callable[[bytes], bytes] | None = None
         """Turns the bytes that this end writes into the bytes that are sent."""
         self._network = network
         self._handler = handler
-        self._flying: deque[tuple[bytes, int]] = deque()
+        self._in_flight: deque[tuple[bytes, int]] = deque()
         """(data, its number in the trace) on their way to this end."""
-        self._arrived = 0
+        self._last_arrival = 0
         """No later data arrive before this time."""
         self._outstanding = 0
         """Bytes written here and not taken by the other end's process."""
-        self._broken_off = False
+        self._is_severed = False
         """Nothing more gets to this end."""
         self._draining = False
         """Closed by this end, which waits for the network to take what is queued."""
@@ -331,10 +331,10 @@ class End:
         self._queue(length)
         self._sending.append((file, offset, length))
         if len(self._sending) == 1:
-            self._go_on()
+            self._send_pending()
         self._pause_writing()
 
-    def _go_on(self) -> None:
+    def _send_pending(self) -> None:
         while self._sending:
             item = self._sending[0]
             if not isinstance(item, bytes):
@@ -354,7 +354,7 @@ class End:
             return
         self._sending.popleft()
         self._send(data)
-        self._go_on()
+        self._send_pending()
 
     def _queue(self, size: int) -> None:
         self.machine.effect()
@@ -402,7 +402,7 @@ class End:
 
     def _linger(self, queued_before: int) -> None:
         if self._draining and self.queued() < queued_before:
-            self.environment.call_at(self.environment.now() + SHUTDOWN, partial(self._linger, self.queued()))
+            self.environment.call_at(self.environment.now() + LINGER_TIMEOUT, partial(self._linger, self.queued()))
         else:
             self.abort()
 
@@ -433,33 +433,33 @@ class End:
         """Send to the other end."""
         network = self._network
         other = self.other
-        if other._broken_off:
+        if other._is_severed:
             return
         arrival = network.scheduler.now + network.delay()
-        if arrival < other._arrived:
-            arrival = other._arrived
-        other._arrived = arrival
+        if arrival < other._last_arrival:
+            arrival = other._last_arrival
+        other._last_arrival = arrival
         link = 0
-        if self.describer is not None and data is not _CONNECTED and data is not _FIN:
+        if self.formatter is not None and data is not _CONNECTED and data is not _FIN:
             link = network.next_link()
             network.trace.show(
                 network.scheduler.now,
                 kinds.SEND,
                 self.machine.name,
                 other.machine.name,
-                self.describer.feed(data),
+                self.formatter.feed(data),
                 link,
             )
-        other._flying.append((data, link))
+        other._in_flight.append((data, link))
         network.scheduler.at(arrival, other._arrive)
 
     def _arrive(self) -> None:
-        if not self._flying:
+        if not self._in_flight:
             return  # lost when the connection broke
-        data, link = self._flying.popleft()
+        data, link = self._in_flight.popleft()
         network = self._network
-        if self.stuck or network.is_blocked(self.other.machine, self.machine):
-            self.stuck.append(data)
+        if self.held or network.is_blocked(self.other.machine, self.machine):
+            self.held.append(data)
             return
         if link:
             network.trace.show(
@@ -467,23 +467,23 @@ class End:
             )
         self._deliver(data)
 
-    def unstick(self) -> None:
+    def release_held(self) -> None:
         if self._network.is_blocked(self.other.machine, self.machine):
             return
-        while self.stuck:
-            self._deliver(self.stuck.popleft())
+        while self.held:
+            self._deliver(self.held.popleft())
 
     def _deliver(self, data: bytes) -> None:
-        if self.gone or not self.environment.alive:
+        if self.process_dead or not self.environment.alive:
             # nobody knows of this connection here: the sender is told, if there is a kernel to tell it
             if self.machine.powered and data is not _FIN:
                 self.other.sever("connection reset by peer")
-            self.over = True
+            self.finished = True
             self._network.forget(self)
             return
-        self.machine.enter(self.environment, self._taken, data)
+        self.machine.enter(self.environment, self._on_data, data)
 
-    def _taken(self, data: bytes) -> None:
+    def _on_data(self, data: bytes) -> None:
         """In the process."""
         if data is _CONNECTED:
             self.connected = True
@@ -492,7 +492,7 @@ class End:
             return
         if not self.open:
             if data is not _FIN:
-                self.other._passed(len(data))
+                self.other._on_consumed(len(data))
             elif self._draining:
                 self._closed_here()
             else:
@@ -507,8 +507,8 @@ class End:
             self._lost("closed by the peer")
             return
         network = self._network
-        network.trace.fold(data, network.scheduler.now)
-        self.other._passed(len(data))
+        network.trace.add_to_digest(data, network.scheduler.now)
+        self.other._on_consumed(len(data))
         assert self._handler is not None
         self._guarded(self._handler.received, data)
 
@@ -516,7 +516,7 @@ class End:
         while self._inbox and self._reading and self.open:
             self._received(self._inbox.popleft())
 
-    def _passed(self, count: int) -> None:
+    def _on_consumed(self, count: int) -> None:
         """The other end's process has taken this many bytes."""
         self._outstanding -= count
         if self._draining:
@@ -536,32 +536,32 @@ class End:
         """The connection breaks toward this end: some beginning of what is on its way arrives, all of it if ``whole``, to any
         byte; then this end is told."""
         network = self._network
-        if self.gone or self.over:
-            self.over = True
+        if self.process_dead or self.finished:
+            self.finished = True
             network.forget(self)
             return
-        if self._broken_off:
+        if self._is_severed:
             return
-        self._broken_off = True
-        flying = self._flying
+        self._is_severed = True
+        in_flight = self._in_flight
         if not whole:
-            held_up = bool(self.stuck)
-            self.stuck.clear()
+            was_held = bool(self.held)
+            self.held.clear()
             stream = network._stream
-            keep = stream.between(0, len(flying))
-            while len(flying) > keep + 1:
-                flying.pop()
-            if len(flying) > keep:
-                data, link = flying.pop()
+            keep = stream.between(0, len(in_flight))
+            while len(in_flight) > keep + 1:
+                in_flight.pop()
+            if len(in_flight) > keep:
+                data, link = in_flight.pop()
                 if len(data) > 1 and data is not _FIN and data is not _CONNECTED and stream.chance(0.5):
-                    flying.append((data[: stream.between(1, len(data) - 1)], link))
-            if held_up:
-                flying.clear()  # it came behind what is lost
-        self._arrived = max(self._arrived, network.scheduler.now + network.delay())
-        network.scheduler.at(self._arrived, self._severed, reason)
+                    in_flight.append((data[: stream.between(1, len(data) - 1)], link))
+            if was_held:
+                in_flight.clear()  # it came behind what is lost
+        self._last_arrival = max(self._last_arrival, network.scheduler.now + network.delay())
+        network.scheduler.at(self._last_arrival, self._severed, reason)
 
     def _severed(self, reason: str) -> None:
-        if self.stuck and self.open:
+        if self.held and self.open:
             # behind what a blocked direction holds; that is told by heartbeats, or when the direction opens
             self._network.scheduler.after(_SYN_RETRY, self._severed, reason)
             return
@@ -584,7 +584,7 @@ class End:
             handler = self._handler
             self._handler = None
             handler.closed(reason)
-        if not self.other.over and not self.other.gone:
+        if not self.other.finished and not self.other.process_dead:
             # we do not keep half a connection: whatever the other end still believes, it is told
             self.other.sever("closed by the peer", whole=True)
 
@@ -601,7 +601,7 @@ class End:
         self._finish()
 
     def _finish(self) -> None:
-        self.over = True
+        self.finished = True
         self._network.forget(self)
 
     def _guarded(self, call: Callable[..., None], *args: object) -> None:

@@ -6,7 +6,7 @@ from typing import Protocol
 from quorate.simulation.engine.trace import Event
 
 
-class Violation(AssertionError):
+class InvariantError(AssertionError):
     """A promise is broken; the text says which, where and how."""
 
 

@@ -26,9 +26,9 @@ class Run(Generic[AnyWorld]):
     def execute(self) -> Result:
         raise NotImplementedError
 
-    def carry_out(self) -> Result:
+    def execute_checking_logs(self) -> Result:
         """``execute``, with what is logged as an error told to ``logged``."""
-        with _heard(self.logged):
+        with _capture_errors(self.logged):
             return self.execute()
 
     def result(self, schedule: object, operations: int, lanes: Sequence[str]) -> Result:
@@ -47,35 +47,37 @@ class Run(Generic[AnyWorld]):
         result.lanes = lanes
         return result
 
-    def go_on(self, end: int, events: int = 1 << 62) -> None:
+    def run_until(self, end: int, events: int = 1 << 62) -> None:
         """Until that very instant, or a failure; after so many more ``events`` it is cut short."""
         world, scheduler = self.world, self.world.scheduler
-        scheduler.at(end, _nothing)
-        most = scheduler.events + events
+        scheduler.at(end, _noop)
+        events_max = scheduler.events + events
         step = scheduler.step
-        while scheduler.now < end and scheduler.events < most and not world.failure:
+        while scheduler.now < end and scheduler.events < events_max and not world.failure:
             step()
 
-    def wait(self, condition: Callable[[], bool], patience: int, pause: int, late: Callable[[], str]) -> None:
-        """Until ``condition`` holds, which is looked at every ``pause``: at fixed instants, so that a run with the same faults given is the same run. It is a
-        violation, told by ``late``, if that takes longer than ``patience``."""
+    def wait_until(
+        self, condition: Callable[[], bool], timeout: int, interval: int, describe: Callable[[], str]
+    ) -> None:
+        """Until ``condition`` holds, which is looked at every ``interval``: at fixed instants, so that a run with the same faults given is the same run. It is a
+        violation, told by ``describe``, if that takes longer than ``timeout``."""
         world, scheduler = self.world, self.world.scheduler
-        limit = scheduler.now + patience
+        limit = scheduler.now + timeout
         while not condition() and not world.failure:
             if scheduler.now > limit:
-                world.violate(f"liveness: {late()}")
+                world.report_violation(f"liveness: {describe()}")
                 return
-            look = scheduler.now + pause
-            scheduler.at(look, _nothing)
-            while scheduler.now < look:
+            poll_at = scheduler.now + interval
+            scheduler.at(poll_at, _noop)
+            while scheduler.now < poll_at:
                 scheduler.step()
 
 
-def _nothing() -> None:
+def _noop() -> None:
     """An instant to stop at."""
 
 
-class Options(Protocol):
+class OptionsModule(Protocol):
     """What a run is like: the module that draws it from its seed (``swarm`` has what they have in common)."""
 
     @property
@@ -90,10 +92,10 @@ class Options(Protocol):
         """Ways to make a run do less, the most drastic first."""
 
 
-class Runs:
+class ProtocolSimulation:
     """``result.Simulation``."""
 
-    def __init__(self, run: Callable[[int, dict[str, Any], bool], Run[Any]], swarm: Options) -> None:
+    def __init__(self, run: Callable[[int, dict[str, Any], bool], Run[Any]], swarm: OptionsModule) -> None:
         self._run = run
         self._complete = swarm.complete
         self.faults = swarm.FAULTS
@@ -101,17 +103,17 @@ class Runs:
         self.smaller = swarm.smaller
 
     def run(self, seed: int, options: Mapping[str, object] | None = None, trace: bool = False) -> Result:
-        return self._run(seed, self._complete(seed, options), trace).carry_out()
+        return self._run(seed, self._complete(seed, options), trace).execute_checking_logs()
 
 
 @contextmanager
-def _heard(logged: Callable[[logging.LogRecord], None] | None) -> Iterator[None]:
+def _capture_errors(logged: Callable[[logging.LogRecord], None] | None) -> Iterator[None]:
     if logged is None:
         yield
         return
     logger = logging.getLogger("quorate")
     level, propagate = logger.level, logger.propagate
-    handler = _Handler(logged)
+    handler = _CallbackHandler(logged)
     logger.setLevel(logging.ERROR)
     logger.propagate = False
     logger.addHandler(handler)
@@ -123,7 +125,7 @@ def _heard(logged: Callable[[logging.LogRecord], None] | None) -> Iterator[None]
         logger.propagate = propagate
 
 
-class _Handler(logging.Handler):
+class _CallbackHandler(logging.Handler):
     def __init__(self, logged: Callable[[logging.LogRecord], None]) -> None:
         super().__init__(logging.ERROR)
         self._logged = logged

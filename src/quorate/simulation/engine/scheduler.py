@@ -78,7 +78,7 @@ class Clock:
         self._drift = drift_ppm
 
 
-class Stream:
+class RandomStream:
     """One named stream of chance, so that a draw added to one part of a run does not shift the others.
 
     Built on ``Random.random`` alone, whose values are the same in every version of Python.
@@ -100,7 +100,7 @@ class Stream:
         """Mostly less than ``mean``, seldom much more (the product of two draws has a long tail)."""
         return int(mean * 4 * self._random() * self._random())
 
-    def spread(self, low: int, high: int) -> int:
+    def log_uniform(self, low: int, high: int) -> int:
         """Uniform in magnitude: as likely between 1 and 10 as between 10 and 100."""
         return int(low * (high / low) ** self._random())
 

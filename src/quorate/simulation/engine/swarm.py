@@ -31,7 +31,7 @@ def complete(
     return options
 
 
-class Ways:
+class Reductions:
     """To make a run with ``options`` do less, the most drastic first: begins with those to have fewer faults, as long as it is the seed that draws
     when they strike."""
 

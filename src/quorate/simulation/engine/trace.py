@@ -65,6 +65,6 @@ class Trace:
         if self.events is not None:
             self.events.append(Event(time, kind, where, other, text, link))
 
-    def fold(self, data: bytes, time: int) -> None:
+    def add_to_digest(self, data: bytes, time: int) -> None:
         """Take delivered bytes into the digest."""
         self.digest = crc32(data, self.digest ^ (time & 0xFFFFFFFF))

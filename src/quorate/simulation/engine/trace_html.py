@@ -11,12 +11,12 @@ from quorate.simulation.engine.result import Result
 from quorate.simulation.engine.trace import FAULT, Event
 
 
-def strikes(options: Mapping[str, object]) -> list[Event]:
+def fault_events(options: Mapping[str, object]) -> list[Event]:
     """The schedule of faults as events of the run as a whole: not every fault shows otherwise."""
     schedule = options.get("schedule")
     if not isinstance(schedule, list):
         return []
-    return [Event(when, FAULT, "", "", " ".join(map(_plain, strike)), 0) for when, *strike in schedule]
+    return [Event(when, FAULT, "", "", " ".join(map(_plain, fault)), 0) for when, *fault in schedule]
 
 
 def _plain(value: object) -> str:
@@ -41,7 +41,7 @@ def page(result: Result) -> str:
             event.text,
             event.link,
         ]
-        for event in merge(strikes(result.options), result.trace, key=_time)
+        for event in merge(fault_events(result.options), result.trace, key=_time)
     ]
     title = f"seed {result.seed}"
     data = {

@@ -22,7 +22,7 @@ class World:
         self.probes: Counter[str] = Counter()
         self.commits = 0
 
-    def violate(self, text: str) -> None:
+    def report_violation(self, text: str) -> None:
         if not self.failure:
             self.failure = text
             self.trace.note(self.scheduler.now, kinds.FAILURE, "", text=text)

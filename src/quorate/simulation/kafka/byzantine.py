@@ -22,7 +22,7 @@ from quorate.kafka.protocol.batches import CONTROL, CRC_FROM, HEADER, HEADER_SIZ
 from quorate.kafka.protocol.checksum import crc32c
 from quorate.kafka.protocol.frames import Frames
 from quorate.simulation.engine.byzantine import ABSURD_32, ABSURD_64
-from quorate.simulation.engine.scheduler import Stream
+from quorate.simulation.engine.scheduler import RandomStream
 
 _SHARE: Final = 0.3
 """Of the liar's fetches and answers."""
@@ -33,7 +33,7 @@ _NEGATIVE: Final = -2
 _ATTRIBUTES, _LAST_OFFSET_DELTA, _PRODUCER = 5, 6, 9
 """Places among the fields of a batch's header."""
 
-Lying = Callable[[], Stream | None]
+Lying = Callable[[], RandomStream | None]
 """The stream of a broker's lies, while it is the liar."""
 
 
@@ -88,7 +88,7 @@ def _each(frames: Frames, data: bytes, forge: Callable[[bytes], bytes | None]) -
     return sent
 
 
-def _change_request(stream: Stream, request: Message) -> None:
+def _change_request(stream: RandomStream, request: Message) -> None:
     epoch, offset = stream.choice(ABSURD_32), stream.choice(ABSURD_64)
     changes = [(request, "session_epoch", epoch), (request["replica_state"], "replica_epoch", offset)]
     for topic in request["topics"]:
@@ -101,7 +101,7 @@ def _change_request(stream: Stream, request: Message) -> None:
     part[name] = value
 
 
-def _change_row(stream: Stream, row: Message) -> None:
+def _change_row(stream: RandomStream, row: Message) -> None:
     if row["records"] and stream.chance(0.6):
         row["records"] = _damaged(stream, bytes(row["records"]))
         return
@@ -116,7 +116,7 @@ def _change_row(stream: Stream, row: Message) -> None:
     row.update(stream.choice(changes))
 
 
-def _damaged(stream: Stream, records: bytes) -> bytes:
+def _damaged(stream: RandomStream, records: bytes) -> bytes:
     batch = records[: read_batch(records).size]
     flipped = bytearray(batch)
     flipped[stream.between(MAGIC_AT, len(batch) - 1)] ^= 1 << stream.between(0, 7)

@@ -6,7 +6,7 @@ from typing import Any, Final
 from quorate.kafka.network.network_client import ServerConnection, Told
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.simulation.engine.machine import SimulatedEnvironment
-from quorate.simulation.engine.scheduler import MILLISECOND, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream
 from quorate.simulation.kafka.world import TOPIC, World
 
 _TIMEOUT: Final = 3000 * MILLISECOND
@@ -21,7 +21,7 @@ class Client:
         self.topic = topic
         self.env = env
         self.name = name
-        self.stream = Stream(world.seed, name)
+        self.stream = RandomStream(world.seed, name)
         self.leaders: dict[int, tuple[int, int]] = {}
         self._connections: dict[int, ServerConnection] = {}
         self._refreshing = False

@@ -59,7 +59,7 @@ class Reader:
         for at, batch in batches(data):
             check_crc(data, at, batch)
             if batch.last_offset >= row["high_watermark"]:
-                client.world.violate(
+                client.world.report_violation(
                     f"commitment: partition {self.partition} gives offset {batch.last_offset} to a consumer, and {row['high_watermark']} is not committed"
                 )
             for record in records(data, at, batch, _LIMIT):
@@ -160,7 +160,7 @@ class Consumer:
                 return
             for number, offset in self.committed.items():
                 if found[number] < offset:
-                    self._client.world.violate(
+                    self._client.world.report_violation(
                         f"committed offsets: {self._group} committed {offset} of partition {number}, and finds {found[number]}"
                     )
             self._client.world.probe("a consumer goes on from its committed offsets")

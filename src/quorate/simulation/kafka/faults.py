@@ -6,7 +6,7 @@ from typing import Any
 
 from quorate.kafka.log.file_names import LOG, METADATA, parse_folder
 from quorate.simulation.engine import nemesis
-from quorate.simulation.engine.scheduler import Stream
+from quorate.simulation.engine.scheduler import RandomStream
 from quorate.simulation.kafka.client import Admin
 from quorate.simulation.kafka.world import STOPPED, NodeLife, World
 
@@ -20,9 +20,9 @@ class Nemesis(nemesis.Nemesis):
         self._world = world
         self._admin = admin
 
-    def _strike(self, kind: str, arguments: list[Any]) -> None:
+    def _inject(self, kind: str, arguments: list[Any]) -> None:
         if self._allowed(kind, arguments):
-            super()._strike(kind, arguments)
+            super()._inject(kind, arguments)
 
     def _allowed(self, kind: str, arguments: list[Any]) -> bool:
         world = self._world
@@ -45,15 +45,15 @@ class Nemesis(nemesis.Nemesis):
 
     def _wipe(self, sid: int, down: int) -> None:
         """The disk with the logs is replaced by an empty one."""
-        self._cluster.kill(sid, power=True, why="its logs are gone")
+        self._cluster.kill(sid, powered=True, reason="its logs are gone")
         self._world.disks[sid].logs.wipe()
         self._restart_after(sid, down)
 
     # ---- damaged files
 
-    def _draw_bit_rot(self, stream: Stream) -> list[int] | None:
-        sid = self._member(stream)
-        arguments = [sid, stream.between(0, 1), stream.between(0, 1 << 30), self._down_for(stream)]
+    def _draw_bit_rot(self, stream: RandomStream) -> list[int] | None:
+        sid = self._pick_member(stream)
+        arguments = [sid, stream.between(0, 1), stream.between(0, 1 << 30), self._downtime(stream)]
         return arguments if sid in self._world.nodes else None
 
     def _bit_rot(self, sid: int, clean: int, seed: int, down: int) -> None:
@@ -62,7 +62,7 @@ class Nemesis(nemesis.Nemesis):
         world.unscrubbed = sid
 
         def damage() -> None:
-            files, stream = world.disks[sid].logs, Stream(seed, "bit rot")
+            files, stream = world.disks[sid].logs, RandomStream(seed, "bit rot")
             for folder in [folder for folder in files.folders if parse_folder(folder) and stream.chance(0.6)]:
                 paths = [f"{folder}/{name}" for name in files.list(folder) if name != METADATA]
                 logs = [path for path in paths if path.endswith(LOG)]
@@ -79,23 +79,23 @@ class Nemesis(nemesis.Nemesis):
                 else:
                     files.flip_bit(stream, path)
 
-        life = world.lives.get(sid)
-        if clean and life is not None and life.node is not None and not life.stopping:
-            self._stop_cleanly(life, down, damage)
+        incarnation = world.incarnations.get(sid)
+        if clean and incarnation is not None and incarnation.node is not None and not incarnation.stopping:
+            self._stop_cleanly(incarnation, down, damage)
         else:
-            world.kill(sid, power=True, why="its files are damaged")
+            world.kill(sid, powered=True, reason="its files are damaged")
             damage()
             self._restart_after(sid, down)
 
     # ---- slow followers
 
-    def _draw_lagging(self, stream: Stream) -> list[Any] | None:
+    def _draw_lagging(self, stream: RandomStream) -> list[Any] | None:
         world = self._world
         leader, duration = world.leader(), world.options["lag"] * stream.between(1, 4)
         others = stream.shuffled([sid for sid in world.nodes if sid != leader])
         if stream.chance(0.5):
             others = others[:1]
-        return [others, leader, duration, stream.between(0, 2), self._down_for(stream)] if leader else None
+        return [others, leader, duration, stream.between(0, 2), self._downtime(stream)] if leader else None
 
     def _lagging(self, slow: list[int], leader: int, duration: int, end: int, down: int) -> None:
         """Some disks are too slow for their brokers to follow, maybe all but the leader's, which is left alone in sync; then the leader may be killed, or stop."""
@@ -103,7 +103,7 @@ class Nemesis(nemesis.Nemesis):
         for sid in world.nodes:
             world.disks[sid].slow_logs(sid in slow)
         if end == 1:
-            world.scheduler.after(duration, self._repeat, [0, "crash", leader, down])
+            world.scheduler.after(duration, self._replay, [0, "crash", leader, down])
         elif end == 2:
             world.scheduler.after(duration, self._next_of, [leader], down)
         world.scheduler.after(duration, self._keep_up)
@@ -114,8 +114,8 @@ class Nemesis(nemesis.Nemesis):
 
     # ---- administration
 
-    def _draw_rolling(self, stream: Stream) -> list[int]:
-        return [self._down_for(stream)]
+    def _draw_rolling(self, stream: RandomStream) -> list[int]:
+        return [self._downtime(stream)]
 
     def _rolling(self, down: int) -> None:
         """Restart one broker after the other, in the proper way."""
@@ -125,39 +125,39 @@ class Nemesis(nemesis.Nemesis):
         world = self._world
         if not (self._active and rest):
             return
-        life = world.lives.get(rest[0])
-        then = partial(world.scheduler.after, down + world.beat, self._next_of, rest[1:], down)
-        if life is None or life.node is None or life.stopping:
+        incarnation = world.incarnations.get(rest[0])
+        then = partial(world.scheduler.after, down + world.time_unit, self._next_of, rest[1:], down)
+        if incarnation is None or incarnation.node is None or incarnation.stopping:
             then()
         else:
-            self._stop_cleanly(life, down, then)
+            self._stop_cleanly(incarnation, down, then)
 
-    def _stop_cleanly(self, life: NodeLife, down: int, then: Callable[[], None]) -> None:
+    def _stop_cleanly(self, incarnation: NodeLife, down: int, then: Callable[[], None]) -> None:
         """``then`` is called when the process has ended, unless something else ends it first."""
         world = self._world
-        assert life.node is not None
-        life.stopping = True
+        assert incarnation.node is not None
+        incarnation.stopping = True
 
         def stopped() -> None:
             world.probe("a node stops cleanly")
             world.scheduler.after(0, ended)
 
         def ended() -> None:
-            if world.lives.get(life.sid) is life:
-                world.kill(life.sid, power=True, why=STOPPED)
-                world.scheduler.after(down if self._active else 0, world.start, life.sid)
+            if world.incarnations.get(incarnation.sid) is incarnation:
+                world.kill(incarnation.sid, powered=True, reason=STOPPED)
+                world.scheduler.after(down if self._active else 0, world.start, incarnation.sid)
                 then()
 
-        world.machines[life.sid].enter(life.env, life.node.stop, stopped)
+        world.machines[incarnation.sid].enter(incarnation.env, incarnation.node.stop, stopped)
 
-    def _draw_reassign(self, stream: Stream) -> list[Any]:
+    def _draw_reassign(self, stream: RandomStream) -> list[Any]:
         partition = stream.between(0, self._world.options["partitions"] - 1)
         return [partition, stream.shuffled(self._world.nodes)[:3]]
 
     def _reassign(self, partition: int, replicas: list[int]) -> None:
         self._admin.reassign(partition, replicas)
 
-    def _draw_prefer(self, stream: Stream) -> list[int]:
+    def _draw_prefer(self, stream: RandomStream) -> list[int]:
         return []
 
     def _prefer(self) -> None:

@@ -145,7 +145,7 @@ class GroupConsumer:
                     self._client.later(_PAUSE, self._join)
                     return
                 if offset < before[place]:
-                    self._client.world.violate(
+                    self._client.world.report_violation(
                         f"groups: generation {self.generation} finds offset {offset} of partition {place}, and {before[place]} was committed"
                     )
                 owned[place] = offset + 1

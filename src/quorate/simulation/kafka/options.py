@@ -4,24 +4,24 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from quorate.simulation.engine import nemesis, swarm
-from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND, RandomStream
 
 FAULTS: Final = (*nemesis.FAULTS, "wipe", "lagging", "rolling", "reassign", "prefer", "liar", "bit_rot")
 
 
 def draw(seed: int) -> dict[str, Any]:
-    stream = Stream(seed, "options")
+    stream = RandomStream(seed, "options")
     session = stream.choice((1000, 2000, 4000)) * MILLISECOND
     return {
         "nodes": stream.choice((3, 3, 4)),
-        "apart": Stream(seed, "controllers").chance(0.2),
+        "apart": RandomStream(seed, "controllers").chance(0.2),
         "partitions": stream.choice((1, 2, 3)),
         "fsync": stream.chance(0.4),
         "session": session,
         "lag": session * stream.choice((1, 2, 5)),
         "segment": stream.choice((100, 2000, 3_600_000)) * MILLISECOND,
-        "delay": stream.spread(50 * MICROSECOND, 5 * MILLISECOND),
-        "disk_latency": stream.spread(50 * MICROSECOND, 10 * MILLISECOND),
+        "delay": stream.log_uniform(50 * MICROSECOND, 5 * MILLISECOND),
+        "disk_latency": stream.log_uniform(50 * MICROSECOND, 10 * MILLISECOND),
         "split": stream.choice((0.0, 0.0, 0.1, 0.5)),
         "batching": stream.choice((0.0, 0.0, 0.3)),
         "drift_ppm": stream.choice((0, 0, 100, 10_000)),
@@ -44,8 +44,8 @@ def complete(seed: int, changes: Mapping[str, object] | None) -> dict[str, Any]:
 
 
 def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
-    ways = swarm.Ways(options)
-    change = ways.add
+    reductions = swarm.Reductions(options)
+    change = reductions.add
     change("three nodes", nodes=3)
     change("no controllers apart", apart=False)
     change("one partition", partitions=1)
@@ -64,4 +64,4 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change("no drift", drift_ppm=0)
     change("no split data", split=0.0)
     change("no batching", batching=0.0)
-    return ways.found
+    return reductions.found

@@ -151,7 +151,7 @@ class _Lane:
         else:
             if code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER:
                 if batch.first:
-                    self._client.world.violate(
+                    self._client.world.report_violation(
                         f"sequence: partition {self.partition} does not know the batch before number {batch.sequence} of producer {self._id}, which was acknowledged"
                     )
             else:
@@ -160,7 +160,7 @@ class _Lane:
 
     def _unexpected(self, code: ErrorCode | None, expected: frozenset[ErrorCode]) -> None:
         if code is not None and code not in expected:
-            self._client.world.violate(f"refused: a batch for partition {self.partition} gets {code.name}")
+            self._client.world.report_violation(f"refused: a batch for partition {self.partition} gets {code.name}")
 
     def _fail(self) -> None:
         """Look for the leader, and try again after a while."""
@@ -216,7 +216,7 @@ class Producer:
         """Raises a violation if another has the id."""
         world = self.client.world
         if producer_id in world.producer_ids:
-            world.violate(f"producer ids: {producer_id} is given twice")
+            world.report_violation(f"producer ids: {producer_id} is given twice")
         world.producer_ids.add(producer_id)
 
     def _next(self) -> None:

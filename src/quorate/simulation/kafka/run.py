@@ -32,13 +32,13 @@ class Run(run.Run[World]):
         super().__init__(World(seed, options, keep_trace), options)
         self.logged = self.world.logged
         if keep_trace:
-            self.world.network.describe = Describer
+            self.world.network.new_formatter = Describer
         self.history = History(lambda: self.world.scheduler.now, model="kafka")
         self._clients = 0
 
     def execute(self) -> Result:
         world, options = self.world, self.world.options
-        for sid in world.present:
+        for sid in world.member_ids:
             world.start(sid)
         admin = Admin(self._client("admin"))
         nemesis = Nemesis(world, admin)
@@ -58,10 +58,10 @@ class Run(run.Run[World]):
         members = [GroupConsumer(self._client(f"m{n}"), committed) for n in range(options["members"])]
         members += [AssignedConsumer(self._client(f"a{n}"), committed) for n in range(options["assigned"])]
         nemesis.start()
-        self.go_on(world.scheduler.now + options["duration"], EVENTS_MAX)
+        self.run_until(world.scheduler.now + options["duration"], EVENTS_MAX)
         self._phase("faults end, all are up")
         healed = world.scheduler.now
-        nemesis.stop(world.present)
+        nemesis.stop(world.member_ids)
         before = [producer.acknowledged for producer in producers]
 
         def unheard() -> str:
@@ -87,7 +87,7 @@ class Run(run.Run[World]):
             self._read_transactions(transactors)
         if not world.failure:
             for finding in check(self.history):
-                world.violate(finding)
+                world.report_violation(finding)
         world.commits = sum(producer.acknowledged for producer in producers)
         machines = [*world.machines.values(), *world.client_machines]
         return self.result(nemesis.schedule, len(self.history.operations), [machine.name for machine in machines])
@@ -104,7 +104,7 @@ class Run(run.Run[World]):
         """``wrong`` says what is still not as it must be."""
         options = self.world.options
         patience = 60 * SECOND + 5 * options["session"] + 3 * options["lag"] + options["patience"]
-        self.wait(lambda: not wrong(), patience, _LOOK, lambda: f"{what}: {wrong()}")
+        self.wait_until(lambda: not wrong(), patience, _LOOK, lambda: f"{what}: {wrong()}")
 
     def _read_all(self) -> None:
         """Everybody must have the same records, and all that were acknowledged."""
@@ -129,7 +129,7 @@ class Run(run.Run[World]):
         ]
         self._until(lambda: next((str(reader) for reader in readers if not reader.done), ""), "not all can be read")
         if not self.world.failure:
-            judge(transactors, readers, self.world.violate)
+            judge(transactors, readers, self.world.report_violation)
 
 
-SIMULATION = run.Runs(Run, swarm)
+SIMULATION = run.ProtocolSimulation(Run, swarm)

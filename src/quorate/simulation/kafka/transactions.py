@@ -98,7 +98,7 @@ class Transactor:
         def told(answer: Message) -> None:
             if answer["error_code"]:
                 code = ErrorCode(answer["error_code"]).name
-                self.client.world.violate(f"transactions: {self.client.name} cannot begin: {code}")
+                self.client.world.report_violation(f"transactions: {self.client.name} cannot begin: {code}")
             self._adopt(answer)
             self._next()
 
@@ -139,7 +139,7 @@ class Transactor:
                 self.client.world.probe("a transaction took too long")
                 self._end(transaction, commit=False)
             elif code is not None and code not in _PASSING:
-                self.client.world.violate(f"transactions: a batch of {self.client.name} gets {code.name}")
+                self.client.world.report_violation(f"transactions: a batch of {self.client.name} gets {code.name}")
             elif self.client.env.now() < until:
                 self.client.later(_PAUSE, lambda: self._send(partition, data, told))
             else:
@@ -211,7 +211,7 @@ class Transactor:
                 transaction.committed = False
                 self._end(transaction, commit=False)
             elif code:
-                self.client.world.violate(
+                self.client.world.report_violation(
                     f"transactions: {self.client.name} cannot end with commit={commit}: {ErrorCode(code).name}"
                 )
             else:
@@ -302,7 +302,9 @@ class CommittedReader:
         self._fetch()
 
 
-def judge(transactors: list[Transactor], readers: list[CommittedReader], violate: Callable[[str], None]) -> None:
+def judge(
+    transactors: list[Transactor], readers: list[CommittedReader], report_violation: Callable[[str], None]
+) -> None:
     """Each reader has read one replica of one partition."""
     for reader in readers:
         left = reader.found.copy()
@@ -317,6 +319,6 @@ def judge(transactors: list[Transactor], readers: list[CommittedReader], violate
                     transaction.committed = counts == {1}
                 if counts != {int(transaction.committed)}:
                     state = "committed" if transaction.committed else "aborted"
-                    violate(f"torn transaction: {reader}: of {state} {messages} there are {sorted(counts)}")
+                    report_violation(f"torn transaction: {reader}: of {state} {messages} there are {sorted(counts)}")
         if left:
-            violate(f"aborted read: {reader}: {sorted(left)}")
+            report_violation(f"aborted read: {reader}: {sorted(left)}")

@@ -28,8 +28,8 @@ from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import VirtualFiles
 from quorate.simulation.engine.disk.volumes import Volumes
 from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
-from quorate.simulation.engine.network import End
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.network import ConnectionEnd
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.kafka.byzantine import Forger
 
 TOPIC: Final = "t"
@@ -49,11 +49,14 @@ class Disks(Volumes):
 
     def __init__(self, world: "World", sid: int, machine: Machine) -> None:
         folders = (LOGS, METADATA, f"{METADATA}/{FOLDER}", f"{METADATA}/{kraft_import.FOLDER}")
-        files = {folder: VirtualFiles(Stream(world.seed, f"{folder} {sid}"), folder) for folder in folders}
+        files = {folder: VirtualFiles(RandomStream(world.seed, f"{folder} {sid}"), folder) for folder in folders}
         self._of = {
             name: [
                 VirtualDisk(
-                    world.scheduler, Stream(world.seed, f"{name} {sid} {n}"), volume, world.options["disk_latency"]
+                    world.scheduler,
+                    RandomStream(world.seed, f"{name} {sid} {n}"),
+                    volume,
+                    world.options["disk_latency"],
                 )
                 for n in range(_DISKS)
             ]
@@ -73,7 +76,7 @@ class Disks(Volumes):
             if slow:
                 disk.slowdown = 1 + 20 * SECOND // disk.latency
             else:
-                disk.hurry()
+                disk.restore_speed()
 
     def give(self, folder: str) -> VirtualDisk:
         """kafka.node.Disks."""
@@ -116,20 +119,20 @@ class World(Cluster[NodeLife, Disks]):
         """The broker whose files may have damage that it has not found yet; 0 if there is none."""
         self._unclean: dict[int, int] = {}
         """Brokers that were killed since all replicas were in sync, and their broker epochs then."""
-        for sid in self.present:
+        for sid in self.member_ids:
             machine = self.machine(f"n{sid}", self.address(sid)[0], f"machine {sid}")
-            self.place(sid, machine, Disks(self, sid, machine))
+            self.register_member(sid, machine, Disks(self, sid, machine))
         if "liar" in options["enabled"]:
-            self.network.paired = self._paired
+            self.network.on_connection = self._paired
 
     @property
-    def present(self) -> tuple[int, ...]:
+    def member_ids(self) -> tuple[int, ...]:
         return (*self.nodes, *self.controllers) if self.options["apart"] else self.nodes
 
     def address(self, sid: int) -> tuple[str, int]:
         return f"10.0.0.{sid}", PORT
 
-    def life(self, sid: int, env: SimulatedEnvironment) -> NodeLife:
+    def new_incarnation(self, sid: int, env: SimulatedEnvironment) -> NodeLife:
         return NodeLife(self, sid, env)
 
     def config(self, sid: int) -> ServerConfig:
@@ -170,25 +173,27 @@ class World(Cluster[NodeLife, Disks]):
 
     # ---- lies
 
-    def _paired(self, caller: End, called: End) -> None:
+    def _paired(self, caller: ConnectionEnd, called: ConnectionEnd) -> None:
         if caller.machine in self._names and called.local[1] == PORT:
-            forger = Forger(*[partial(self.lying, self._names[end.machine]) for end in (caller, called)])
+            forger = Forger(*[partial(self.byzantine_stream, self._names[end.machine]) for end in (caller, called)])
             caller.forge, called.forge = forger.asked, forger.answered
 
     def stepped(self, machine: Machine) -> None:
         """No log takes an offset from the liar. A damaged batch shows in the end, when every replica is read."""
-        life = None if self.liar is None else self.lives.get(self._names.get(machine, 0))
-        if life is None or life.node is None or life.node.broker is None:
+        incarnation = None if self.faulty_peer is None else self.incarnations.get(self._names.get(machine, 0))
+        if incarnation is None or incarnation.node is None or incarnation.node.broker is None:
             return
-        for replica in life.node.broker.replicas.all.values():
+        for replica in incarnation.node.broker.replicas.all.values():
             if not 0 <= replica.log.end_offset < ABSURD_64[0]:
-                self.violate(f"lies: {replica.log.folder} of broker {life.sid} ends at {replica.log.end_offset}")
+                self.report_violation(
+                    f"lies: {replica.log.folder} of broker {incarnation.sid} ends at {replica.log.end_offset}"
+                )
 
     # ---- the cluster as it is
 
     def image(self) -> Image | None:
         """The newest metadata that any node has."""
-        nodes = [life.node for life in self.lives.values() if life.node is not None]
+        nodes = [incarnation.node for incarnation in self.incarnations.values() if incarnation.node is not None]
         return max((node.metadata.image for node in nodes), key=lambda image: image.offset, default=None)
 
     def leader(self) -> int:
@@ -212,7 +217,7 @@ class World(Cluster[NodeLife, Disks]):
             return "no node is up"
         for sid in self.nodes:
             broker = image.brokers.get(sid)
-            if sid not in self.lives or broker is None or not broker.active:
+            if sid not in self.incarnations or broker is None or not broker.active:
                 return f"broker {sid} does not serve"
             if problem := self._damage(sid):
                 return problem
@@ -223,24 +228,24 @@ class World(Cluster[NodeLife, Disks]):
         return ""
 
     def _damage(self, sid: int) -> str:
-        life = self.lives[sid]
-        if life.node is None or life.node.broker is None:
+        incarnation = self.incarnations[sid]
+        if incarnation.node is None or incarnation.node.broker is None:
             return ""
-        (directory,) = life.node.broker.directories
-        if sid == self.unscrubbed and (life.stopping or not directory.scrubber.passes):
+        (directory,) = incarnation.node.broker.directories
+        if sid == self.unscrubbed and (incarnation.stopping or not directory.scrubber.passes):
             return f"broker {sid} has not verified its logs"
         return next((f"{log.folder} of broker {sid} is damaged" for log in directory.logs.values() if log.damaged), "")
 
     # ---- what the nemesis may do
 
-    def kill(self, sid: int, power: bool, why: str = "killed") -> None:
-        if sid in self.lives and sid in self.nodes and why != STOPPED:
+    def kill(self, sid: int, powered: bool, reason: str = "killed") -> None:
+        if sid in self.incarnations and sid in self.nodes and reason != STOPPED:
             self._unclean[sid] = max(self._registration(sid), self._unclean.get(sid, -1))
-        super().kill(sid, power, why)
+        super().kill(sid, powered, reason)
 
     def _registration(self, sid: int) -> int:
         """The broker epoch of its life."""
-        node = self.lives[sid].node
+        node = self.incarnations[sid].node
         if node is not None and node.broker is not None and node.broker.epoch() >= 0:
             return node.broker.epoch()
         return self._registered(sid)
@@ -277,6 +282,6 @@ class World(Cluster[NodeLife, Disks]):
         self._look()
         if self.lossy not in (0, sid):
             return False
-        if sid in self.lives:
+        if sid in self.incarnations:
             self._unclean[sid] = max(self._registration(sid), self._unclean.get(sid, -1))
         return True

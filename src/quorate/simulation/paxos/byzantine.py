@@ -23,7 +23,7 @@ from quorate.consensus.paxos.messages import (
     proposer_of,
     round_of,
 )
-from quorate.simulation.engine.scheduler import Stream
+from quorate.simulation.engine.scheduler import RandomStream
 from quorate.simulation.paxos.world import Said
 
 MEMORY = 40
@@ -35,7 +35,7 @@ _ABSURD = (1 << 40, 1 << 47, (1 << 48) - 1, (1 << 63) - 1)
 _BALLOTS = ("ballot", "accepted", "promised", "released")
 
 
-def lie(stream: Stream, host: Host, said: Sequence[Said]) -> Said | None:
+def lie(stream: RandomStream, host: Host, said: Sequence[Said]) -> Said | None:
     """To whom, of which group, and what; None if it has nothing to say yet."""
     if not said:
         return None
@@ -53,7 +53,7 @@ def lie(stream: Stream, host: Host, said: Sequence[Said]) -> Said | None:
         setattr(changed, name, absurd)
         return to, group, changed
     acceptor = host.groups[group].peer.acceptor
-    ballot = ballot_of(round_of(acceptor.promised) + stream.spread(1, _JUMP), host.settings.sid)
+    ballot = ballot_of(round_of(acceptor.promised) + stream.log_uniform(1, _JUMP), host.settings.sid)
     boasts: tuple[Message, ...] = (
         Probe(ballot),
         Prepare(ballot, acceptor.accepted, acceptor.log.last, acceptor.log.decided),

@@ -18,7 +18,7 @@ from quorate.kv.protocol.commands import (
 )
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import unpack_result
-from quorate.simulation.engine.scheduler import Stream
+from quorate.simulation.engine.scheduler import RandomStream
 from quorate.simulation.paxos.invariants import Seen
 from quorate.simulation.paxos.world import World
 from quorate.verification.history import History, Operation
@@ -46,7 +46,7 @@ class Client:
     ) -> None:
         self._world = world
         self._history = history
-        self._stream = Stream(world.seed, f"client {number}")
+        self._stream = RandomStream(world.seed, f"client {number}")
         self._name = f"c{number}"
         group = self._stream.choice(world.groups)
         self.session = shared or Session(group)
@@ -230,7 +230,7 @@ class Client:
                     else {"version": result.numbers[0], "swapped": True},
                 )
         else:
-            self._world.violate(
+            self._world.report_violation(
                 f"sessions: {self._name} is told {commands.MESSAGES[result.status]!r} of command {self._seq}"
             )
 

@@ -11,9 +11,9 @@ from typing import Any
 from quorate.consensus.paxos.messages import Accepted, Adopt, Promise, StorePromise
 from quorate.consensus.paxos.peer import Drained
 from quorate.simulation.engine import nemesis
-from quorate.simulation.engine.byzantine import Liar
+from quorate.simulation.engine.byzantine import FaultyPeer
 from quorate.simulation.engine.machine import Machine
-from quorate.simulation.engine.scheduler import MILLISECOND, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream
 from quorate.simulation.paxos import byzantine
 from quorate.simulation.paxos.byzantine import MEMORY
 from quorate.simulation.paxos.lease_workload import LONGEST
@@ -29,12 +29,12 @@ class Nemesis(nemesis.Nemesis):
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self._world = world
-        self._spies = Stream(world.seed, "spies")
+        self._spies = RandomStream(world.seed, "spies")
 
-    def _strike(self, kind: str, arguments: list[Any]) -> None:
-        super()._strike(kind, arguments)
+    def _inject(self, kind: str, arguments: list[Any]) -> None:
+        super()._inject(kind, arguments)
         for _ in range(_SPIES):
-            self._world.scheduler.after(self._spies.between(1, 2 * self._world.beat), self._spy)
+            self._world.scheduler.after(self._spies.between(1, 2 * self._world.time_unit), self._spy)
 
     def stop(self, up: tuple[int, ...]) -> None:
         self._world.snipers.clear()
@@ -48,8 +48,8 @@ class Nemesis(nemesis.Nemesis):
         group = self._spies.choice(world.groups)
         former = [
             sid
-            for sid, life in sorted(world.lives.items())
-            if life.host is not None and life.host.groups[group].leading and sid != world.leader(group)
+            for sid, incarnation in sorted(world.incarnations.items())
+            if incarnation.host is not None and incarnation.host.groups[group].leading and sid != world.leader(group)
         ]
         world.spy(self._spies.choice(former or sorted(world.started)), group)
 
@@ -58,19 +58,19 @@ class Nemesis(nemesis.Nemesis):
         for part in range(1, _CLOSELY + 1):
             self._world.scheduler.after(duration * part**2 // _CLOSELY**2, self._world.spy, sid, group)
 
-    def _draw_clock(self, stream: Stream) -> list[int]:
+    def _draw_clock(self, stream: RandomStream) -> list[int]:
         # a lease rests on the rates that are promised, and on nothing jumping
-        jump = stream.spread(MILLISECOND, 4 * self._world.beat) if stream.chance(0.3) else 0
+        jump = stream.log_uniform(MILLISECOND, 4 * self._world.time_unit) if stream.chance(0.3) else 0
         bound = self._options["clock_error"] // 3
         return [
-            self._member(stream),
+            self._pick_member(stream),
             0 if self._options["lease"] or self._options["holders"] else jump,
             stream.between(-bound, bound),
-            self._wall(stream),
+            self._wall_clock_jump(stream),
         ]
 
-    def _draw_crash_at_adoption(self, stream: Stream) -> list[int]:
-        return [stream.choice(sorted(self._world.started)), stream.between(0, 3), self._down_for(stream)]
+    def _draw_crash_at_adoption(self, stream: RandomStream) -> list[int]:
+        return [stream.choice(sorted(self._world.started)), stream.between(0, 3), self._downtime(stream)]
 
     def _crash_at_adoption(self, sid: int, operations: int, down: int) -> None:
         """Power is lost while it replaces chosen entries of its log by a leader's, which are the same."""
@@ -82,13 +82,13 @@ class Nemesis(nemesis.Nemesis):
 
         self._world.snipers[sid] = look
 
-    def _draw_word_lost(self, stream: Stream) -> list[int]:
+    def _draw_word_lost(self, stream: RandomStream) -> list[int]:
         heartbeat = self._options["heartbeat"]
         return [
             stream.choice(sorted(self._world.started)),
             stream.between(0, 2),
             stream.between(0, heartbeat),
-            self._down_for(stream),
+            self._downtime(stream),
         ]
 
     def _word_lost(self, sid: int, operations: int, down: int, dark: int) -> None:
@@ -120,7 +120,7 @@ class Nemesis(nemesis.Nemesis):
 
     # ---- leaders that do not know that they are none any more
 
-    def _led(self, stream: Stream) -> tuple[int, int, list[int]]:
+    def _led(self, stream: RandomStream) -> tuple[int, int, list[int]]:
         """A group, who leads it and the others in some order; a leader of 0 if there is none."""
         world = self._world
         group = stream.choice(world.groups)
@@ -129,7 +129,7 @@ class Nemesis(nemesis.Nemesis):
         others = [] if host is None else [sid for sid in host.groups[group].peer.acceptor.log.sids if sid != leader]
         return group, leader if others else 0, stream.shuffled(others)
 
-    def _draw_deaf_leader(self, stream: Stream) -> list[Any]:
+    def _draw_deaf_leader(self, stream: RandomStream) -> list[Any]:
         group, leader, others = self._led(stream)
         timeout = self._options["election_timeout"]
         to = others[0] if leader and stream.chance(0.6) else 0
@@ -147,11 +147,11 @@ class Nemesis(nemesis.Nemesis):
         world.scheduler.after(delay, self._partition, others, [leader], 0, duration, 0)
         self._watch_closely(leader, group, duration)
 
-    def _draw_late_answers(self, stream: Stream) -> list[Any]:
+    def _draw_delayed_replies(self, stream: RandomStream) -> list[Any]:
         timeout = self._options["election_timeout"]
         return [*self._led(stream), stream.between(timeout // 2, timeout * 7 // 8)]
 
-    def _late_answers(self, group: int, leader: int, others: list[int], late: int) -> None:
+    def _delayed_replies(self, group: int, leader: int, others: list[int], late: int) -> None:
         """What its followers answered in time reaches it when it has long been silent, and is the last that it hears."""
         if leader:
             after, options = self._world.scheduler.after, self._options
@@ -161,7 +161,7 @@ class Nemesis(nemesis.Nemesis):
             after(late + 4 * options["delay"], self._silence, others, [leader], silent)
             self._watch_closely(leader, group, silent)
 
-    def _draw_stranded(self, stream: Stream) -> list[Any] | None:
+    def _draw_stranded(self, stream: RandomStream) -> list[Any] | None:
         timeout, count = self._options["election_timeout"], self._options["holders"]
         leader = self._led(stream)
         if not count or not leader[1]:
@@ -178,7 +178,7 @@ class Nemesis(nemesis.Nemesis):
         """Some clients with leases reach nobody but a leader that does not know that it is none any more: it sleeps, or gets ``late`` answers."""
         self._world.stranded.update(dict.fromkeys(holders, leader))
         if late:
-            self._late_answers(group, leader, others, late)
+            self._delayed_replies(group, leader, others, late)
         else:
             self._sleeping_leader(group, leader, duration)
         self._world.scheduler.after(duration, self._reach_all, holders)
@@ -191,7 +191,7 @@ class Nemesis(nemesis.Nemesis):
         if self._active:
             self._partition(some, others, 0, duration, 0)
 
-    def _draw_late_words(self, stream: Stream) -> list[Any]:
+    def _draw_late_words(self, stream: RandomStream) -> list[Any]:
         _, leader, others = self._led(stream)
         return [leader, others, self._options["election_timeout"] * stream.between(2, 5)]
 
@@ -217,7 +217,7 @@ class Nemesis(nemesis.Nemesis):
             world.snipers[other] = look
             world.scheduler.after(duration, hear)
 
-    def _draw_sleeping_leader(self, stream: Stream) -> list[int]:
+    def _draw_sleeping_leader(self, stream: RandomStream) -> list[int]:
         group, leader, _ = self._led(stream)
         timeout = self._options["election_timeout"]
         return [group, leader, stream.between(timeout // 2, 4 * timeout)]
@@ -230,7 +230,7 @@ class Nemesis(nemesis.Nemesis):
             world.scheduler.after(duration - 1, world.spy, leader, group, True)
             self._watch_closely(leader, group, 2 * duration)
 
-    def _draw_forgetful_voter(self, stream: Stream) -> list[Any]:
+    def _draw_forgetful_voter(self, stream: RandomStream) -> list[Any]:
         group, leader, others = self._led(stream)
         timeout = self._options["election_timeout"]
         when = stream.between(timeout // 2, 3 * timeout)
@@ -253,26 +253,26 @@ class Nemesis(nemesis.Nemesis):
 
     # ---- a member that lies
 
-    def _draw_liar(self, stream: Stream) -> list[int]:
+    def _draw_byzantine(self, stream: RandomStream) -> list[int]:
         duration = self._options["election_timeout"] * stream.between(1, 6)
         return [stream.choice(sorted(self._world.started)), stream.between(0, 1 << 20), duration]
 
-    def _liar(self, sid: int, seed: int, duration: int) -> None:
+    def _byzantine(self, sid: int, seed: int, duration: int) -> None:
         self._world.said = {sid: deque(maxlen=MEMORY)}
-        super()._liar(sid, seed, duration)
+        super()._byzantine(sid, seed, duration)
 
-    def _lie(self, liar: Liar) -> int:
+    def _byzantine_turn(self, faulty_peer: FaultyPeer) -> int:
         world = self._world
-        host = world.host(liar.sid)
-        found = None if host is None else byzantine.lie(liar.stream, host, world.said[liar.sid])
+        host = world.host(faulty_peer.sid)
+        found = None if host is None else byzantine.lie(faulty_peer.stream, host, world.said[faulty_peer.sid])
         if host is not None and found is not None:
             to, group, message = found
-            world.enter(liar.sid, host.links.send, to, byzantine.frame(group, message))
+            world.enter(faulty_peer.sid, host.links.send, to, byzantine.frame(group, message))
         return int(self._options["heartbeat"] // 4)
 
     # ---- operators
 
-    def _draw_members(self, stream: Stream) -> list[int]:
+    def _draw_members(self, stream: RandomStream) -> list[int]:
         return [stream.choice(self._world.groups), stream.between(0, 1), stream.between(0, 1 << 20)]
 
     def _members(self, group: int, add: int, which: int) -> None:
@@ -307,7 +307,7 @@ class Nemesis(nemesis.Nemesis):
                 leader, host.remove_member, group, sid, patience, lambda error: world.probe(f"removed: {error is None}")
             )
 
-    def _draw_hand_over(self, stream: Stream) -> list[int]:
+    def _draw_hand_over(self, stream: RandomStream) -> list[int]:
         return [stream.choice(self._world.groups), stream.between(0, 1 << 20)]
 
     def _hand_over(self, group: int, which: int) -> None:

@@ -12,7 +12,7 @@ from quorate.kv.protocol.commands import ACQUIRE, PUT, Write, commit_body, pack_
 from quorate.kv.protocol.results import unpack_result
 from quorate.kv.server.service import KvService
 from quorate.kv.store.state_machine import CHOSEN_ELSEWHERE
-from quorate.simulation.engine.scheduler import MILLISECOND, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream
 from quorate.simulation.paxos.world import World
 
 LOCK: Final = b"lock"
@@ -48,7 +48,7 @@ class Holder:
         self.active = True
         self._world = world
         self._number = number
-        self._stream = Stream(world.seed, f"holder {number}")
+        self._stream = RandomStream(world.seed, f"holder {number}")
         self._group = self._stream.choice(world.groups)
         self._locks = locks[self._group]
         """Of all holders in the group: the leases that had the lock."""
@@ -64,13 +64,13 @@ class Holder:
 
     def _fresh(self) -> Lease:
         self._leases += 1
-        beat = self._world.beat // MILLISECOND
+        time_unit = self._world.time_unit // MILLISECOND
         number = CHOSEN_ELSEWHERE + (self._group << 40) + (self._number << 20) + self._leases
-        ttl = beat * self._stream.choice((1, 2, LONGEST))
+        ttl = time_unit * self._stream.choice((1, 2, LONGEST))
         return Lease(number, ttl, self._stream.choice((0, 0, ttl)))
 
     def start(self) -> None:
-        self._next(self._grant, self._stream.around(self._world.beat))
+        self._next(self._grant, self._stream.around(self._world.time_unit))
 
     # ---- requests
 
@@ -92,7 +92,7 @@ class Holder:
         sid = self._member or world.leader(self._group) if self._stream.chance(0.9) else 0
         sid = sid or self._stream.choice(sorted(world.started))
         sid = self._member = world.stranded.get(self._number, sid)
-        world.scheduler.after(world.beat, self._again, attempt)
+        world.scheduler.after(world.time_unit, self._again, attempt)
         world.enter(sid, self._ask, sid, attempt, now, first=self._number in world.stranded)
 
     def _ask(self, sid: int, attempt: int, asked: int) -> None:
@@ -201,7 +201,7 @@ class Holder:
 
     def _begin_anew(self) -> None:
         self._lease = self._fresh()
-        self._next(self._grant, self._stream.around(self._world.beat))
+        self._next(self._grant, self._stream.around(self._world.time_unit))
 
     def _pause(self) -> int:
         return self._stream.between(1, self._lease.ttl_ms * MILLISECOND // _RENEWALS)
@@ -223,7 +223,7 @@ class Holder:
         lease, now = self._lease, self._world.scheduler.now
         self._world.probe("lease lost")
         if now < lease.until:
-            self._world.violate(
+            self._world.report_violation(
                 f"leases: {what} finds lease {lease.number:#x} of holder {self._number} gone {(lease.until - now) / MILLISECOND:.3f} ms before its time"
             )
         self._begin_anew()
@@ -238,7 +238,7 @@ class Holder:
                 first, second = sorted((mine, other), key=lambda lease: lease.locked)
                 free = first.until + self._surely(first.delay_ms)
                 if second.locked < free:
-                    self._world.violate(
+                    self._world.report_violation(
                         f"locks: lease {second.number:#x} takes the lock {(free - second.locked) / MILLISECOND:.3f} ms before"
                         f" lease {first.number:#x} can have lost it"
                     )

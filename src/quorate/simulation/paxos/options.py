@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from quorate.errors import UsageError
 from quorate.simulation.engine import nemesis, swarm
-from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, Stream
+from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, RandomStream
 
 FAULTS: Final = (
     *nemesis.FAULTS,
@@ -25,7 +25,7 @@ FAULTS: Final = (
 
 
 def draw(seed: int) -> dict[str, Any]:
-    stream = Stream(seed, "options")
+    stream = RandomStream(seed, "options")
     members = 1 if stream.chance(0.03) else stream.choice((3, 3, 3, 4, 5))
     heartbeat = stream.choice((5, 20, 50)) * MILLISECOND
     timeout = heartbeat * stream.choice((4, 8))
@@ -43,19 +43,19 @@ def draw(seed: int) -> dict[str, Any]:
         "drift_ppm": stream.choice((0, 0, 100, 4_000)),
         "snapshot_entries": stream.choice((5, 20, 100, 100_000)),
         "kept_entries": stream.choice((0, 2, 10, 100)),
-        "chunk": Stream(seed, "chunk").choice((100, 1_000, 1 << 20)),
+        "chunk": RandomStream(seed, "chunk").choice((100, 1_000, 1 << 20)),
         "segment": stream.choice((500, 3_000, 100_000)),
         "preallocate": stream.choice((0, 4096)),
         "history": stream.choice((5, 50, 10_000)),
-        "delay": stream.spread(50 * MICROSECOND, 3 * MILLISECOND),
-        "disk_latency": stream.spread(50 * MICROSECOND, 5 * MILLISECOND),
+        "delay": stream.log_uniform(50 * MICROSECOND, 3 * MILLISECOND),
+        "disk_latency": stream.log_uniform(50 * MICROSECOND, 5 * MILLISECOND),
         "split": stream.choice((0.0, 0.0, 0.1, 0.5)),
         "batching": stream.choice((0.0, 0.0, 0.3, 1.0)),
         "duration": timeout * stream.between(10, 60),
         "clients": stream.between(1, 6),
-        "sharing": Stream(seed, "sharing").choice((1, 1, 3)),
+        "sharing": RandomStream(seed, "sharing").choice((1, 1, 3)),
         "keys": stream.between(1, 4),
-        "holders": _holders(Stream(seed, "leases")),
+        "holders": _holders(RandomStream(seed, "leases")),
         "requests": stream.between(50, 400),
         "faults": stream.between(2, 40),
         "enabled": nemesis.enabled(seed, FAULTS),
@@ -64,7 +64,7 @@ def draw(seed: int) -> dict[str, Any]:
     }
 
 
-def _holders(stream: Stream) -> int:
+def _holders(stream: RandomStream) -> int:
     """Clients that hold leases: none in most runs."""
     return stream.between(2, 4) if stream.chance(0.3) else 0
 
@@ -77,8 +77,8 @@ def complete(seed: int, changes: Mapping[str, object] | None) -> dict[str, Any]:
 
 
 def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
-    ways = swarm.Ways(options)
-    change = ways.add
+    reductions = swarm.Reductions(options)
+    change = reductions.add
     if options["members"] > 3:
         change("three members", members=3, accept_quorum=0)
     change("one group", groups=1)
@@ -100,4 +100,4 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change("no preallocation", preallocate=0)
     change("snapshots in one piece", chunk=1 << 20)
     change("no snapshots", snapshot_entries=100_000)
-    return ways.found
+    return reductions.found

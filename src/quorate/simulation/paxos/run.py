@@ -9,7 +9,7 @@ from typing import Any
 from quorate.simulation.engine import run
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.result import Result
-from quorate.simulation.engine.scheduler import SECOND, Stream
+from quorate.simulation.engine.scheduler import SECOND, RandomStream
 from quorate.simulation.paxos import invariants
 from quorate.simulation.paxos import options as swarm
 from quorate.simulation.paxos.add_member import Growth
@@ -32,7 +32,7 @@ class Run(run.Run[World]):
         self.clients = Clients(self.world)
         self.holders = Holders(self.world)
         self.nemesis = Nemesis(self.world)
-        self._core = Stream(seed, "core")
+        self._core = RandomStream(seed, "core")
 
     def execute(self) -> Result:
         world = self.world
@@ -51,7 +51,7 @@ class Run(run.Run[World]):
         self.clients.start()
         self.holders.start()
         self.nemesis.start()
-        self.go_on(options["duration"], EVENTS_MAX)
+        self.run_until(options["duration"], EVENTS_MAX)
 
     def _recover(self) -> None:
         world = self.world
@@ -101,7 +101,7 @@ class Run(run.Run[World]):
         longest = 3 * LONGEST * self.options["election_timeout"]
         self._until(self.holders.forgotten, "leases without a client do not end", up, longest)
         if not self.world.failure and (leftover := self.holders.leftover()):
-            self.world.violate(f"leases: {leftover} outlives its lease")
+            self.world.report_violation(f"leases: {leftover} outlives its lease")
 
     def _grow(self) -> None:
         """A member that there never was is added to every group, and holds what the others do."""
@@ -121,7 +121,7 @@ class Run(run.Run[World]):
 
     def _until(self, condition: Callable[[], bool], failure: str, up: tuple[int, ...], longest: int = 0) -> None:
         timeout = self.options["election_timeout"]
-        self.wait(
+        self.wait_until(
             condition,
             longest or 60 * timeout + 5 * SECOND,
             timeout // _LOOKS,
@@ -142,15 +142,15 @@ class Run(run.Run[World]):
         self.world.sane()
         for group, seen in self.clients.seen.items():
             for finding in invariants.findings(self.world.chosen[group], seen):
-                self.world.violate(f"history: group {group}: {finding}")
+                self.world.report_violation(f"history: group {group}: {finding}")
         operations = self.clients.history.operations
         unknown = Counter(op.key for op in operations if op.outcome == "unknown" and op.name != "get")
         decidable = History(model="kv")
         decidable.operations = [op for op in operations if unknown[op.key] <= invariants.SEARCHED]
         report = table.judge(decidable)
         if report.outcome == "violation":
-            self.world.violate(f"history: {report.summary}")
+            self.world.report_violation(f"history: {report.summary}")
             self.world.trace.note(self.world.scheduler.now, kinds.FAILURE, "", text=report.details)
 
 
-SIMULATION = run.Runs(Run, swarm)
+SIMULATION = run.ProtocolSimulation(Run, swarm)

@@ -26,8 +26,8 @@ from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import VirtualFiles
 from quorate.simulation.engine.disk.volumes import WatermarkedVolumes
 from quorate.simulation.engine.machine import SimulatedEnvironment
-from quorate.simulation.engine.result import Violation
-from quorate.simulation.engine.scheduler import Stream
+from quorate.simulation.engine.result import InvariantError
+from quorate.simulation.engine.scheduler import RandomStream
 
 PORT = 7000
 ROUNDS_MAX = 1 << 40
@@ -151,23 +151,25 @@ class Life:
         world, acceptor = self.world, group.peer.acceptor
         promises = world.promises[self.sid][group.group]
         if acceptor.promised < promises.promised:
-            world.violate(
+            world.report_violation(
                 f"durability: member {self.sid} promised {promises.promised:#x}, but recovers with {acceptor.promised:#x}"
             )
         if (acceptor.accepted, acceptor.log.last) < promises.accepted:
             ballot, index = promises.accepted
-            world.violate(
+            world.report_violation(
                 f"durability: member {self.sid} accepted up to {index} in {ballot:#x}, but recovers with"
                 f" {acceptor.log.last} in {acceptor.accepted:#x}"
             )
         if acceptor.log.last < promises.chosen:
-            world.violate(
+            world.report_violation(
                 f"durability: member {self.sid} had chosen entries up to {promises.chosen}, but recovers with {acceptor.log.last}"
             )
         for index in range(max(acceptor.log.base, promises.chosen - 20) + 1, promises.chosen + 1):
             known = world.chosen[group.group].get(index)
             if known is not None and acceptor.log.between(index, index)[0].payload != known:
-                world.violate(f"durability: member {self.sid} recovers with another entry at {index} than was chosen")
+                world.report_violation(
+                    f"durability: member {self.sid} recovers with another entry at {index} than was chosen"
+                )
         promises.acceptor = acceptor
         # what was durable still is; what is found beyond that may be in the cache alone
         promises.durable = min(promises.durable, acceptor.log.last)
@@ -176,9 +178,9 @@ class Life:
 class _Watch:
     """Tells the judge what a group's core says and knows to be durable."""
 
-    def __init__(self, life: Life, group: Group) -> None:
-        self._life = life
-        self._promises = life.world.promises[life.sid][group.group]
+    def __init__(self, incarnation: Life, group: Group) -> None:
+        self._incarnation = incarnation
+        self._promises = incarnation.world.promises[incarnation.sid][group.group]
         self._group = group
         self._drain, self._persisted, self._serve = group.drain, group.peer.persisted, group.serve
         self._unsynced: list[tuple[int, int]] = [(0, group.peer.acceptor.log.last)]
@@ -188,10 +190,10 @@ class _Watch:
 
     def drain(self) -> Drained:
         drained = self._drain()
-        sniper = self._life.world.snipers.get(self._life.sid)
+        sniper = self._incarnation.world.snipers.get(self._incarnation.sid)
         if sniper is not None:
             sniper(drained, self._promises)
-        said = self._life.world.said.get(self._life.sid)
+        said = self._incarnation.world.said.get(self._incarnation.sid)
         if said is not None:
             said += [(to, self._group.group, message) for to, sent in drained.messages.items() for message in sent]
         promises = self._promises
@@ -210,8 +212,8 @@ class _Watch:
                     promises.promised = max(promises.promised, message.ballot)
                 elif isinstance(message, Accepted):
                     if message.ballot < promised:
-                        self._life.world.violate(
-                            f"acceptors: member {self._life.sid} accepts in {message.ballot:#x} after it promised {promised:#x}"
+                        self._incarnation.world.report_violation(
+                            f"acceptors: member {self._incarnation.sid} accepts in {message.ballot:#x} after it promised {promised:#x}"
                         )
                     promises.promised = max(promises.promised, message.ballot)
                     promises.accepted = max(promises.accepted, (message.ballot, message.last))
@@ -227,7 +229,7 @@ class _Watch:
     def serve(self, sid: int, body: bytes) -> None:
         _, offset = REQUEST.unpack(body)
         if offset:
-            self._life.world.probe("snapshot sent in pieces")
+            self._incarnation.world.probe("snapshot sent in pieces")
         self._serve(sid, body)
 
 
@@ -254,19 +256,19 @@ class World(Cluster[Life, WatermarkedVolumes]):
         """By holder of leases: the only member that it reaches."""
         for sid in self.sids:
             machine = self.machine(f"m{sid}", f"10.0.0.{sid}", f"machine {sid}")
-            files = VirtualFiles(Stream(seed, f"files {sid}"))
+            files = VirtualFiles(RandomStream(seed, f"files {sid}"))
             disks = [
-                VirtualDisk(self.scheduler, Stream(seed, f"disk {sid} {name}"), files, options["disk_latency"])
+                VirtualDisk(self.scheduler, RandomStream(seed, f"disk {sid} {name}"), files, options["disk_latency"])
                 for name in ("journal", "snapshots")
             ]
-            stream = Stream(seed, f"watermark {sid}")
-            self.place(sid, machine, WatermarkedVolumes(machine, [files], disks, self.scheduler, stream))
+            stream = RandomStream(seed, f"watermark {sid}")
+            self.register_member(sid, machine, WatermarkedVolumes(machine, [files], disks, self.scheduler, stream))
 
     @property
-    def present(self) -> Sequence[int]:
+    def member_ids(self) -> Sequence[int]:
         return sorted(self.started)
 
-    def life(self, sid: int, env: SimulatedEnvironment) -> Life:
+    def new_incarnation(self, sid: int, env: SimulatedEnvironment) -> Life:
         return Life(self, sid, env)
 
     def member(self, sid: int) -> PaxosMember:
@@ -278,13 +280,13 @@ class World(Cluster[Life, WatermarkedVolumes]):
         if sid in self.started:
             super().start(sid)
 
-    def kill(self, sid: int, power: bool, why: str = "killed") -> None:
+    def kill(self, sid: int, powered: bool, reason: str = "killed") -> None:
         self.snipers.pop(sid, None)
-        super().kill(sid, power, why)
+        super().kill(sid, powered, reason)
 
     def host(self, sid: int) -> Host | None:
-        life = self.lives.get(sid)
-        return None if life is None else life.host
+        incarnation = self.incarnations.get(sid)
+        return None if incarnation is None else incarnation.host
 
     def service(self, sid: int, group: int) -> KvService | None:
         host = self.host(sid)
@@ -296,18 +298,18 @@ class World(Cluster[Life, WatermarkedVolumes]):
 
     def enter(self, sid: int, call: Callable[..., None], *args: object, first: bool = False) -> None:
         """Have it done in the member's process, if there is one. ``first``: before anything else that it finds when it wakes up."""
-        life = self.lives.get(sid)
-        if life is not None:
+        incarnation = self.incarnations.get(sid)
+        if incarnation is not None:
             machine = self.machines[sid]
             enter = machine.enter_first if first else machine.enter
-            enter(life.env, call, *args)
+            enter(incarnation.env, call, *args)
 
     def leader(self, group: int = 1) -> int:
         """The member that leads in the greatest ballot; 0 if none does."""
         leading = [
             (host.groups[group].peer.acceptor.promised, sid)
-            for sid, life in self.lives.items()
-            if (host := life.host) is not None and host.groups[group].leading
+            for sid, incarnation in self.incarnations.items()
+            if (host := incarnation.host) is not None and host.groups[group].leading
         ]
         return max(leading, default=(0, 0))[1]
 
@@ -322,7 +324,7 @@ class World(Cluster[Life, WatermarkedVolumes]):
             self.commits += 1
             self._chosen_first(sid, group, index, payload)
         elif known != payload:
-            raise Violation(
+            raise InvariantError(
                 f"agreement: member {sid} applies another entry at {index} of group {group} than others did"
             )
         self.note(kinds.COMMIT, sid, f"{group}:{index}")
@@ -345,7 +347,7 @@ class World(Cluster[Life, WatermarkedVolumes]):
             len(holders.intersection(members)) < quorums(len(members))[1]
             for members in chain([sids], self._members_since(group, index))
         ):
-            raise Violation(
+            raise InvariantError(
                 f"durability: member {sid} applies {index} of group {group}, which {sorted(holders)} of {sids} have on disk"
             )
 
@@ -368,52 +370,54 @@ class World(Cluster[Life, WatermarkedVolumes]):
             ballot = host.groups[group].peer.acceptor.promised
             other = self.leaders.setdefault((group, ballot), sid)
             if other != sid:
-                raise Violation(f"leadership: members {other} and {sid} lead group {group} in ballot {ballot:#x}")
+                raise InvariantError(f"leadership: members {other} and {sid} lead group {group} in ballot {ballot:#x}")
             self._no_other_lease(sid, group, ballot)
 
     def _no_other_lease(self, sid: int, group: int, ballot: int) -> None:
-        for other, life in self.lives.items():
-            leader = life.host.groups[group].peer.leader if life.host is not None and other != sid else None
+        for other, incarnation in self.incarnations.items():
+            leader = (
+                incarnation.host.groups[group].peer.leader if incarnation.host is not None and other != sid else None
+            )
             if (
                 self.options["lease"]
                 and leader is not None
                 and leader.ballot < ballot
-                and leader.leased(life.env.now())
+                and leader.leased(incarnation.env.now())
             ):
-                raise Violation(f"leases: member {sid} leads group {group} while member {other} still has a lease")
+                raise InvariantError(f"leases: member {sid} leads group {group} while member {other} still has a lease")
 
     # ---- reads of the judge's own
 
     def spy(self, sid: int, group: int, first: bool = False) -> None:
         """Read at this member. ``first`` as for ``enter``."""
-        life = self.lives.get(sid)
-        if life is not None:
-            self.enter(sid, self._spy, life, group, self.newest[group], first=first)
+        incarnation = self.incarnations.get(sid)
+        if incarnation is not None:
+            self.enter(sid, self._spy, incarnation, group, self.newest[group], first=first)
 
-    def _spy(self, life: Life, group: int, newest: int) -> None:
-        if life.host is not None:
-            service = life.host.groups[group].service
+    def _spy(self, incarnation: Life, group: int, newest: int) -> None:
+        if incarnation.host is not None:
+            service = incarnation.host.groups[group].service
             assert isinstance(service, Judged)
-            service.service.read(lambda ready: self._spied(life, group, newest, ready))
+            service.service.read(lambda ready: self._spied(incarnation, group, newest, ready))
 
-    def _spied(self, life: Life, group: int, newest: int, ready: bool) -> None:
-        assert life.host is not None
+    def _spied(self, incarnation: Life, group: int, newest: int, ready: bool) -> None:
+        assert incarnation.host is not None
         self.probe(f"spied: {ready}")
-        applied = life.host.groups[group].applied
+        applied = incarnation.host.groups[group].applied
         if ready and applied < newest:
-            raise Violation(
-                f"reads: member {life.sid} answers a read of group {group} as of {applied}, while {newest} was applied before it was asked"
+            raise InvariantError(
+                f"reads: member {incarnation.sid} answers a read of group {group} as of {applied}, while {newest} was applied before it was asked"
             )
 
     # ---- the state of the groups
 
     def sane(self) -> None:
         """What liars said has left no number on anybody's disk that honest members could not live with."""
-        for sid, life in self.lives.items():
-            for number, group in life.host.groups.items() if life.host is not None else ():
+        for sid, incarnation in self.incarnations.items():
+            for number, group in incarnation.host.groups.items() if incarnation.host is not None else ():
                 acceptor = group.peer.acceptor
                 if round_of(acceptor.promised) > ROUNDS_MAX or acceptor.log.last > self.newest[number] + ENTRIES_MAX:
-                    self.violate(
+                    self.report_violation(
                         f"lies: member {sid} has promised {acceptor.promised:#x} and holds {acceptor.log.last} entries"
                     )
 
@@ -446,7 +450,9 @@ class World(Cluster[Life, WatermarkedVolumes]):
                 if service is None or service.replica.applied != leader.replica.applied:
                     continue
                 if service.machine.digest() != leader.machine.digest():
-                    self.violate(f"state agreement: members {sid} and {self.leader(group)} differ in group {group}")
+                    self.report_violation(
+                        f"state agreement: members {sid} and {self.leader(group)} differ in group {group}"
+                    )
 
 
 def _nothing() -> None:

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.registry.nodes import Node
 from quorate.simulation.zookeeper import faults
 from quorate.simulation.zookeeper.world import World
@@ -13,15 +13,15 @@ class Nemesis(faults.Nemesis):
         super().__init__(world)
         self._nodes = nodes
 
-    def _draw_node_dies(self, stream: Stream) -> list[int]:
-        return [stream.between(0, 1 << 20), stream.spread(10 * MILLISECOND, 20 * SECOND)]
+    def _draw_node_dies(self, stream: RandomStream) -> list[int]:
+        return [stream.between(0, 1 << 20), stream.log_uniform(10 * MILLISECOND, 20 * SECOND)]
 
     def _node_dies(self, which: int, down: int) -> None:
         node = self._nodes[which % len(self._nodes)]
         node.kill()
         self._world.scheduler.after(down, node.start)
 
-    def _draw_node_cut(self, stream: Stream) -> list[int]:
+    def _draw_node_cut(self, stream: RandomStream) -> list[int]:
         return [*self._draw_node_dies(stream), stream.between(0, 2), stream.between(0, 1)]
 
     def _node_cut(self, which: int, duration: int, direction: int, ensemble: int) -> None:

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from quorate.simulation.engine import nemesis, swarm
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.zookeeper import options as ensemble
 
 FAULTS: Final = (
@@ -16,7 +16,7 @@ _DURATION: Final = 60 * SECOND
 
 
 def draw(seed: int) -> dict[str, Any]:
-    stream = Stream(seed, "registry")
+    stream = RandomStream(seed, "registry")
     return {
         **ensemble.draw(seed),
         "tick": 500 * MILLISECOND,
@@ -37,14 +37,14 @@ def complete(seed: int, changes: Mapping[str, object] | None) -> dict[str, Any]:
 
 
 def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
-    ways = swarm.Ways(options)
-    ways.add("one member", voters=1, observers=0)
-    ways.add("no observers", observers=0)
-    ways.add("one node", nodes=1)
-    ways.add("one instance", instances=1)
-    ways.add("no Curator", curator=False)
+    reductions = swarm.Reductions(options)
+    reductions.add("one member", voters=1, observers=0)
+    reductions.add("no observers", observers=0)
+    reductions.add("one node", nodes=1)
+    reductions.add("one instance", instances=1)
+    reductions.add("no Curator", curator=False)
     if options["changes"] > 1:
-        ways.add("half the changes", changes=options["changes"] // 2)
+        reductions.add("half the changes", changes=options["changes"] // 2)
     if options["duration"] > 5 * SECOND:
-        ways.add("half as long", duration=options["duration"] // 2)
-    return ways.found
+        reductions.add("half as long", duration=options["duration"] // 2)
+    return reductions.found

@@ -12,7 +12,7 @@ from quorate.registry.registry import UNKNOWN, Registry
 from quorate.simulation.engine import run
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.result import Result
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.registry import options as swarm
 from quorate.simulation.registry.faults import Nemesis
 from quorate.simulation.registry.nodes import PORT, Node
@@ -39,12 +39,12 @@ class Run(run.Run[World]):
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(World(seed, options, keep_trace), options)
         network = self.world.network
-        if (describe := network.describe) is not None:
-            network.describe = lambda port, toward: _Text() if port == PORT else describe(port, toward)
+        if (new_formatter := network.new_formatter) is not None:
+            network.new_formatter = lambda port, toward: _Text() if port == PORT else new_formatter(port, toward)
         self.logged = self.world.logged
         self.nodes: list[Node] = [Node(self.world, number, self) for number in range(1, options["nodes"] + 1)]
         self.nemesis = Nemesis(self.world, self.nodes)
-        self._stream = Stream(seed, "users")
+        self._stream = RandomStream(seed, "users")
         self.busy = True
         self._ttl: int = options["ttl"]
         self._gap = self._ttl
@@ -79,7 +79,7 @@ class Run(run.Run[World]):
             mortal.live()
         self._look()
         self.nemesis.start()
-        self.go_on(self.options["duration"], EVENTS_MAX)
+        self.run_until(self.options["duration"], EVENTS_MAX)
         if not world.failure:
             world.trace.note(scheduler.now, kinds.PHASE, "", text="faults end, all are up")
             self.nemesis.stop(world.members)
@@ -142,7 +142,9 @@ class Run(run.Run[World]):
         self.world.probe("expired")
         if since is not None and now - self._heard[key] <= self._gap and now - since > self._ttl:
             seconds = (now - since) / SECOND
-            self.world.violate(f"health: node {node} sees {key.id} expire, whose heartbeats came for {seconds:.1f} s")
+            self.world.report_violation(
+                f"health: node {node} sees {key.id} expire, whose heartbeats came for {seconds:.1f} s"
+            )
 
     # ---- instances that die
 
@@ -206,7 +208,7 @@ class Run(run.Run[World]):
             for key, since in before.items():
                 if self._present.get(key) == since and (registry.catalogue.instance(key) is not None) != (since > 0):
                     state = "misses" if since > 0 else "still shows"
-                    self.world.violate(f"consistency: {registry.member} {state} {key.id}")
+                    self.world.report_violation(f"consistency: {registry.member} {state} {key.id}")
 
         registry.freshen(fresh, certain=True)
 
@@ -223,7 +225,7 @@ class Run(run.Run[World]):
         healed = world.scheduler.now
         # sessions of nodes that died have to end, and what they looked after begins anew
         most = patience(self.options, False) + 4 * self._ttl
-        self.wait(lambda: not self._astray(), most, 100 * MILLISECOND, self._astray)
+        self.wait_until(lambda: not self._astray(), most, 100 * MILLISECOND, self._astray)
         self.recovery = world.scheduler.now - healed
         if not world.failure:
             self._reconnect(most)
@@ -244,7 +246,7 @@ class Run(run.Run[World]):
                 node.act(ask)
             return False
 
-        self.wait(all_reached, most, 100 * MILLISECOND, lambda: "some node does not reach the ensemble")
+        self.wait_until(all_reached, most, 100 * MILLISECOND, lambda: "some node does not reach the ensemble")
 
     def _one_dies(self) -> None:
         """An instance that sends no heartbeat is critical everywhere a second after its time to live."""
@@ -260,9 +262,11 @@ class Run(run.Run[World]):
             return all(one is not None and one.health == health for one in seen)
 
         self.nodes[0].act(lambda registry: registry.register(instance, registered))
-        self.wait(lambda: began[0] > 0, _AGAIN, MILLISECOND, lambda: "no instance can be registered")
+        self.wait_until(lambda: began[0] > 0, _AGAIN, MILLISECOND, lambda: "no instance can be registered")
         most = began[0] + self._ttl + SECOND - scheduler.now
-        self.wait(lambda: known(CRITICAL), most, 10 * MILLISECOND, lambda: "a dead instance is not critical in time")
+        self.wait_until(
+            lambda: known(CRITICAL), most, 10 * MILLISECOND, lambda: "a dead instance is not critical in time"
+        )
 
     def _astray(self) -> str:
         """What is not as it must be in the end; empty if nothing is."""
@@ -305,4 +309,4 @@ class Run(run.Run[World]):
         return Check(_CHECK, status=PASSING, kind=TTL, ttl_ms=self._ttl // MILLISECOND)
 
 
-SIMULATION = run.Runs(Run, swarm)
+SIMULATION = run.ProtocolSimulation(Run, swarm)

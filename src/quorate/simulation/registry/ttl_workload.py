@@ -13,7 +13,7 @@ from typing import Final
 from quorate.registry.catalog.ensemble import TRUST
 from quorate.registry.catalog.records import CRITICAL, PASSING, Instance
 from quorate.registry.registry import Registry
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.engine.world import World
 from quorate.simulation.registry.nodes import Node
 
@@ -27,7 +27,7 @@ class Mortal:
         self._world = world
         self._nodes = nodes
         self._scheduler = world.scheduler
-        self._stream = Stream(world.seed, f"mortal {instance.id}")
+        self._stream = RandomStream(world.seed, f"mortal {instance.id}")
         self._instance = instance
         self._ttl: int = world.options["ttl"]
         self._promises: dict[int, int] = {}
@@ -46,7 +46,7 @@ class Mortal:
         if self.active:
             stream = self._stream
             stream.choice(self._nodes).act(self._beat)
-            race = self._ttl + stream.spread(15 * MILLISECOND, 300 * MILLISECOND)
+            race = self._ttl + stream.log_uniform(15 * MILLISECOND, 300 * MILLISECOND)
             pause = stream.choice((stream.between(0, self._ttl // 2), race, self._ttl + 2 * SECOND))
             self._scheduler.after(pause, self.live)
 
@@ -77,7 +77,9 @@ class Mortal:
         elif before is not None:
             early = max((until for zxid, until in self._promises.items() if zxid <= before.modified), default=0) - now
             if early > 0:
-                self._world.violate(f"health: node {node} sees {before.id} expire {early / SECOND:.3f} s too early")
+                self._world.report_violation(
+                    f"health: node {node} sees {before.id} expire {early / SECOND:.3f} s too early"
+                )
 
     def look(self, network_at_fault: int) -> None:
         """Called every ``LOOK``."""
@@ -105,7 +107,7 @@ class Mortal:
             if late >= SECOND and last == (self._last, self._learned):
                 world.probe("death judged while a node is at fault" if faulty else "death judged")
                 if _shown(registry.catalogue.instance(self._instance.key)):
-                    world.violate(
+                    world.report_violation(
                         f"lateness: node {node.number} shows {self._instance.id} {late / SECOND:.1f} s after its time to live"
                     )
 

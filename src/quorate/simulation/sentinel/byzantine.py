@@ -10,7 +10,7 @@ from quorate.sentinel.monitor.instances import Master
 from quorate.sentinel.monitor.links import CHANNEL
 from quorate.sentinel.monitor.monitor import Monitor
 from quorate.simulation.engine.byzantine import ABSURD_64
-from quorate.simulation.engine.scheduler import Stream
+from quorate.simulation.engine.scheduler import RandomStream
 
 _JUMP: Final = 1 << 32
 """Elections that the liar pretends to know of, at most."""
@@ -19,13 +19,13 @@ _NOWHERE: Final = "10.0.1.98,6379"
 """No server has this address."""
 
 
-def tell(stream: Stream, monitor: Monitor, master: Master) -> None:
+def tell(stream: RandomStream, monitor: Monitor, master: Master) -> None:
     """Send one lie to another sentinel, whether or not the master is down."""
     if not master.sentinels:
         return
     link = stream.choice(list(master.sentinels.values())).link
     config = monitor.config
-    epoch = stream.choice((*_INVALID, 0, config.current_epoch + stream.spread(1, _JUMP)))
+    epoch = stream.choice((*_INVALID, 0, config.current_epoch + stream.log_uniform(1, _JUMP)))
     if stream.chance(0.5):
         link.send(
             None, "SENTINEL", "is-master-down-by-addr", master.current.ip, master.current.port, epoch, config.my_id
@@ -36,6 +36,6 @@ def tell(stream: Stream, monitor: Monitor, master: Master) -> None:
     link.send(None, "PUBLISH", CHANNEL, hello[: stream.between(0, hello.rindex(","))] if stream.chance(0.2) else hello)
 
 
-def vote(stream: Stream, my_id: str, leader: str, epoch: int) -> tuple[str, int]:
+def vote(stream: RandomStream, my_id: str, leader: str, epoch: int) -> tuple[str, int]:
     """What the liar answers in place of its vote."""
     return (stream.choice((leader, my_id)), stream.choice(ABSURD_64)) if stream.chance(0.5) else (leader, epoch)

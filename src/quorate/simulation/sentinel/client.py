@@ -11,7 +11,7 @@ from quorate.common.environment import Connection, Timer
 from quorate.sentinel.protocol.resp import Replies, ReplyError, Value, command
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.machine import SimulatedEnvironment
-from quorate.simulation.engine.scheduler import MILLISECOND, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream
 from quorate.simulation.sentinel.replication import Peer
 
 if TYPE_CHECKING:
@@ -86,7 +86,7 @@ class Writer:
         self._world = world
         self._env = env
         self._number = number
-        self._stream = Stream(world.seed, f"writer {number}")
+        self._stream = RandomStream(world.seed, f"writer {number}")
         self._master: Call | None = None
 
     def start(self) -> None:

@@ -5,8 +5,8 @@ from typing import Any
 
 from quorate.sentinel.protocol.resp import command
 from quorate.simulation.engine import nemesis
-from quorate.simulation.engine.byzantine import Liar
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.byzantine import FaultyPeer
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.sentinel import byzantine, redis
 from quorate.simulation.sentinel.client import Call
 from quorate.simulation.sentinel.world import MASTER, World, address_of
@@ -26,10 +26,10 @@ class Nemesis(nemesis.Nemesis):
         call = Call(world.operator, world.address(sid), SECOND)
         call.ask([command(*words)], lambda replies: call.close())
 
-    def _replica(self, stream: Stream) -> int:
+    def _replica(self, stream: RandomStream) -> int:
         return stream.choice([sid for sid in self._world.servers if sid != self._world.leader()])
 
-    def _draw_switchover(self, stream: Stream) -> list[int]:
+    def _draw_switchover(self, stream: RandomStream) -> list[int]:
         return [stream.choice(self._world.sentinels)]
 
     def _switchover(self, sentinel: int) -> None:
@@ -38,8 +38,8 @@ class Nemesis(nemesis.Nemesis):
         if monitor is not None and len(monitor.masters[MASTER].sentinels) >= len(self._world.sentinels) - 1:
             self._tell(sentinel, "SENTINEL", "FAILOVER", MASTER)
 
-    def _draw_lagging(self, stream: Stream) -> list[int]:
-        duration, down = stream.spread(50 * MILLISECOND, 5 * SECOND), self._down_for(stream)
+    def _draw_lagging(self, stream: RandomStream) -> list[int]:
+        duration, down = stream.log_uniform(50 * MILLISECOND, 5 * SECOND), self._downtime(stream)
         return [self._world.leader(), self._replica(stream), duration, down, int(stream.chance(0.4))]
 
     def _lagging(self, master: int, replica: int, duration: int, down: int, alone: int) -> None:
@@ -48,9 +48,9 @@ class Nemesis(nemesis.Nemesis):
         self._cut(world.machines[master], world.machines[replica], duration)
         for sid in world.servers if alone else (master,):
             if sid != replica:
-                world.scheduler.after(duration // 2, self._repeat, [0, "crash", sid, down])
+                world.scheduler.after(duration // 2, self._replay, [0, "crash", sid, down])
 
-    def _draw_isolated(self, stream: Stream) -> list[int]:
+    def _draw_isolated(self, stream: RandomStream) -> list[int]:
         return [
             self._world.leader(),
             self._world.options["down_after"] * stream.between(1, 10),
@@ -59,21 +59,21 @@ class Nemesis(nemesis.Nemesis):
 
     def _isolated(self, master: int, duration: int, resets: int) -> None:
         """No sentinel and no replica reaches it, but clients do."""
-        self._partition([master], [sid for sid in self._world.present if sid != master], 1, duration, resets)
+        self._partition([master], [sid for sid in self._world.member_ids if sid != master], 1, duration, resets)
 
-    def _draw_reunion(self, stream: Stream) -> list[int]:
+    def _draw_reunion(self, stream: RandomStream) -> list[int]:
         world = self._world
-        apart = stream.spread(50 * MILLISECOND, 5 * SECOND)
+        apart = stream.log_uniform(50 * MILLISECOND, 5 * SECOND)
         together = world.options["down_after"] * stream.between(1, 10)
         return [world.leader(), self._replica(stream), apart, together]
 
     def _reunion(self, master: int, replica: int, apart: int, together: int) -> None:
         """The replica is away for a while. It comes back to its master when the two are cut off from all others."""
-        others = [sid for sid in self._world.present if sid not in (master, replica)]
+        others = [sid for sid in self._world.member_ids if sid not in (master, replica)]
         self._crash(replica, apart)
-        self._world.scheduler.after(apart, self._repeat, [0, "partition", [master, replica], others, 1, together, 0])
+        self._world.scheduler.after(apart, self._replay, [0, "partition", [master, replica], others, 1, together, 0])
 
-    def _draw_ambush(self, stream: Stream) -> list[Any]:
+    def _draw_ambush(self, stream: RandomStream) -> list[Any]:
         world = self._world
         company = [sid for sid in world.servers if stream.chance(0.4)]
         delay, duration = stream.between(0, 4 * world.options["delay"]), stream.between(SECOND, 15 * SECOND)
@@ -86,8 +86,8 @@ class Nemesis(nemesis.Nemesis):
 
         def cut_off(leader: int) -> None:
             side = [leader, *company]
-            others = [sid for sid in world.present if sid not in side]
-            world.scheduler.after(delay, self._repeat, [0, "partition", side, others, 1, duration, 0])
+            others = [sid for sid in world.member_ids if sid not in side]
+            world.scheduler.after(delay, self._replay, [0, "partition", side, others, 1, duration, 0])
 
         world.ambushes[step] = cut_off
         if planned:
@@ -95,7 +95,7 @@ class Nemesis(nemesis.Nemesis):
         else:
             self._isolated(master, 2 * world.options["down_after"], 0)
 
-    def _draw_misled(self, stream: Stream) -> list[int]:
+    def _draw_misled(self, stream: RandomStream) -> list[int]:
         return [self._replica(stream), stream.choice((0, *self._world.servers))]
 
     def _misled(self, replica: int, master: int) -> None:
@@ -106,10 +106,14 @@ class Nemesis(nemesis.Nemesis):
             self._world.misled = True
             self._tell(replica, "REPLICAOF", *((address_of(master), redis.PORT) if master else ("NO", "ONE")))
 
-    def _draw_resolver(self, stream: Stream) -> list[int] | None:
+    def _draw_resolver(self, stream: RandomStream) -> list[int] | None:
         if not self._world.options["hostnames"]:
             return None
-        return [stream.spread(MILLISECOND, 10 * SECOND), int(stream.chance(0.7)), stream.spread(SECOND, 20 * SECOND)]
+        return [
+            stream.log_uniform(MILLISECOND, 10 * SECOND),
+            int(stream.chance(0.7)),
+            stream.log_uniform(SECOND, 20 * SECOND),
+        ]
 
     def _resolver(self, delay: int, failing: int, duration: int) -> None:
         """Name look-ups take ``delay``, and then fail or succeed."""
@@ -117,19 +121,19 @@ class Nemesis(nemesis.Nemesis):
         world.dns.behave(delay, bool(failing))
         world.scheduler.after(duration, world.dns.behave, world.options["delay"], False)
 
-    def _draw_liar(self, stream: Stream) -> list[int]:
-        return [stream.choice(self._world.sentinels), *super()._draw_liar(stream)[1:]]
+    def _draw_byzantine(self, stream: RandomStream) -> list[int]:
+        return [stream.choice(self._world.sentinels), *super()._draw_byzantine(stream)[1:]]
 
-    def _lie(self, liar: Liar) -> int:
+    def _byzantine_turn(self, faulty_peer: FaultyPeer) -> int:
         world = self._world
-        monitor = world.monitor(liar.sid)
+        monitor = world.monitor(faulty_peer.sid)
         if monitor is not None:
-            env = world.lives[liar.sid].env
-            env.machine.enter(env, byzantine.tell, liar.stream, monitor, monitor.masters[MASTER])
-        return world.beat // 4
+            env = world.incarnations[faulty_peer.sid].env
+            env.machine.enter(env, byzantine.tell, faulty_peer.stream, monitor, monitor.masters[MASTER])
+        return world.time_unit // 4
 
-    def _draw_stranger(self, stream: Stream) -> list[int]:
-        return [stream.choice(self._world.present), stream.between(0, 4), stream.choice(self._world.sentinels)]
+    def _draw_stranger(self, stream: RandomStream) -> list[int]:
+        return [stream.choice(self._world.member_ids), stream.between(0, 4), stream.choice(self._world.sentinels)]
 
     def _stranger(self, sid: int, kind: int, pretended: int) -> None:
         """Somebody who is no sentinel of this master says something to a server, or to a sentinel, in their language."""

@@ -44,7 +44,9 @@ class Judge:
             ("vote", told.vote, master.leader_epoch),
         ):
             if promised > kept:
-                self._world.violate(f"durability: sentinel {sid} told of {what} {promised}, but starts with {kept}")
+                self._world.report_violation(
+                    f"durability: sentinel {sid} told of {what} {promised}, but starts with {kept}"
+                )
         told.unsaved = False
         # a leader that died before it saved or announced its failover has taken that configuration with it
         self._held[sid] = master.config_epoch
@@ -57,10 +59,10 @@ class Judge:
         if master is not None:
             epochs, before = (monitor.config.current_epoch, master.config_epoch), self._epochs.get(monitor, (0, 0))
             if epochs[0] < before[0] or epochs[1] < before[1]:
-                self._world.violate(f"epochs: sentinel {sid} goes back from {before} to {epochs}")
+                self._world.report_violation(f"epochs: sentinel {sid} goes back from {before} to {epochs}")
             highest = max(*epochs, master.leader_epoch)
             if highest >= ABSURD_64[0]:
-                self._world.violate(f"lies: sentinel {sid} believes in epoch {highest}")
+                self._world.report_violation(f"lies: sentinel {sid} believes in epoch {highest}")
             self._epochs[monitor] = epochs
             self._held[sid] = master.config_epoch
             self.heard_of.update(self._world.replicas_of(master))
@@ -70,21 +72,21 @@ class Judge:
         address = self._world.named.get(address[0], address[0]), address[1]
         before = self.addresses.setdefault(epoch, address)
         if before != address:
-            self._world.violate(
+            self._world.report_violation(
                 f"configuration: epoch {epoch} has master {before[0]}, and {address[0]} at sentinel {sid}"
             )
 
     def elected(self, sid: int, epoch: int) -> None:
         before = self._leaders.setdefault(epoch, sid)
         if before != sid:
-            self._world.violate(f"election: epoch {epoch} has two leaders, sentinels {before} and {sid}")
+            self._world.report_violation(f"election: epoch {epoch} has two leaders, sentinels {before} and {sid}")
 
     def voted(self, sid: int, vote: str, epoch: int) -> None:
         """It tells another for whom it voted."""
         if vote not in ("", "*", "?"):
             before = self._votes.setdefault((sid, epoch), vote)
             if before != vote:
-                self._world.violate(
+                self._world.report_violation(
                     f"vote: sentinel {sid} votes twice in epoch {epoch}, for {before[:8]} and {vote[:8]}"
                 )
             self.told[sid].vote = max(self.told[sid].vote, epoch)

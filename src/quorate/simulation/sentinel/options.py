@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from quorate.simulation.engine import nemesis, swarm
-from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND, RandomStream
 
 FAULTS: Final = (
     *nemesis.FAULTS,
@@ -23,7 +23,7 @@ CALM: Final = ["switchover"]
 
 
 def draw(seed: int) -> dict[str, Any]:
-    stream = Stream(seed, "options")
+    stream = RandomStream(seed, "options")
     sentinels = stream.choice((3, 3, 3, 5))
     down_after = stream.choice((200, 500, 1000, 3000)) * MILLISECOND
     return {
@@ -40,8 +40,8 @@ def draw(seed: int) -> dict[str, Any]:
         "link_timeout": stream.choice((3, 10)) * SECOND,
         "sync_delay": stream.choice((0, 0, 500, 3000)) * MILLISECOND,
         "loading": stream.choice((0, 0, 1000)) * MILLISECOND,
-        "delay": stream.spread(50 * MICROSECOND, 5 * MILLISECOND),
-        "disk_latency": stream.spread(50 * MICROSECOND, 10 * MILLISECOND),
+        "delay": stream.log_uniform(50 * MICROSECOND, 5 * MILLISECOND),
+        "disk_latency": stream.log_uniform(50 * MICROSECOND, 10 * MILLISECOND),
         "split": stream.choice((0.0, 0.0, 0.1, 0.5)),
         "batching": stream.choice((0.0, 0.0, 0.3)),
         "drift_ppm": stream.choice((0, 0, 100, 10_000)),
@@ -51,7 +51,7 @@ def draw(seed: int) -> dict[str, Any]:
         "wait": stream.choice((100, 1000)) * MILLISECOND,
         "again": stream.chance(0.5),
         "faults": stream.between(2, 20),
-        "residents": Stream(seed, "residents").chance(0.5),
+        "residents": RandomStream(seed, "residents").chance(0.5),
         "hostnames": False,
         "enabled": CALM if stream.chance(0.1) else nemesis.enabled(seed, FAULTS),
         "schedule": None,
@@ -63,8 +63,8 @@ def complete(seed: int, changes: Mapping[str, object] | None) -> dict[str, Any]:
 
 
 def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
-    ways = swarm.Ways(options)
-    change = ways.add
+    reductions = swarm.Reductions(options)
+    change = reductions.add
     change("three sentinels", sentinels=3, quorum=min(options["quorum"], 3))
     if options["replicas"] > 1:
         change("one replica less", replicas=options["replicas"] - 1)
@@ -84,4 +84,4 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change("no drift", drift_ppm=0)
     change("no split data", split=0.0)
     change("no batching", batching=0.0)
-    return ways.found
+    return reductions.found

@@ -32,14 +32,14 @@ class Run(run.Run[World]):
         world = self.world
         for sid in world.servers:
             world.start(sid)
-        self.go_on(_FIRST)
+        self.run_until(_FIRST)
         for sid in world.sentinels:
             world.start(sid)
         world.start_writers()
         self.nemesis.start()
-        self.go_on(self.options["duration"], EVENTS_MAX)
+        self.run_until(self.options["duration"], EVENTS_MAX)
         self._phase("faults end, all are up")
-        self.nemesis.stop(tuple(world.present))
+        self.nemesis.stop(tuple(world.member_ids))
         asking = [writer for writer in world.writers if not writer.home]
         healed, before = world.scheduler.now, [len(writer.acknowledged) for writer in asking]
 
@@ -67,22 +67,22 @@ class Run(run.Run[World]):
 
     def _until(self, wrong: Callable[[], str], what: str) -> None:
         """``wrong`` says what is still not as it must be."""
-        self.wait(lambda: not wrong(), self.world.patience(), 20 * MILLISECOND, lambda: f"{what}: {wrong()}")
+        self.wait_until(lambda: not wrong(), self.world.patience(), 20 * MILLISECOND, lambda: f"{what}: {wrong()}")
 
     def _once_more(self) -> None:
         """The master dies while all others are well, and known to be."""
         world = self.world
-        self.go_on(world.scheduler.now + _KNOWN)
+        self.run_until(world.scheduler.now + _KNOWN)
         self._until(world.astray, "the sentinels do not stay at one")
         master, epochs = world.leader(), len(world.judge.addresses)
         self._phase("the master dies")
-        world.kill(master, power=True)
+        world.kill(master, powered=True)
         self._until(
             lambda: "no other master" if world.leader() == master else world.astray(master), "there is no failover"
         )
-        self.go_on(world.scheduler.now + _QUIET)
+        self.run_until(world.scheduler.now + _QUIET)
         if not world.failure and len(world.judge.addresses) != epochs + 1:
-            world.violate(
+            world.report_violation(
                 f"double failover: {len(world.judge.addresses) - epochs} for one death: {world.judge.addresses}"
             )
         world.start(master)
@@ -97,12 +97,12 @@ class Run(run.Run[World]):
             if lost:
                 world.probe("lost what WAIT promised")
                 if options["strict"] and options["keeps_data"] and not world.overlooked:
-                    world.violate(f"loss: {len(lost)} writes that WAIT promised, the first is {lost[0]}")
+                    world.report_violation(f"loss: {len(lost)} writes that WAIT promised, the first is {lost[0]}")
             lost = [key.decode() for key in writer.acknowledged if key not in data]
             if lost:
                 world.probe("lost what was acknowledged")
                 if options["enabled"] == swarm.CALM and not options["again"]:
-                    world.violate(f"loss: {len(lost)} writes in planned failovers, the first is {lost[0]}")
+                    world.report_violation(f"loss: {len(lost)} writes in planned failovers, the first is {lost[0]}")
 
 
-SIMULATION = run.Runs(Run, swarm)
+SIMULATION = run.ProtocolSimulation(Run, swarm)

@@ -17,7 +17,7 @@ from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import VirtualFiles
 from quorate.simulation.engine.disk.volumes import Volumes
 from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.sentinel import byzantine, redis
 from quorate.simulation.sentinel.client import Writer
 from quorate.simulation.sentinel.dns import Dns
@@ -70,7 +70,7 @@ class SentinelLife:
         def is_master_down(ip: str, port: int, epoch: int, runid: str, answer: Callable[[int, str, int], None]) -> None:
             def answered(down: int, leader: str, leader_epoch: int) -> None:
                 world.judge.voted(self.sid, leader, leader_epoch)
-                if stream := world.lying(self.sid):
+                if stream := world.byzantine_stream(self.sid):
                     leader, leader_epoch = byzantine.vote(stream, config.my_id, leader, leader_epoch)
                 answer(down, leader, leader_epoch)
 
@@ -94,7 +94,7 @@ class SentinelLife:
         self._disk.submit(steps, saved)
 
     def _crash(self) -> None:
-        self.world.violate(f"sentinel {self.sid} asks for its end")
+        self.world.report_violation(f"sentinel {self.sid} asks for its end")
 
     def _published(self, event: str, text: str, level: int) -> None:
         world = self.world
@@ -143,18 +143,18 @@ class World(Cluster[SentinelLife | ServerLife, Volumes]):
         """By event: what happens to the next sentinel that has it."""
         self.misled = False
         """An operator has told a server whom to follow. ``strict`` does not answer for a master that is made so."""
-        for sid in self.present:
+        for sid in self.member_ids:
             machine = self.machine(f"{'s' if sid in self.sentinels else 'r'}{sid}", address_of(sid), f"machine {sid}")
-            files = VirtualFiles(Stream(seed, f"files {sid}"))
-            disk = VirtualDisk(self.scheduler, Stream(seed, f"disk {sid}"), files, options["disk_latency"])
-            self.place(sid, machine, Volumes(machine, [files], [disk]))
+            files = VirtualFiles(RandomStream(seed, f"files {sid}"))
+            disk = VirtualDisk(self.scheduler, RandomStream(seed, f"disk {sid}"), files, options["disk_latency"])
+            self.register_member(sid, machine, Volumes(machine, [files], [disk]))
         self.operator = self.client_machine(99).start(Random(f"{seed}/operator"))
 
     @property
-    def present(self) -> Sequence[int]:
+    def member_ids(self) -> Sequence[int]:
         return (*self.sentinels, *self.servers)
 
-    def life(self, sid: int, env: SimulatedEnvironment) -> SentinelLife | ServerLife:
+    def new_incarnation(self, sid: int, env: SimulatedEnvironment) -> SentinelLife | ServerLife:
         return SentinelLife(self, sid, env) if sid in self.sentinels else ServerLife(self, sid, env)
 
     def first_file(self, sid: int) -> str:
@@ -193,16 +193,16 @@ class World(Cluster[SentinelLife | ServerLife, Volumes]):
     # ---- what is judged
 
     def stepped(self, machine: Machine) -> None:
-        life = self.lives.get(self._names.get(machine, 0))
+        life = self.incarnations.get(self._names.get(machine, 0))
         if isinstance(life, SentinelLife) and life.monitor is not None:
             self.judge.stepped(life.sid, life.monitor)
 
     def server(self, sid: int) -> redis.Server | None:
-        life = self.lives.get(sid)
+        life = self.incarnations.get(sid)
         return life.server if isinstance(life, ServerLife) else None
 
     def monitor(self, sid: int) -> Monitor | None:
-        life = self.lives.get(sid)
+        life = self.incarnations.get(sid)
         return life.monitor if isinstance(life, SentinelLife) else None
 
     def replicas_of(self, master: Master) -> set[str]:

@@ -13,7 +13,7 @@ from quorate.kv.protocol.intent_resolver import Look, Pause, Settle, Submit, Wor
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import Locker, Result, unpack_result
 from quorate.kv.server.service import KvService
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.paxos.world import World
 from quorate.simulation.transactions.executor import Waiting
 from quorate.transactions.protocol.flow import Done, Flow, call, now, sleep
@@ -38,7 +38,7 @@ class Group:
 class SimKv:
     """One process's. ``alive()``: whether there is anybody who could send."""
 
-    def __init__(self, world: World, stream: Stream, by: str, alive: Callable[[], bool]) -> None:
+    def __init__(self, world: World, stream: RandomStream, by: str, alive: Callable[[], bool]) -> None:
         self.by = by
         self._world = world
         self._stream = stream
@@ -74,7 +74,7 @@ class SimKv:
             else:
                 asked(service, answer)
 
-        late = stream.spread(10 * MILLISECOND, 8 * SECOND) if stream.chance(world.options["late_rate"]) else 0
+        late = stream.log_uniform(10 * MILLISECOND, 8 * SECOND) if stream.chance(world.options["late_rate"]) else 0
         world.scheduler.after(1 + late + stream.around(world.options["delay"]), arrive)
         world.scheduler.after(2 * world.options["election_timeout"], answer, None)
         return waiting

@@ -4,14 +4,14 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from quorate.simulation.engine import swarm
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.paxos import options as paxos
 
 FAULTS: Final = paxos.FAULTS
 
 
 def draw(seed: int) -> dict[str, Any]:
-    stream = Stream(seed, "shards")
+    stream = RandomStream(seed, "shards")
     members = paxos.draw(seed)
     heartbeat = 50 * MILLISECOND
     timeout = heartbeat * 4
@@ -46,8 +46,8 @@ def complete(seed: int, changes: Mapping[str, object] | None) -> dict[str, Any]:
 
 
 def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
-    ways = swarm.Ways(options)
-    change = ways.add
+    reductions = swarm.Reductions(options)
+    change = reductions.add
     change("three members", members=3, accept_quorum=0)
     change("two groups", groups=2)
     if options["duration"] > SECOND:
@@ -67,4 +67,4 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change("no lease", lease=0)
     change("snapshots in one piece", chunk=1 << 20)
     change("no snapshots", snapshot_entries=100_000)
-    return ways.found
+    return reductions.found

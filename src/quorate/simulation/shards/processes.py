@@ -7,7 +7,7 @@ from quorate.errors import QuorateError
 from quorate.kv.client.errors import Conflict, DeadlineExceeded, OutcomeUnknown
 from quorate.kv.client.records import modified_at, put
 from quorate.simulation.engine import trace as kinds
-from quorate.simulation.engine.scheduler import SECOND, Stream
+from quorate.simulation.engine.scheduler import SECOND, RandomStream
 from quorate.simulation.paxos.world import World
 from quorate.simulation.shards.client import SimKv
 from quorate.simulation.transactions.executor import Shell
@@ -34,7 +34,7 @@ class Process:
     def __init__(self, world: World, history: History, number: int) -> None:
         self.world = world
         self.name = f"p{number}"
-        self.stream = Stream(world.seed, f"process {number}")
+        self.stream = RandomStream(world.seed, f"process {number}")
         skew = world.options["skew"] / SECOND
         self.skew = (self.stream.between(0, 2000) / 1000 - 1) * skew
         self.shell = Shell(world.scheduler, self._clock, self._at_point)
@@ -76,14 +76,14 @@ class Process:
         self.shell.asleep_until = world.scheduler.now + duration
         return duration
 
-    def _arm(self, stream: Stream) -> None:
+    def _arm(self, stream: RandomStream) -> None:
         options = self.world.options
         if stream.chance(options["die_rate"]):
             self.armed = self._somewhere(stream, 0)
         elif stream.chance(options["sleep_rate"]):
-            self.armed = self._somewhere(stream, stream.spread(SECOND // 10, 8 * SECOND))
+            self.armed = self._somewhere(stream, stream.log_uniform(SECOND // 10, 8 * SECOND))
 
-    def _somewhere(self, stream: Stream, duration: int) -> list[Any]:
+    def _somewhere(self, stream: RandomStream, duration: int) -> list[Any]:
         """Anywhere, or where it matters most."""
         word = stream.choice(("", "prepare", "log: commit", "finish"))
         return [stream.between(1, 5 if word else 60), duration, word]
@@ -164,7 +164,7 @@ class Process:
                     yield from apply(ended.decided, ended.parts, self.log)
                 yield from ask("log: amend", self.log, "amend", [finished(ended.decided)])
             except HeuristicOutcome as error:
-                self.world.violate(f"heuristic: {error}")
+                self.world.report_violation(f"heuristic: {error}")
             except QuorateError:
                 self.world.probe("left to others")
         self.store.let_go(Branch(gtid, STORE))
@@ -181,7 +181,7 @@ class Process:
         except Aborted:
             self._end(operation, "fail")
         except HeuristicOutcome as error:
-            self.world.violate(f"heuristic: {error}")
+            self.world.report_violation(f"heuristic: {error}")
         except NotYetApplied:
             self._end(operation, "ok", seen)
         except InDoubt:
@@ -260,6 +260,6 @@ class Process:
         if report.forgotten:
             self.world.probe("forgotten")
         if report.heuristic:
-            self.world.violate(f"heuristic: {report.heuristic}")
+            self.world.report_violation(f"heuristic: {report.heuristic}")
         self.reports.append(report)
         return report

@@ -4,7 +4,7 @@ judgement: what was done is strictly serializable, members are equal, and nothin
 
 from typing import Any
 
-from quorate.simulation.engine.run import Runs
+from quorate.simulation.engine.run import ProtocolSimulation
 from quorate.simulation.engine.scheduler import SECOND
 from quorate.simulation.paxos.run import Run as PaxosRun
 from quorate.simulation.paxos.world import World
@@ -92,12 +92,12 @@ class Run(PaxosRun):
         last = self.processes._new()
         for _ in range(_SWEEPS):
             last.shell.start(last.sweep(), self._swept)
-            self.go_on(world.scheduler.now + 2 * SECOND)
+            self.run_until(world.scheduler.now + 2 * SECOND)
             if self._clean or world.failure:
                 break
         if not self._clean:
             told = vars(last.reports[-1]) if last.reports else "no sweep"
-            world.violate(f"liveness: recovery does not finish: {', '.join(self._left())}; {told}")
+            world.report_violation(f"liveness: recovery does not finish: {', '.join(self._left())}; {told}")
         last.shell.start(last.look(), self._seen)
         self._until(lambda: self._looked, "the end is not seen", everyone)
         self._until(lambda: world.converged(everyone), "the members do not converge", everyone)
@@ -118,12 +118,12 @@ class Run(PaxosRun):
 
     def _seen(self, result: Done[Any] | Failed) -> None:
         if isinstance(result, Failed):
-            self.world.violate(f"liveness: the end cannot be read: {result.error}")
+            self.world.report_violation(f"liveness: the end cannot be read: {result.error}")
         self._looked = True
 
     def _judge(self) -> None:
         for finding in list_append.check(self.clients.history):
-            self.world.violate(f"history: {finding}")
+            self.world.report_violation(f"history: {finding}")
 
 
-SIMULATION = Runs(Run, swarm)
+SIMULATION = ProtocolSimulation(Run, swarm)

@@ -5,7 +5,7 @@ from functools import partialmethod
 
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.nemesis import BaseNemesis
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.transactions.processes import Process
 from quorate.simulation.transactions.world import World
 
@@ -13,7 +13,7 @@ _PROCESSES_MAX = 20
 
 
 class Nemesis(BaseNemesis):
-    typical = 2
+    typical_kinds = 2
 
     def __init__(self, world: World, processes: list[Process], start_process: Callable[[], None]) -> None:
         super().__init__(world)
@@ -33,8 +33,8 @@ class Nemesis(BaseNemesis):
         for process in self._processes:
             process.armed = None
 
-    def _draw_armed(self, longest: int, stream: Stream) -> list[int]:
-        return [stream.between(0, 1000), stream.between(1, 60), stream.spread(50 * MILLISECOND, longest)]
+    def _draw_armed(self, longest: int, stream: RandomStream) -> list[int]:
+        return [stream.between(0, 1000), stream.between(1, 60), stream.log_uniform(50 * MILLISECOND, longest)]
 
     def _arm(self, fault: str, number: int, points: int, duration: int) -> None:
         """The fault strikes after so many points of the protocol. A dead coordinator is replaced instead."""
@@ -50,15 +50,15 @@ class Nemesis(BaseNemesis):
     _sleep = partialmethod(_arm, "sleep")
     _silent = partialmethod(_arm, "silent")
 
-    def _draw_by_hand(self, stream: Stream) -> list[int]:
+    def _draw_by_hand(self, stream: RandomStream) -> list[int]:
         return [stream.between(0, 1000), stream.between(0, 1)]
 
     def _by_hand(self, number: int, committed: int) -> None:
         world = self._world
         world.end_by_hand(world.servers[number % len(world.servers)], number, bool(committed))
 
-    def _draw_crash(self, stream: Stream) -> list[int]:
-        return [stream.between(0, 1000), stream.spread(MILLISECOND, 5 * SECOND)]
+    def _draw_crash(self, stream: RandomStream) -> list[int]:
+        return [stream.between(0, 1000), stream.log_uniform(MILLISECOND, 5 * SECOND)]
 
     def _crash(self, number: int, down: int) -> None:
         world = self._world
@@ -68,8 +68,8 @@ class Nemesis(BaseNemesis):
             server.crash()
             world.scheduler.after(down, server.restart)
 
-    def _draw_store_away(self, stream: Stream) -> list[int]:
-        return [stream.spread(10 * MILLISECOND, 5 * SECOND)]
+    def _draw_store_away(self, stream: RandomStream) -> list[int]:
+        return [stream.log_uniform(10 * MILLISECOND, 5 * SECOND)]
 
     def _store_away(self, duration: int) -> None:
         self._world.store.away = True

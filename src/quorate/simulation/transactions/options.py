@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from quorate.simulation.engine import nemesis, swarm
-from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND, RandomStream
 
 FAULTS: Final = (
     "die",
@@ -24,7 +24,7 @@ FAULTS: Final = (
 
 
 def draw(seed: int) -> dict[str, Any]:
-    stream = Stream(seed, "options")
+    stream = RandomStream(seed, "options")
     return {
         "processes": stream.between(1, 4),
         "strands": stream.between(1, 3),
@@ -34,7 +34,7 @@ def draw(seed: int) -> dict[str, Any]:
         "timeout": stream.choice((500, 1000, 3000)) * MILLISECOND,
         "keep": stream.choice((1, 5, 60)) * SECOND,
         "sweep_every": stream.choice((500, 1000, 5000)) * MILLISECOND,
-        "delay": stream.spread(50 * MICROSECOND, 5 * MILLISECOND),
+        "delay": stream.log_uniform(50 * MICROSECOND, 5 * MILLISECOND),
         "think": stream.choice((1, 20, 200)) * MILLISECOND,
         "early": stream.choice((0.0, 0.3, 1.0)),
         "read_only": stream.choice((0.0, 0.2)),
@@ -59,8 +59,8 @@ def complete(seed: int, changes: Mapping[str, object] | None) -> dict[str, Any]:
 
 
 def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
-    ways = swarm.Ways(options)
-    change = ways.add
+    reductions = swarm.Reductions(options)
+    change = reductions.add
     if options["transactions"] > 1:
         change("half the transactions", transactions=options["transactions"] // 2)
     change("one process", processes=1)
@@ -74,4 +74,4 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change("no commits behind the coordinator's back", ends_itself=0.0)
     change("nothing rides", riding=0.0)
     change("kept for a minute", keep=60 * SECOND)
-    return ways.found
+    return reductions.found

@@ -5,7 +5,7 @@ from typing import Any, cast
 from quorate.errors import QuorateError
 from quorate.kv.client.records import put
 from quorate.simulation.engine import trace as kinds
-from quorate.simulation.engine.scheduler import SECOND, Stream
+from quorate.simulation.engine.scheduler import SECOND, RandomStream
 from quorate.simulation.transactions.executor import Shell, Waiting
 from quorate.simulation.transactions.servers import Server, SimPostgres, SimSession
 from quorate.simulation.transactions.world import SPACE, World
@@ -30,7 +30,7 @@ class Process:
         self.world = world
         self.number = number
         self.name = f"p{number}"
-        self.stream = Stream(world.seed, f"process {number}")
+        self.stream = RandomStream(world.seed, f"process {number}")
         self.connections: list[SimSession] = []
         self.participants: dict[str, Any] = {}
         for server in world.servers:
@@ -90,8 +90,8 @@ class Process:
         self.shell.asleep_until = self.world.scheduler.now + int(duration)
         return int(duration)
 
-    def die(self, why: str) -> None:
-        self.world.trace.note(self.world.scheduler.now, kinds.CRASH, self.name, text=why)
+    def die(self, reason: str) -> None:
+        self.world.trace.note(self.world.scheduler.now, kinds.CRASH, self.name, text=reason)
         self.shell.alive = False
         for session in self.connections:
             if not session.broken:
@@ -102,7 +102,7 @@ class Process:
 
     def start(self, strands: int, transactions: int, until: int) -> None:
         for number in range(strands):
-            stream = Stream(self.world.seed, f"work {self.number} {number}")
+            stream = RandomStream(self.world.seed, f"work {self.number} {number}")
             self.shell.start(self._work(stream, transactions, until), self._worked)
         self.shell.start(self._sweep_always(until), self._worked)
 
@@ -111,7 +111,7 @@ class Process:
             raise result.error
         self.idle += 1
 
-    def _work(self, stream: Stream, transactions: int, until: int) -> Flow[None]:
+    def _work(self, stream: RandomStream, transactions: int, until: int) -> Flow[None]:
         options = self.world.options
         for _ in range(transactions):
             yield from sleep(stream.around(options["think"]) / SECOND)
@@ -119,7 +119,7 @@ class Process:
                 return
             yield from self._transact(stream)
 
-    def _transact(self, stream: Stream) -> Flow[None]:
+    def _transact(self, stream: RandomStream) -> Flow[None]:
         world, options = self.world, self.world.options
         moment = world.seconds() + self.skew
         gtid = gtids.new(SPACE, moment, options["timeout"] / SECOND, stream.between(0, (1 << 80) - 1))
@@ -147,7 +147,7 @@ class Process:
             session.hang_up()
 
     def _enlist(
-        self, stream: Stream, gtid: gtids.Gtid, parts: list[Part], wrote: list[str], sessions: list[SimSession]
+        self, stream: RandomStream, gtid: gtids.Gtid, parts: list[Part], wrote: list[str], sessions: list[SimSession]
     ) -> Flow[None]:
         """Begin everywhere, and work."""
         world, options = self.world, self.world.options
@@ -201,7 +201,7 @@ class Process:
             world.probes["in doubt"] += 1
         late = world.seconds() + self.skew - (self.slept - slept) / SECOND - due
         if late > LATE_SECONDS:
-            world.violate(f"{gtid.text}: the program was told {told} {late:.1f} s after the time was up")
+            world.report_violation(f"{gtid.text}: the program was told {told} {late:.1f} s after the time was up")
         world.told[gtid.text] = told
         world.probes[f"told {told}"] += 1
         world.note(self.name, f"told {told} {gtid.text}")
@@ -220,7 +220,7 @@ class Process:
 
     def _heuristic(self, gtid: str, told: str) -> None:
         if not self.world.touched(gtid):
-            self.world.violate(f"heuristic: {gtid}: {told}")
+            self.world.report_violation(f"heuristic: {gtid}: {told}")
 
     # ---- recovery
 

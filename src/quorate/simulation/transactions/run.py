@@ -30,7 +30,7 @@ class Run(run.Run[World]):
         for _ in range(self.options["processes"]):
             self._start_process()
         self.nemesis.start()
-        self.go_on(self.options["duration"], EVENTS_MAX)
+        self.run_until(self.options["duration"], EVENTS_MAX)
         if not world.failure:
             self._recover()
         if not world.failure:
@@ -60,10 +60,10 @@ class Run(run.Run[World]):
                 left += world.undone()
                 left += [f"{process.name} works" for process in self.processes if self._works(process)]
                 last = fresh.reports[-1].__dict__ if fresh.reports else "no sweep"
-                world.violate(f"liveness: recovery does not finish: {'; '.join(left)}; {last}")
+                world.report_violation(f"liveness: recovery does not finish: {'; '.join(left)}; {last}")
                 return
             fresh.shell.start(fresh.sweep(), self._swept)
-            self.go_on(world.scheduler.now + 2 * SECOND, EVENTS_MAX)
+            self.run_until(world.scheduler.now + 2 * SECOND, EVENTS_MAX)
         self.recovery = world.scheduler.now - healed
 
     def _works(self, process: Process) -> bool:
@@ -80,4 +80,4 @@ class Run(run.Run[World]):
         self._clean = clean and not world.undone() and not working and not world.store.under_way
 
 
-SIMULATION = run.Runs(Run, swarm)
+SIMULATION = run.ProtocolSimulation(Run, swarm)

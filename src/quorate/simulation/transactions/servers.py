@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Scheduler, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream, Scheduler
 from quorate.simulation.transactions.executor import Waiting
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import Answer, SqlError
@@ -58,7 +58,7 @@ class Judge:
 
 
 class Server:
-    def __init__(self, name: str, scheduler: Scheduler, stream: Stream, delay: int, judge: Judge) -> None:
+    def __init__(self, name: str, scheduler: Scheduler, stream: RandomStream, delay: int, judge: Judge) -> None:
         self.name = name
         self.scheduler = scheduler
         self.stream = stream
@@ -256,7 +256,7 @@ class SimSession:
             return sessions.BROKEN
         return sessions.OPEN if self.attached and isinstance(self.server, SimMariaDB) else self.status
 
-    def attach(self, why: str) -> None:
+    def attach(self, reason: str) -> None:
         self.attached = True
 
     def detach(self) -> None:
@@ -274,7 +274,7 @@ _GID = re.compile(r"'(q\.[^']+)'")
 
 
 class SimPostgres(Server):
-    def __init__(self, name: str, scheduler: Scheduler, stream: Stream, delay: int, judge: Judge) -> None:
+    def __init__(self, name: str, scheduler: Scheduler, stream: RandomStream, delay: int, judge: Judge) -> None:
         super().__init__(name, scheduler, stream, delay, judge)
         self._number = 1000
         self._flushed = self._number
@@ -436,7 +436,7 @@ _WHERE = re.compile(r"until = (\d+) AND gtrid = X'([0-9a-f]*)' AND branch = X'([
 
 
 class SimMariaDB(Server):
-    def __init__(self, name: str, scheduler: Scheduler, stream: Stream, delay: int, judge: Judge) -> None:
+    def __init__(self, name: str, scheduler: Scheduler, stream: RandomStream, delay: int, judge: Judge) -> None:
         super().__init__(name, scheduler, stream, delay, judge)
         self.witnesses: dict[str, int] = {}
         """Committed rows: the branch's name → kind."""

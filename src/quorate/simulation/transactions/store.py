@@ -9,13 +9,13 @@ from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Condition, Write
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import Conflicting, Locker
-from quorate.simulation.engine.scheduler import SECOND, Scheduler, Stream
+from quorate.simulation.engine.scheduler import SECOND, RandomStream, Scheduler
 from quorate.simulation.transactions.executor import Waiting
 from quorate.transactions.protocol.flow import Done, Failed
 
 
 class SimStore:
-    def __init__(self, scheduler: Scheduler, stream: Stream, delay: int) -> None:
+    def __init__(self, scheduler: Scheduler, stream: RandomStream, delay: int) -> None:
         self._scheduler = scheduler
         self._stream = stream
         self._delay = delay

@@ -4,7 +4,7 @@ from typing import Any
 
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine import world
-from quorate.simulation.engine.scheduler import SECOND, Stream
+from quorate.simulation.engine.scheduler import SECOND, RandomStream
 from quorate.simulation.transactions.servers import EPOCH, Judge, Server, SimMariaDB, SimPostgres
 from quorate.simulation.transactions.store import SimStore
 from quorate.transactions.protocol.records import Decision, Record, unpack
@@ -20,15 +20,17 @@ class World(world.World):
         judge = Judge(self.ended)
         self.servers: list[Server] = []
         for number in range(options["postgres"]):
-            postgres = SimPostgres(f"pg{number}", self.scheduler, Stream(seed, f"pg{number}"), delay, judge)
+            postgres = SimPostgres(f"pg{number}", self.scheduler, RandomStream(seed, f"pg{number}"), delay, judge)
             postgres.deferred_failures = options["no_rate"] if "votes_no" in enabled else 0.0
             self.servers.append(postgres)
         for number in range(options["mariadb"]):
-            self.servers.append(SimMariaDB(f"my{number}", self.scheduler, Stream(seed, f"my{number}"), delay, judge))
+            self.servers.append(
+                SimMariaDB(f"my{number}", self.scheduler, RandomStream(seed, f"my{number}"), delay, judge)
+            )
         for server in self.servers:
             server.resets = options["reset_rate"] if "reset" in enabled else 0.0
             server.slow = options["slow_rate"] if "slow" in enabled else 0.0
-        self.store = SimStore(self.scheduler, Stream(seed, "store"), delay)
+        self.store = SimStore(self.scheduler, RandomStream(seed, "store"), delay)
         self.store.losses = options["loss_rate"] if "lost_answers" in enabled else 0.0
         self.store.late = options["late_rate"] if "late_writes" in enabled else 0.0
         self.store.locked = options["no_rate"] if "locked" in enabled else 0.0
@@ -80,7 +82,7 @@ class World(world.World):
             self.scheduler.now, kinds.COMMIT, server.name, text=f"{gtid} {'committed' if committed else 'rolled back'}"
         )
         if (gtid, server.name) in self.outcomes:
-            self.violate(f"{gtid}: its branch at {server.name} was ended twice")
+            self.report_violation(f"{gtid}: its branch at {server.name} was ended twice")
         self.outcomes[gtid, server.name] = committed
         if not prepared or (gtid, server.name) in self.hands:
             return
@@ -88,9 +90,9 @@ class World(world.World):
         record = self.record(gtid)
         if committed and (record is None or record.decision is not Decision.COMMIT):
             stands = "nothing" if record is None else "ABORT"
-            self.violate(f"{gtid}: {server.name} committed, and the decision log has {stands}")
+            self.report_violation(f"{gtid}: {server.name} committed, and the decision log has {stands}")
         if not committed and record is not None and record.decision is Decision.COMMIT:
-            self.violate(f"{gtid}: {server.name} rolled back, and the decision is COMMIT")
+            self.report_violation(f"{gtid}: {server.name} rolled back, and the decision is COMMIT")
 
     def judge(self) -> None:
         """At the end: all or nothing, as the program was told, and nothing is left."""
@@ -106,24 +108,24 @@ class World(world.World):
                 ends["store"] = f"ride/{gtid}".encode() in self.store.items
             told = self.told.get(gtid, "nothing")
             if len(set(ends.values())) > 1:
-                self.violate(f"{gtid}: split: {ends}")
+                self.report_violation(f"{gtid}: split: {ends}")
             elif told == "committed" and not all(ends.values()):
-                self.violate(f"{gtid}: the program was told that it is committed, and it is not: {ends}")
+                self.report_violation(f"{gtid}: the program was told that it is committed, and it is not: {ends}")
             elif told == "aborted" and any(ends.values()):
-                self.violate(f"{gtid}: the program was told that it is aborted, and it is not: {ends}")
+                self.report_violation(f"{gtid}: the program was told that it is aborted, and it is not: {ends}")
         for server in self.servers:
             if server.left():
-                self.violate(f"{server.name} is left with {', '.join(server.left())}")
+                self.report_violation(f"{server.name} is left with {', '.join(server.left())}")
         left = self.undone()
         if left:
-            self.violate(f"decisions are left: {', '.join(left)}")
+            self.report_violation(f"decisions are left: {', '.join(left)}")
 
     def _judge_end(self, gtid: str, where: str) -> None:
         """Whoever has committed a half is told so, as long as its connection can be asked."""
         half = any(committed for (named, _), committed in self.outcomes.items() if named == gtid)
         told = self.told.get(gtid, "nothing")
         if half and told in ("aborted", "committed") and gtid not in self.lost:
-            self.violate(f"{gtid}: {where} was committed by itself, and the program was told: {told}")
+            self.report_violation(f"{gtid}: {where} was committed by itself, and the program was told: {told}")
         if told == "heuristic":
             self.probes["told of a commit behind our back"] += 1
 
@@ -133,7 +135,7 @@ class World(world.World):
         record = self.record(gtid)
         if record is None:
             if not committed and self._followed_a_commit(gtid):
-                self.violate(f"{gtid}: {server} was rolled back by hand, against a COMMIT that is forgotten")
+                self.report_violation(f"{gtid}: {server} was rolled back by hand, against a COMMIT that is forgotten")
             return
         against = committed is not (record.decision is Decision.COMMIT)
         told = server in record.heuristic
@@ -143,11 +145,13 @@ class World(world.World):
             record.decision is Decision.COMMIT or not server.startswith("pg") or (kept is not None and kept.token)
         )
         if against and not told and can_tell:
-            self.violate(f"{gtid}: what was done by hand at {server} is not in its record: {record}")
+            self.report_violation(f"{gtid}: what was done by hand at {server} is not in its record: {record}")
         if against and told:
             self.probes[f"heuristic, {record.decision.value}"] += 1
         if told and not against:
-            self.violate(f"{gtid}: {server} followed the decision by hand, and its record says otherwise: {record}")
+            self.report_violation(
+                f"{gtid}: {server} followed the decision by hand, and its record says otherwise: {record}"
+            )
 
     def _followed_a_commit(self, gtid: str) -> bool:
         """Whether a branch was committed by a decision: not by hand, and not by its own program."""

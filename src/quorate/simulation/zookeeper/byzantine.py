@@ -29,7 +29,7 @@ from quorate.consensus.zab.messages import (
 from quorate.consensus.zab.peer import Peer
 from quorate.consensus.zab.replica import Append, InstallSnapshot, StoreAcceptedEpoch, StoreCurrentEpoch, WriteRequest
 from quorate.simulation.engine.byzantine import ABSURD_32, ABSURD_64
-from quorate.simulation.engine.scheduler import Stream
+from quorate.simulation.engine.scheduler import RandomStream
 from quorate.zookeeper.protocol.acl import OPEN_ACL
 from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.protocol.txns import HEADER, Create, CreateSession, Multi, Txn
@@ -42,7 +42,7 @@ _SESSION: Final = b"the liar"
 """Every forged transaction begins with this session id."""
 
 
-def told(stream: Stream, peer: Peer, message: Message) -> list[Message]:
+def told(stream: RandomStream, peer: Peer, message: Message) -> list[Message]:
     """What the liar sends in place of ``message``."""
     if not stream.chance(_SHARE):
         return [message]
@@ -61,18 +61,18 @@ def believed(write: WriteRequest) -> str:
     return ""
 
 
-def _absurd_vote(stream: Stream, honest: Notification) -> Notification:
+def _absurd_vote(stream: RandomStream, honest: Notification) -> Notification:
     numbers = [honest.vote.zxid, honest.vote.epoch, honest.round]
     numbers[stream.between(0, 2)] = stream.choice(ABSURD_64)
     zxid, epoch, round_ = numbers
     return Notification(honest.state, Vote(honest.vote.leader, zxid, epoch), round_, config=honest.config)
 
 
-def _absurd(stream: Stream, peer: Peer, message: Message) -> list[Message]:
+def _absurd(stream: RandomStream, peer: Peer, message: Message) -> list[Message]:
     epoch, zxid = stream.choice(ABSURD_32), stream.choice(ABSURD_64)
     if isinstance(message, FollowerInfo):
         # an epoch that is only far ahead is believed, and the ensemble goes on from it
-        ahead = message.accepted_epoch + stream.spread(1, _JUMP)
+        ahead = message.accepted_epoch + stream.log_uniform(1, _JUMP)
         return [FollowerInfo(message.sid, stream.choice((epoch, ahead)), message.observer)]
     if isinstance(message, LeaderInfo):
         return [LeaderInfo(epoch)]
@@ -83,12 +83,12 @@ def _absurd(stream: Stream, peer: Peer, message: Message) -> list[Message]:
     if isinstance(message, Acks | Commits):
         return [type(message)(zxid, zxid)]
     if isinstance(message, Proposals):
-        later = peer.replica.accepted_epoch + stream.spread(1, _JUMP)
+        later = peer.replica.accepted_epoch + stream.log_uniform(1, _JUMP)
         return [_proposal(first_zxid(stream.choice((epoch, later))) + 1), message]
     return [message]
 
 
-def _forged(stream: Stream, peer: Peer, message: Message) -> list[Message]:
+def _forged(stream: RandomStream, peer: Peer, message: Message) -> list[Message]:
     """A damaged transaction or request comes first, or a transaction of an epoch that is over."""
     if isinstance(message, Proposals):
         zxid = message.entries[0].zxid
@@ -99,7 +99,7 @@ def _forged(stream: Stream, peer: Peer, message: Message) -> list[Message]:
     return [Service(stream.choice((REQUEST, REVALIDATE)), b"cut"), message]
 
 
-def _out_of_turn(stream: Stream, peer: Peer, message: Message) -> list[Message]:
+def _out_of_turn(stream: RandomStream, peer: Peer, message: Message) -> list[Message]:
     epoch, last = peer.replica.accepted_epoch, peer.replica.history.last
     wrong: list[Message] = [FollowerInfo(peer.settings.sid, epoch, False), LeaderInfo(epoch), AckEpoch(last, epoch)]
     if isinstance(message, FollowerInfo | LeaderInfo | AckEpoch | Ping):
@@ -118,7 +118,7 @@ def _proposal(zxid: int) -> Proposals:
     return Proposals([ZabEntry(zxid, _create(zxid))])
 
 
-def _damaged(stream: Stream, zxid: int) -> bytes:
+def _damaged(stream: RandomStream, zxid: int) -> bytes:
     whole = _create(zxid)
     cut = whole[: stream.between(len(_SESSION), HEADER.size + 12)]
     unknown = whole[: HEADER.size - INT.size] + INT.pack(stream.choice(ABSURD_32)) + whole[HEADER.size :]

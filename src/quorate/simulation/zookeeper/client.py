@@ -9,8 +9,8 @@ from typing import Any
 
 from quorate.errors import RemoteProtocolError
 from quorate.simulation.engine.machine import SimulatedEnvironment
-from quorate.simulation.engine.result import Violation
-from quorate.simulation.engine.scheduler import MILLISECOND, Stream
+from quorate.simulation.engine.result import InvariantError
+from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream
 from quorate.simulation.zookeeper import requests
 from quorate.verification.history import History, Operation
 from quorate.zookeeper import client
@@ -28,7 +28,7 @@ class Client(client.Client):
     def __init__(
         self,
         env: SimulatedEnvironment,
-        stream: Stream,
+        stream: RandomStream,
         name: str,
         servers: Sequence[tuple[str, int]],
         timeout_ms: int,
@@ -73,7 +73,7 @@ class Client(client.Client):
         try:
             super().received(data)
         except RemoteProtocolError as error:
-            raise Violation(f"wire: client {self.name}: {error}") from error
+            raise InvariantError(f"wire: client {self.name}: {error}") from error
 
     # ---- the history
 

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from random import Random
 
 from quorate.simulation.engine import trace as kinds
-from quorate.simulation.engine.scheduler import MILLISECOND, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream
 from quorate.simulation.zookeeper.client import Client
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
 from quorate.simulation.zookeeper.workload import Workload
@@ -24,15 +24,15 @@ class Clients:
         for number in range(1, options["clients"] + 1):
             machine = world.client_machine(number)
             env = machine.start(Random(f"{world.seed}/client {number}"))
-            stream = Stream(world.seed, f"client {number}")
+            stream = RandomStream(world.seed, f"client {number}")
             anew = stream.chance(0.5)
             self._clients.append(
                 Client(env, stream, f"c{number}", servers, timeout_ms, self.history, self._ended, anew)
             )
         self._of = {f"c{number}": client for number, client in enumerate(self._clients, 1)}
         pace = max(options["duration"] // max(options["requests"], 1), 1)
-        watching = Stream(world.seed, "watches that stay") if options["lasting_watches"] else None
-        self._workload = Workload(world.scheduler, Stream(world.seed, "workload"), self._clients, pace, watching)
+        watching = RandomStream(world.seed, "watches that stay") if options["lasting_watches"] else None
+        self._workload = Workload(world.scheduler, RandomStream(world.seed, "workload"), self._clients, pace, watching)
 
     def _ended(self, operation: Operation) -> None:
         """Whatever a client heard of as done is done for good."""

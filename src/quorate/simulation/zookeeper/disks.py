@@ -2,10 +2,10 @@
 
 from quorate.errors import QuorateError
 from quorate.simulation.engine.disk.device import VirtualDisk
-from quorate.simulation.engine.disk.files import Flip, VirtualFiles
+from quorate.simulation.engine.disk.files import BitFlip, VirtualFiles
 from quorate.simulation.engine.disk.volumes import WatermarkedVolumes
 from quorate.simulation.engine.machine import Machine
-from quorate.simulation.engine.scheduler import Stream
+from quorate.simulation.engine.scheduler import RandomStream
 from quorate.simulation.engine.world import World
 from quorate.zookeeper.persistence.recovery import Recovery
 from quorate.zookeeper.persistence.txn_log import FOLDER, LOG_PREFIX, SNAPSHOT_PREFIX, zxid_of
@@ -17,21 +17,21 @@ class MemberDisks(WatermarkedVolumes):
     def __init__(self, world: World, sid: int, machine: Machine) -> None:
         options = world.options
         count = 2 if options["two_disks"] else 1
-        files = [VirtualFiles(Stream(world.seed, f"volume {number} of {sid}")) for number in range(count)]
+        files = [VirtualFiles(RandomStream(world.seed, f"volume {number} of {sid}")) for number in range(count)]
         disks = [
             VirtualDisk(
                 world.scheduler,
-                Stream(world.seed, f"{name} disk of {sid}"),
+                RandomStream(world.seed, f"{name} disk of {sid}"),
                 files[number % count],
                 options["disk_latency"],
             )
             for number, name in enumerate(("log", "data"))
         ]
-        super().__init__(machine, files, disks, world.scheduler, Stream(world.seed, f"watermark of {sid}"))
+        super().__init__(machine, files, disks, world.scheduler, RandomStream(world.seed, f"watermark of {sid}"))
         self.trusted = True
-        self._flips: list[tuple[VirtualFiles, Flip]] = []
+        self._flips: list[tuple[VirtualFiles, BitFlip]] = []
 
-    def flip_bit(self, stream: Stream) -> str:
+    def flip_bit(self, stream: RandomStream) -> str:
         """Flip some bit of a log or snapshot; what it did, "" if there is no file.
 
         The epochs' files are spared: Apache's format has no checksum for them.
@@ -55,7 +55,7 @@ class MemberDisks(WatermarkedVolumes):
     def repair(self) -> None:
         """Take back every flip whose file is still there."""
         for volume, flip in reversed(self._flips):
-            volume.flip_back(flip)
+            volume.undo_flip(flip)
         self._flips.clear()
         self.trusted = True
 

@@ -11,7 +11,7 @@ from quorate.consensus.zab.messages import AckEpoch, Acks, Diff, LeaderInfo, Mes
 from quorate.consensus.zab.replica import Append, WriteRequest
 from quorate.simulation.engine import nemesis
 from quorate.simulation.engine import trace as kinds
-from quorate.simulation.engine.scheduler import Stream
+from quorate.simulation.engine.scheduler import RandomStream
 from quorate.simulation.zookeeper.world import World
 
 DELICATE: Final = (AckEpoch, LeaderInfo, Diff, Trunc, Snap, NewLeader, UpToDate)
@@ -21,7 +21,7 @@ class Nemesis(nemesis.Nemesis):
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self._world = world
-        self._stream = Stream(world.seed, "sniper")
+        self._stream = RandomStream(world.seed, "sniper")
 
     def start(self) -> None:
         super().start()
@@ -35,46 +35,46 @@ class Nemesis(nemesis.Nemesis):
 
     # ---- disks
 
-    def _draw_bit_flip(self, stream: Stream) -> list[int]:
-        return [self._member(stream), stream.between(0, 1 << 30)]
+    def _draw_bit_flip(self, stream: RandomStream) -> list[int]:
+        return [self._pick_member(stream), stream.between(0, 1 << 30)]
 
     def _bit_flip(self, sid: int, draw: int) -> None:
         world = self._world
         if world.spare(sid):
-            stream = Stream(draw, "bit")
-            for _ in range(Stream(draw, "bits").choice((1, 1, 8))):
+            stream = RandomStream(draw, "bit")
+            for _ in range(RandomStream(draw, "bits").choice((1, 1, 8))):
                 what = world.disks[sid].flip_bit(stream)
                 if what:
                     world.damaged.add(sid)
                     world.note(kinds.FAULT, sid, f"bit flipped: {what}")
 
-    def _draw_wipe(self, stream: Stream) -> list[int]:
-        return [self._member(stream), self._down_for(stream)]
+    def _draw_wipe(self, stream: RandomStream) -> list[int]:
+        return [self._pick_member(stream), self._downtime(stream)]
 
     def _wipe(self, sid: int, down: int) -> None:
         world = self._world
         if world.spare(sid):
-            world.kill(sid, power=True)
+            world.kill(sid, powered=True)
             world.wipe(sid)
             self._restart_after(sid, down)
 
     # ---- clients
 
-    def _draw_silent_client(self, stream: Stream) -> list[int]:
+    def _draw_silent_client(self, stream: RandomStream) -> list[int]:
         return [
             stream.between(0, 1 << 20),
-            stream.spread(self._options["tick"], 30 * self._options["tick"]),
+            stream.log_uniform(self._options["tick"], 30 * self._options["tick"]),
         ]
 
     def _silent_client(self, which: int, duration: int) -> None:
         clients = self._world.client_machines
         clients[which % len(clients)].pause(self._world.scheduler.now + duration)
 
-    def _draw_cut_client(self, stream: Stream) -> list[Any]:
+    def _draw_cut_client(self, stream: RandomStream) -> list[Any]:
         """Cut a client off from some members, in one direction or both."""
         members = self._world.members
         some = stream.shuffled(members)[: stream.between(1, len(members))]
-        return [stream.between(0, 1 << 20), some, stream.between(0, 2), self._cut_for(stream)]
+        return [stream.between(0, 1 << 20), some, stream.between(0, 2), self._cut_duration(stream)]
 
     def _cut_client(self, which: int, sids: list[int], direction: int, duration: int) -> None:
         world = self._world
@@ -85,11 +85,11 @@ class Nemesis(nemesis.Nemesis):
             for a, b in pairs if direction == 2 else pairs[direction : direction + 1]:
                 self._cut(a, b, duration)
 
-    def _draw_lagging(self, stream: Stream) -> list[int]:
+    def _draw_lagging(self, stream: RandomStream) -> list[int]:
         tick = self._options["tick"]
         return [
-            self._member(stream),
-            stream.spread(tick // 10, self._options["sync_limit"] * tick),
+            self._pick_member(stream),
+            stream.log_uniform(tick // 10, self._options["sync_limit"] * tick),
             stream.between(0, 1 << 20),
         ]
 
@@ -103,7 +103,7 @@ class Nemesis(nemesis.Nemesis):
 
     def _move_clients(self, sid: int, moves: int) -> None:
         world = self._world
-        stream = Stream(moves, "moves")
+        stream = RandomStream(moves, "moves")
         away = world.machines[sid]
         for end in list(world.network.ends):
             if (
@@ -112,7 +112,7 @@ class Nemesis(nemesis.Nemesis):
                 and end.other.machine is not away
                 and stream.chance(0.7)
             ):
-                self._give_up(end)
+                self._reset_if_open(end)
 
     # ---- the sniper (world.Sniper)
 
@@ -130,7 +130,7 @@ class Nemesis(nemesis.Nemesis):
 
     def _later(self, delay: int, kind: str, *arguments: int) -> None:
         # not in the same instant: a schedule says when, but not among what else
-        self._world.scheduler.after(max(delay, 1), self._repeat, [0, kind, *arguments])
+        self._world.scheduler.after(max(delay, 1), self._replay, [0, kind, *arguments])
 
     def _aim(self, sid: int) -> None:
         """Hit this member or its connections about now."""
@@ -143,8 +143,8 @@ class Nemesis(nemesis.Nemesis):
         if kind == "reset":
             self._later(delay, kind, stream.between(0, 1 << 20))
         elif kind == "crash_at_disk":
-            self._later(0, kind, sid, stream.between(0, 6), int(stream.chance(0.5)), self._down_for(stream))
+            self._later(0, kind, sid, stream.between(0, 6), int(stream.chance(0.5)), self._downtime(stream))
         elif kind == "crash_at_effect":
-            self._later(0, kind, sid, stream.between(0, 6), self._down_for(stream))
+            self._later(0, kind, sid, stream.between(0, 6), self._downtime(stream))
         else:
-            self._later(delay, kind, sid, self._down_for(stream))
+            self._later(delay, kind, sid, self._downtime(stream))

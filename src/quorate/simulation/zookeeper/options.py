@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from quorate.errors import UsageError
 from quorate.simulation.engine import nemesis, swarm
-from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, Stream
+from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, RandomStream
 
 FAULTS: Final = (
     *nemesis.FAULTS,
@@ -25,7 +25,7 @@ FAULTS: Final = (
 
 
 def draw(seed: int) -> dict[str, Any]:
-    stream = Stream(seed, "options")
+    stream = RandomStream(seed, "options")
     voters = 1 if stream.chance(0.04) else 5 if stream.chance(0.25) else 3
     tick = stream.choice((50, 100, 200, 500, 2000)) * MILLISECOND
     options: dict[str, Any] = {
@@ -36,11 +36,11 @@ def draw(seed: int) -> dict[str, Any]:
         "sync_limit": 5,
         "commit_log": stream.choice((1, 2, 5, 20, 500)),
         "snap_count": stream.choice((4, 10, 30, 100, 100_000)),
-        "snapshot_turn": Stream(seed, "snapshot turn").choice((400, 1 << 18)),
+        "snapshot_turn": RandomStream(seed, "snapshot turn").choice((400, 1 << 18)),
         "preallocate": stream.choice((0, 4096, 65536)),
         "two_disks": stream.chance(0.5),
-        "delay": stream.spread(50 * MICROSECOND, 5 * MILLISECOND),
-        "disk_latency": stream.spread(50 * MICROSECOND, 10 * MILLISECOND),
+        "delay": stream.log_uniform(50 * MICROSECOND, 5 * MILLISECOND),
+        "disk_latency": stream.log_uniform(50 * MICROSECOND, 10 * MILLISECOND),
         "split": stream.choice((0.0, 0.0, 0.1, 0.5)),
         "batching": stream.choice((0.0, 0.0, 0.3, 1.0)),
         "drift_ppm": stream.choice((0, 0, 100, 50_000)),
@@ -54,7 +54,7 @@ def draw(seed: int) -> dict[str, Any]:
         "core_only": stream.chance(0.3),
         "blind": stream.chance(0.25),
         "expiry": stream.chance(0.3),
-        "lasting_watches": Stream(seed, "addWatch").chance(0.3),
+        "lasting_watches": RandomStream(seed, "addWatch").chance(0.3),
         "schedule": None,
     }
     return options
@@ -68,8 +68,8 @@ def complete(seed: int, changes: Mapping[str, object] | None) -> dict[str, Any]:
 
 
 def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
-    ways = swarm.Ways(options)
-    change = ways.add
+    reductions = swarm.Reductions(options)
+    change = reductions.add
     if options["voters"] == 5:
         change("three voters", voters=3)
     change("no observers", observers=0)
@@ -92,4 +92,4 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change("a long commit log", commit_log=500)
     change("snapshots in one piece", snapshot_turn=1 << 18)
     change("no snapshots", snap_count=100_000)
-    return ways.found
+    return reductions.found

@@ -8,7 +8,7 @@ from typing import Any
 from quorate.simulation.engine import run
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.result import Result
-from quorate.simulation.engine.scheduler import SECOND, Stream
+from quorate.simulation.engine.scheduler import SECOND, RandomStream
 from quorate.simulation.zookeeper import options as swarm
 from quorate.simulation.zookeeper.clients import Clients
 from quorate.simulation.zookeeper.faults import Nemesis
@@ -40,7 +40,7 @@ class Run(run.Run[World]):
         self.logged = self.world.logged
         self.clients = Clients(self.world)
         self.nemesis = Nemesis(self.world)
-        self._core = Stream(seed, "core")
+        self._core = RandomStream(seed, "core")
 
     def execute(self) -> Result:
         world = self.world
@@ -63,7 +63,7 @@ class Run(run.Run[World]):
             world.start(sid)
         self.clients.start()
         self.nemesis.start()
-        self.go_on(options["duration"], EVENTS_MAX)
+        self.run_until(options["duration"], EVENTS_MAX)
 
     def _recover(self) -> None:
         world, options = self.world, self.options
@@ -112,7 +112,7 @@ class Run(run.Run[World]):
         )
         leader = world.leader()
         if leader and len(world.members) > 2:
-            world.kill(leader, power=True)
+            world.kill(leader, powered=True)
             world.scheduler.after(self.options["tick"], world.start, leader)
         self._until(
             lambda: self._sessions() == held and clients.idle() and world.converged(world.members),
@@ -120,7 +120,7 @@ class Run(run.Run[World]):
             world.members,
         )
         if not world.failure and (clients.expiries != expiries or clients.sessions() != held):
-            world.violate("sessions: a client lost its session, though it could have come back in time")
+            world.report_violation("sessions: a client lost its session, though it could have come back in time")
 
     def _sessions(self) -> set[int]:
         """As the leader knows them."""
@@ -138,7 +138,7 @@ class Run(run.Run[World]):
             return f"{failure}: {'; '.join(states)}; clients: {self.clients.state()}"
 
         everybody = members == self.world.members
-        self.wait(condition, patience(self.options, everybody), self.options["tick"] // _LOOKS_A_TICK, late)
+        self.wait_until(condition, patience(self.options, everybody), self.options["tick"] // _LOOKS_A_TICK, late)
 
     # ---- the judgement
 
@@ -150,7 +150,7 @@ class Run(run.Run[World]):
         violations = [*guarantees.check(history, replay), *guarantees.differences(replay.tree, self._shown())]
         if violations:
             more = f" (and {len(violations) - 1} more)" if len(violations) > 1 else ""
-            world.violate(f"{violations[0]}{more}")
+            world.report_violation(f"{violations[0]}{more}")
 
     def _shown(self) -> dict[str, tuple[bytes, dict[str, int]]]:
         """A member's tree, as a client would see it."""
@@ -160,4 +160,4 @@ class Run(run.Run[World]):
         return {path: (node.data or b"", described(unpack_stat(node.stat()))) for path, node in nodes.items()}
 
 
-SIMULATION = run.Runs(Run, swarm)
+SIMULATION = run.ProtocolSimulation(Run, swarm)

@@ -209,6 +209,6 @@ def record(seed: int, options: dict[str, Any]) -> tuple[Result, SpecTrace]:
     """
     run = Run(seed, options, False)
     trace = run.world.spec = SpecTrace(run.world.voters)
-    result = run.carry_out()
+    result = run.execute_checking_logs()
     trace.finish()
     return result, trace

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from quorate.simulation.engine.scheduler import Scheduler, Stream
+from quorate.simulation.engine.scheduler import RandomStream, Scheduler
 from quorate.simulation.zookeeper.client import Client
 from quorate.verification.history import NEVER, Operation
 
@@ -43,10 +43,10 @@ class Workload:
     def __init__(
         self,
         scheduler: Scheduler,
-        stream: Stream,
+        stream: RandomStream,
         clients: Sequence[Client],
         pace: int,
-        watching: Stream | None = None,
+        watching: RandomStream | None = None,
     ) -> None:
         self._scheduler = scheduler
         self._watching = watching
@@ -75,7 +75,7 @@ class Workload:
         client.act(lambda: self._ask(client, count))
         self._scheduler.after(stream.around(self._pace * count), self._next)
 
-    def _watch(self, stream: Stream) -> None:
+    def _watch(self, stream: RandomStream) -> None:
         """Every now and then some client begins to watch a node for good."""
         if not self._asking:
             return

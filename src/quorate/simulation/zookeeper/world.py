@@ -15,7 +15,7 @@ from quorate.errors import QuorateError
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.cluster import Cluster
 from quorate.simulation.engine.machine import SimulatedEnvironment
-from quorate.simulation.engine.scheduler import Stream
+from quorate.simulation.engine.scheduler import RandomStream
 from quorate.simulation.zookeeper import byzantine
 from quorate.simulation.zookeeper.disks import MemberDisks
 from quorate.simulation.zookeeper.member import (
@@ -85,7 +85,7 @@ class Life:
         )
         report.attach(member)
         if world.options["blind"] and member.peer is not None:
-            member.peer.election = _BlindElection(world, member.peer, Stream(world.seed, f"blind {self._number}"))
+            member.peer.election = _BlindElection(world, member.peer, RandomStream(world.seed, f"blind {self._number}"))
         member.server = cast(Server, _Replaceable(member.server))
         if member.peer is not None:
             member.core = member.peer = cast(Peer, _Replaceable(member.peer))
@@ -112,13 +112,15 @@ class Life:
             replica = member.peer.replica
             last, accepted, current = replica.history.last, replica.accepted_epoch, replica.current_epoch
             if promises.zxid > last:
-                world.violate(f"durability: member {sid} acknowledged {promises.zxid:#x}, but recovers up to {last:#x}")
+                world.report_violation(
+                    f"durability: member {sid} acknowledged {promises.zxid:#x}, but recovers up to {last:#x}"
+                )
             if promises.accepted_epoch > accepted:
-                world.violate(
+                world.report_violation(
                     f"durability: member {sid} accepted epoch {promises.accepted_epoch}, but recovers with {accepted}"
                 )
             if promises.current_epoch > current:
-                world.violate(
+                world.report_violation(
                     f"durability: member {sid} entered epoch {promises.current_epoch}, but recovers with {current}"
                 )
         if member.peer is not None:
@@ -141,10 +143,10 @@ class _Replaceable:
 class _Watch:
     """Tells the judge what the member does, at the moment it does it."""
 
-    def __init__(self, life: Life, member: ZooKeeperMember) -> None:
-        self._world = life.world
-        self._sid = life.sid
-        self._life = life
+    def __init__(self, incarnation: Life, member: ZooKeeperMember) -> None:
+        self._world = incarnation.world
+        self._sid = incarnation.sid
+        self._incarnation = incarnation
         self._member = member
         server, core = member.server, member.core
         self._apply = server.apply
@@ -208,13 +210,13 @@ class _Watch:
                 world.judge.established(sid, role.epoch, tree.last_zxid)
             else:
                 world.judge.serving(sid, role.leader, role.epoch, tree.last_zxid)
-            world.served(self._life)
+            world.served(self._incarnation)
 
     def send(self, drained: Drained) -> None:
         world, peer = self._world, self._member.peer
         if peer is not None:
             promises = world.promises[self._sid]
-            stream = world.lying(self._sid)
+            stream = world.byzantine_stream(self._sid)
             for channel, messages in drained.messages.items():
                 if channel < 0:
                     for message in messages:
@@ -248,7 +250,7 @@ class _Watch:
         kept = set() if isinstance(write, Truncate) else {entry.zxid for entry in write.entries}
         for zxid in promises.cut(write.zxid):
             if sid in world.voters and sid not in world.damaged and world.judge.committed(zxid) and zxid not in kept:
-                world.violate(
+                world.report_violation(
                     f"durability: member {sid} is to give up {zxid:#x}, which is committed, with all after {write.zxid:#x}"
                 )
                 break
@@ -264,7 +266,7 @@ class _Watch:
         world = self._world
         promises = world.promises[self._sid]
         if lie := byzantine.believed(write):
-            world.violate(f"lies: member {self._sid} writes {lie}")
+            world.report_violation(f"lies: member {self._sid} writes {lie}")
         if isinstance(write, Append):
             promises.append(write.entries)
             self._unsynced.append((write.token, write.entries[-1].zxid))
@@ -287,7 +289,7 @@ _NAMES = {
 class _BlindElection(Election):
     """Votes with whatever history it likes while there are faults: the election is a hint, and no promise of Zab may rest on it."""
 
-    def __init__(self, world: "World", peer: Peer, stream: Stream) -> None:
+    def __init__(self, world: "World", peer: Peer, stream: RandomStream) -> None:
         settings = peer.settings
         super().__init__(settings.sid, settings.voters, peer.outbox, settings.config)
         self._world = world
@@ -304,7 +306,7 @@ class World(Cluster[Life, MemberDisks]):
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(seed, options, keep_trace, options["tick"])
         if keep_trace:
-            self.network.describe = lambda port, toward_server: Describer(_SPOKEN[port], toward_server)
+            self.network.new_formatter = lambda port, toward_server: Describer(_SPOKEN[port], toward_server)
         voters, observers = options["voters"], options["observers"]
         self.voters = tuple(range(1, voters + 1))
         self.members = tuple(range(1, voters + observers + 1))
@@ -319,25 +321,25 @@ class World(Cluster[Life, MemberDisks]):
         """Members whose disk does not hold what it should, through no fault of theirs."""
         for sid in self.members:
             machine = self.machine(f"m{sid}", address_of(sid), f"machine m{sid}")
-            self.place(sid, machine, MemberDisks(self, sid, machine))
+            self.register_member(sid, machine, MemberDisks(self, sid, machine))
 
     @property
-    def present(self) -> tuple[int, ...]:
+    def member_ids(self) -> tuple[int, ...]:
         return self.members
 
     # ---- lives
 
-    def life(self, sid: int, env: SimulatedEnvironment) -> Life:
+    def new_incarnation(self, sid: int, env: SimulatedEnvironment) -> Life:
         return Life(self, sid, env)
 
-    def refused(self, life: Life, error: QuorateError) -> None:
+    def start_failed(self, incarnation: Life, error: QuorateError) -> None:
         """The member does not start. Right if its disk was damaged: then the operator empties it."""
-        sid = life.sid
+        sid = incarnation.sid
         if sid not in self.damaged:
-            super().refused(life, error)
+            super().start_failed(incarnation, error)
             return
         self.probe("refused to start on a damaged disk")
-        self.kill(sid, power=True, why=f"does not start: {error}")
+        self.kill(sid, powered=True, reason=f"does not start: {error}")
         if self.spare(sid):
             self.wipe(sid)
         else:
@@ -348,16 +350,16 @@ class World(Cluster[Life, MemberDisks]):
 
     def wipe(self, sid: int) -> None:
         """The member comes back empty."""
-        assert sid not in self.lives
+        assert sid not in self.incarnations
         self.note(kinds.FAULT, sid, "emptied")
         self.disks[sid].wipe()
         self.promises[sid].forget()
         self.damaged.add(sid)
 
-    def served(self, life: Life) -> None:
+    def served(self, incarnation: Life) -> None:
         """It has everything again that was committed before."""
-        if life.sid in self.damaged and self.disks[life.sid].trusted:
-            self.damaged.discard(life.sid)
+        if incarnation.sid in self.damaged and self.disks[incarnation.sid].trusted:
+            self.damaged.discard(incarnation.sid)
 
     def may_stop(self, sid: int) -> bool:
         return super().may_stop(sid) or sid in self.damaged
@@ -398,7 +400,7 @@ class World(Cluster[Life, MemberDisks]):
         """Nobody has applied this entry before. It must be on the disks of a quorum; a damaged one may have lost it since."""
         holders = sum(voter in self.damaged or self.promises[voter].holds(zxid) for voter in self.voters)
         if holders <= len(self.voters) // 2:
-            self.violate(
+            self.report_violation(
                 f"durability: member {sid} applies {zxid:#x}, which {holders} of {len(self.voters)} voters have on disk"
             )
 
@@ -408,13 +410,13 @@ class World(Cluster[Life, MemberDisks]):
     def logged(self, record: logging.LogRecord) -> None:
         super().logged(record)
         if "Digests are not matching" in record.getMessage():
-            self.violate(record.getMessage())
+            self.report_violation(record.getMessage())
 
     # ---- the state of the ensemble
 
     def member(self, sid: int) -> ZooKeeperMember | None:
-        life = self.lives.get(sid)
-        return None if life is None else life.member
+        incarnation = self.incarnations.get(sid)
+        return None if incarnation is None else incarnation.member
 
     def leader(self) -> int:
         """The member that leads a live quorum which serves; 0 if there is none."""
@@ -460,6 +462,8 @@ class World(Cluster[Life, MemberDisks]):
         first, tree = trees[0]
         for sid, other in trees[1:]:
             if other.digest != tree.digest or sorted(other.nodes) != sorted(tree.nodes):
-                self.violate(f"state agreement: members {first} and {sid} differ at {tree.last_zxid:#x}")
+                self.report_violation(f"state agreement: members {first} and {sid} differ at {tree.last_zxid:#x}")
             elif other.sessions != tree.sessions:
-                self.violate(f"state agreement: members {first} and {sid} know other sessions at {tree.last_zxid:#x}")
+                self.report_violation(
+                    f"state agreement: members {first} and {sid} know other sessions at {tree.last_zxid:#x}"
+                )

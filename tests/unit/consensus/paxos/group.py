@@ -23,7 +23,7 @@ from quorate.consensus.paxos.messages import (
 )
 from quorate.consensus.paxos.peer import Peer
 from quorate.consensus.paxos.settings import PaxosSettings
-from quorate.simulation.engine.scheduler import MILLISECOND, Clock, Scheduler, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, Clock, RandomStream, Scheduler
 
 
 class Store:
@@ -175,7 +175,7 @@ class Group:
     def __init__(self, seed: int, size: int, *, accept_quorum: int = 0, lease: int = 0, drift_ppm: int = 0) -> None:
         self.seed = seed
         self.scheduler = Scheduler()
-        self.stream = Stream(seed, "group")
+        self.stream = RandomStream(seed, "group")
         self.sids = tuple(range(1, size + 1))
         self._accept_quorum = accept_quorum
         self._lease = lease

@@ -3,12 +3,12 @@
 import pytest
 from tests.unit.consensus.paxos.group import Group
 
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 
 SEEDS = 60
 
 
-def strike(group: Group, stream: Stream) -> None:
+def strike(group: Group, stream: RandomStream) -> None:
     """One fault, or the end of one."""
     kind = stream.choice(
         (
@@ -45,9 +45,9 @@ def strike(group: Group, stream: Stream) -> None:
                 group.cut.add((min(sid, each), max(sid, each)))
                 group.disconnect(sid, each)
     elif kind == "pause" and sid in group.members:
-        group.members[sid].paused_until = group.scheduler.now + stream.spread(MILLISECOND, 400 * MILLISECOND)
+        group.members[sid].paused_until = group.scheduler.now + stream.log_uniform(MILLISECOND, 400 * MILLISECOND)
     elif kind == "pause leader" and leader is not None:
-        leader.paused_until = group.scheduler.now + stream.spread(10 * MILLISECOND, 400 * MILLISECOND)
+        leader.paused_until = group.scheduler.now + stream.log_uniform(10 * MILLISECOND, 400 * MILLISECOND)
     elif kind == "bounce":
         for each in group.sids:
             if (leader is None or each != leader.sid) and stream.chance(0.7):
@@ -68,7 +68,7 @@ def heal(group: Group) -> None:
                 group.connect(one, other)
 
 
-def load(group: Group, stream: Stream, number: int) -> None:
+def load(group: Group, stream: RandomStream, number: int) -> None:
     for member in list(group.members.values()):
         if member.peer.leading and group.scheduler.now >= member.paused_until:
             for each in range(stream.between(1, 3)):
@@ -79,7 +79,7 @@ def load(group: Group, stream: Stream, number: int) -> None:
 
 
 def exercise(group: Group, strikes: int) -> None:
-    stream = Stream(group.seed, "nemesis")
+    stream = RandomStream(group.seed, "nemesis")
     number = 0
     for _ in range(strikes):
         for _ in range(stream.between(1, 8)):

@@ -11,7 +11,7 @@ from quorate.consensus.paxos.messages import Adopt, Append, Install, PaxosEntry,
 from quorate.errors import CorruptionError, StorageError, UsageError
 from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.scheduler import MILLISECOND, Scheduler, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
 
 State = tuple[tuple[int, int, int, int, tuple[PaxosEntry, ...]], ...]
 
@@ -55,11 +55,11 @@ def state_of(found: dict[int, GroupLog], groups: int) -> State:
 
 class Run:
     def __init__(self, seed: int) -> None:
-        self.stream = Stream(seed, "journal")
+        self.stream = RandomStream(seed, "journal")
         self.groups = self.stream.between(1, 3)
         self.scheduler = Scheduler()
-        self.files = VirtualFiles(Stream(seed, "files"))
-        self.disk = VirtualDisk(self.scheduler, Stream(seed, "disk"), self.files, MILLISECOND)
+        self.files = VirtualFiles(RandomStream(seed, "files"))
+        self.disk = VirtualDisk(self.scheduler, RandomStream(seed, "disk"), self.files, MILLISECOND)
         self.disk.on_step = self.stepped
         self.model = Model(self.groups)
         self.states = [self.model.state()]
@@ -77,7 +77,7 @@ class Run:
     def crash(self) -> None:
         self.alive = False
         self.steps_left = -1
-        self.disk.crash(power=self.stream.chance(0.6))
+        self.disk.crash(power_lost=self.stream.chance(0.6))
 
     def live(self) -> None:
         stream = self.stream
@@ -88,7 +88,7 @@ class Run:
         )
         found, _ = self.journal.recover()
         self.recovered(state_of(found, self.groups))
-        self.steps_left = stream.spread(1, 100)
+        self.steps_left = stream.log_uniform(1, 100)
         for _ in range(stream.between(5, 40)):
             if self.alive:
                 self.write()
@@ -175,8 +175,8 @@ class Files:
 
     def __init__(self) -> None:
         self.scheduler = Scheduler()
-        self.files = VirtualFiles(Stream(1, "files"))
-        self.disk = VirtualDisk(self.scheduler, Stream(1, "disk"), self.files, MILLISECOND)
+        self.files = VirtualFiles(RandomStream(1, "files"))
+        self.disk = VirtualDisk(self.scheduler, RandomStream(1, "disk"), self.files, MILLISECOND)
 
     def journal(self, writes: Sequence[Sequence[tuple[int, Write]]] = (), **settings: int) -> Journal:
         self.disk.open(lambda call: call())

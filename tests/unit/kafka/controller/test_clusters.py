@@ -15,7 +15,7 @@ from quorate.kafka.protocol import Api
 from quorate.kafka.protocol import batches as wire
 from quorate.kafka.protocol.messages import pack_metadata
 from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.scheduler import MILLISECOND, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream
 
 REPLICATED: dict[str, Any] = {"default_replication_factor": 3, "min_insync_replicas": 2}
 
@@ -157,13 +157,13 @@ class Inherited(Nodes):
     def start(self, node: int) -> None:
         folder = "data/__cluster_metadata-0"
         if (node, folder) not in self._files:
-            files = self._files[node, folder] = VirtualFiles(Stream(1, f"legacy {node}"), folder)
+            files = self._files[node, folder] = VirtualFiles(RandomStream(1, f"legacy {node}"), folder)
             records = [
                 wire.Record(None, pack_metadata(name, 2 if name == "PartitionRecord" else 0, message))
                 for name, message in self._logs[node]
             ]
             data = wire.build(records, base_offset=1, leader_epoch=3)
-            files.carry_out(Write("00000000000000000000.log", 0, [data]))
+            files.execute(Write("00000000000000000000.log", 0, [data]))
         super().start(node)
 
 

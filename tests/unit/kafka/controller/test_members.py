@@ -8,7 +8,7 @@ from quorate.kafka.controller.metadata_fetch import TOPIC
 from quorate.kafka.log.meta_properties import Identity, pack_identity
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.simulation.engine.disk.files import VirtualFiles
-from quorate.simulation.engine.scheduler import Stream
+from quorate.simulation.engine.scheduler import RandomStream
 
 CLUSTER = "4L6g3nShT-eMCtK--X86sw"
 
@@ -36,9 +36,9 @@ class Growing(Nodes):
 
     def start(self, node: int) -> None:
         if (node, "data") not in self._files:
-            files = self._files[node, "data"] = VirtualFiles(Stream(self.seed, f"files {node} data"), "data")
+            files = self._files[node, "data"] = VirtualFiles(RandomStream(self.seed, f"files {node} data"), "data")
             identity = Identity(node, CLUSTER, bytes([node]) * 16)
-            files.carry_out(Write("meta.properties", 0, [pack_identity(identity, 0)]))
+            files.execute(Write("meta.properties", 0, [pack_identity(identity, 0)]))
         if node <= 3 or len(self.nodes) >= 2:
             super().start(node)
 

@@ -3,7 +3,7 @@
 import random
 from collections.abc import Callable
 
-from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, Stream
+from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.zookeeper import options as swarm
 from quorate.simulation.zookeeper.client import Client
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
@@ -34,7 +34,7 @@ def test_a_client_that_counts_from_one_again_gets_no_other_requests_answers() ->
     env = machine.start(random.Random(1))
     world.start(1)
     servers = [(address_of(1), CLIENT_PORT)]
-    client = Client(env, Stream(1, "client"), "c1", servers, 10_000, history, ended.append, counts_anew=True)
+    client = Client(env, RandomStream(1, "client"), "c1", servers, 10_000, history, ended.append, counts_anew=True)
     client.start()
     step_until(world, lambda: client.ready)
     asked: list[Operation] = []

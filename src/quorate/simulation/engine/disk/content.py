@@ -8,7 +8,7 @@ from typing import Final
 
 from quorate.common.disk import Piece
 from quorate.simulation.engine.disk.power_loss import EXTEND, RESIZE, WRITE, Change, survivors
-from quorate.simulation.engine.scheduler import Stream
+from quorate.simulation.engine.scheduler import RandomStream
 
 _ZEROS: Final = bytes(1 << 20)
 
@@ -70,14 +70,14 @@ class VirtualFile:
         if not self.unsynced:
             return self.data, self.size
         data = bytearray(self.data)
-        return data, _take_back(data, self.size, self.unsynced, [])
+        return data, _undo(data, self.size, self.unsynced, [])
 
-    def lose(self, stream: Stream, power: bool) -> None:
-        """Changes that were not synced are lost, some of them; with the ``power`` gone the others are there to stay."""
+    def lose_unsynced(self, stream: RandomStream, power_lost: bool) -> None:
+        """Changes that were not synced are lost, some of them; with the ``power_lost`` gone the others are there to stay."""
         if not self.unsynced:
             return
         changes: list[Change] = []
-        self.size = _take_back(self.data, self.size, self.unsynced, changes)
+        self.size = _undo(self.data, self.size, self.unsynced, changes)
         self.unsynced = []
         for kind, at, data in survivors(changes, self.size, stream):
             if kind == WRITE:
@@ -86,11 +86,11 @@ class VirtualFile:
                 self.extend(at)
             else:
                 self.resize(at)
-        if power:
+        if power_lost:
             self.unsynced = []
 
 
-def _take_back(data: bytearray, size: int, unsynced: Sequence[_Undo], changes: list[Change]) -> int:
+def _undo(data: bytearray, size: int, unsynced: Sequence[_Undo], changes: list[Change]) -> int:
     """Undo all that is ``unsynced`` in ``data`` and list it in ``changes``, oldest first; the size then."""
     for kind, offset, end, old, length, size_before in reversed(unsynced):
         changes.append((kind, offset, bytes(data[offset:end]) if kind == WRITE else b""))

@@ -29,7 +29,7 @@ from quorate.errors import StorageError
 from quorate.simulation.engine.disk.content import VirtualFile
 from quorate.simulation.engine.disk.files import VirtualFiles
 from quorate.simulation.engine.machine import WALL_ORIGIN_MS
-from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, Scheduler, Stream
+from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, RandomStream, Scheduler
 
 _STEPS: Final[dict[type, tuple[str, str]]] = {
     Write: ("write", "written"),
@@ -50,7 +50,7 @@ class _Submission:
         self.done = done
 
 
-def _nobody(call: Callable[[], None]) -> None:
+def _drop(call: Callable[[], None]) -> None:
     """No process has the disk open."""
 
 
@@ -82,48 +82,48 @@ class VirtualDisk:
     """
 
     __slots__ = (
+        "_background",
         "_batch",
         "_error",
-        "_life",
+        "_in_progress",
+        "_incarnation",
         "_mean",
         "_next",
         "_post",
-        "_rest",
+        "_remaining",
         "_scheduler",
         "_stream",
         "_to_sync",
-        "_turn",
-        "_under_way",
+        "_wait_id",
         "_waiting",
-        "_work_beside",
         "files",
         "latency",
         "on_step",
         "slowdown",
     )
 
-    def __init__(self, scheduler: Scheduler, stream: Stream, files: VirtualFiles, latency: int) -> None:
+    def __init__(self, scheduler: Scheduler, stream: RandomStream, files: VirtualFiles, latency: int) -> None:
         self.files = files
         self.latency = latency
         self.slowdown = 1
         self.on_step: Callable[[str], None] | None = None
         self._scheduler = scheduler
         self._stream = stream
-        self._post: Callable[[Callable[[], None]], None] = _nobody
-        self._life = 0
-        self._work_beside: dict[tuple[int, Sync | Remove, Done], None] = {}
+        self._post: Callable[[Callable[[], None]], None] = _drop
+        self._incarnation = 0
+        self._background: dict[tuple[int, Sync | Remove, Done], None] = {}
         """Syncs and removals that no batch waits for, with the life in which they were asked for."""
-        self._turn = 0
+        self._wait_id = 0
         """Of the call that the disk waits for; an older one comes to nothing."""
         self._next: Callable[[], None] | None = None
         self._mean = 0
         self._waiting: list[_Submission] = []
         self._batch: list[_Submission] = []
         """What is being carried out; [] while nothing is."""
-        self._rest: deque[Operation] = deque()
+        self._remaining: deque[Operation] = deque()
         """The batch's operations that are still to be carried out."""
         self._to_sync: dict[str, None] = {}
-        self._under_way: Operation | None = None
+        self._in_progress: Operation | None = None
         self._error: StorageError | None = None
 
     # ---- lives
@@ -134,28 +134,28 @@ class VirtualDisk:
         What an earlier one left in the queue is treated as if it had been killed, and it hears nothing more.
         """
         if self._batch or self._waiting:
-            self.crash(power=False)
-        self._life += 1
+            self.crash(power_lost=False)
+        self._incarnation += 1
         self._post = post
         self._error = None
 
-    def crash(self, power: bool = False) -> None:
-        """The process was killed or, with ``power``, the power was lost; see the module's text."""
-        self._leave_unfinished()
+    def crash(self, power_lost: bool = False) -> None:
+        """The process was killed or, with ``power_lost``, the power was lost; see the module's text."""
+        self._execute_unfinished()
         self._forget_process()
-        if power:
+        if power_lost:
             self.files.lose_power()
 
     def _forget_process(self) -> None:
-        self._life += 1
-        self._turn += 1
-        self._post = _nobody
+        self._incarnation += 1
+        self._wait_id += 1
+        self._post = _drop
         self._next = None
         self._waiting = []
         self._batch = []
-        self._rest.clear()
+        self._remaining.clear()
         self._to_sync.clear()
-        self._under_way = None
+        self._in_progress = None
 
     # ---- storage.disk.Disk
 
@@ -183,7 +183,7 @@ class VirtualDisk:
 
     def read_later(self, path: str, file: VirtualFile, offset: int, length: int, done: ReadDone) -> None:
         delay = (MICROSECOND + self._stream.around(self.latency // 8)) * self.slowdown
-        self._scheduler.after(delay, self._read, self._life, path, file, offset, length, done)
+        self._scheduler.after(delay, self._read, self._incarnation, path, file, offset, length, done)
 
     def peek(self, file: VirtualFile, offset: int, length: int) -> bytes | None:
         """Half of all data is in memory, but none while reads fail."""
@@ -191,8 +191,8 @@ class VirtualDisk:
             return None
         return file.read(offset, length)
 
-    def _read(self, life: int, path: str, file: VirtualFile, offset: int, length: int, done: ReadDone) -> None:
-        if life == self._life:
+    def _read(self, incarnation: int, path: str, file: VirtualFile, offset: int, length: int, done: ReadDone) -> None:
+        if incarnation == self._incarnation:
             self._post(partial(done, self.files.read_error(path) or file.read(offset, length)))
 
     def room(self) -> int:
@@ -204,23 +204,23 @@ class VirtualDisk:
     # ---- storage.disk.LogDisk
 
     def flush(self, path: str, done: Done) -> None:
-        self._beside(Sync(path), self.latency, done)
+        self._start_background(Sync(path), self.latency, done)
 
     def discard(self, path: str, done: Done) -> None:
-        self._beside(Remove(path), self.latency // 8, done)
+        self._start_background(Remove(path), self.latency // 8, done)
 
-    def _beside(self, operation: Sync | Remove, mean: int, done: Done) -> None:
-        work = (self._life, operation, done)
-        self._work_beside[work] = None
+    def _start_background(self, operation: Sync | Remove, mean: int, done: Done) -> None:
+        work = (self._incarnation, operation, done)
+        self._background[work] = None
         delay = (MICROSECOND + self._stream.around(mean)) * self.slowdown
-        self._scheduler.after(delay, self._carry_out_beside, work)
+        self._scheduler.after(delay, self._execute_background, work)
 
-    def _carry_out_beside(self, work: tuple[int, Sync | Remove, Done]) -> None:
-        if work not in self._work_beside:
+    def _execute_background(self, work: tuple[int, Sync | Remove, Done]) -> None:
+        if work not in self._background:
             return  # the disk was well again before that
-        del self._work_beside[work]
-        life, operation, done = work
-        if life != self._life:
+        del self._background[work]
+        incarnation, operation, done = work
+        if incarnation != self._incarnation:
             return
         result = self._error
         if result is None:
@@ -229,7 +229,7 @@ class VirtualDisk:
                 if isinstance(operation, Remove):
                     self.files.discard(operation.path)
                 elif self.files.exists(operation.path):
-                    self.files.carry_out(operation)
+                    self.files.execute(operation)
             except StorageError as error:
                 result = error
                 if isinstance(operation, Sync):
@@ -250,41 +250,41 @@ class VirtualDisk:
             self._wait(self._report, 0)
         else:
             for submission in self._batch:
-                self._rest.extend(submission.operations)
-            self._wait(self._carry_out_batch, self.latency // 8)
+                self._remaining.extend(submission.operations)
+            self._wait(self._execute_batch, self.latency // 8)
 
-    def _wait(self, then: Callable[[], None], mean: int) -> None:
-        self._turn += 1
-        self._next = then
+    def _wait(self, callback: Callable[[], None], mean: int) -> None:
+        self._wait_id += 1
+        self._next = callback
         self._mean = mean
         delay = (MICROSECOND + self._stream.around(mean)) * self.slowdown
-        self._scheduler.after(delay, self._go_on, self._turn)
+        self._scheduler.after(delay, self._continue, self._wait_id)
 
-    def _go_on(self, turn: int) -> None:
-        then = self._next
-        if turn == self._turn and then is not None:
+    def _continue(self, wait_id: int) -> None:
+        callback = self._next
+        if wait_id == self._wait_id and callback is not None:
             self._next = None
-            then()
+            callback()
 
-    def hurry(self) -> None:
+    def restore_speed(self) -> None:
         """The disk is well again: what it is at need not take the time it seemed to need."""
         self.slowdown = 1
         if self._next is not None:
             self._wait(self._next, self._mean)
-        for work in self._work_beside:
-            self._scheduler.after(MICROSECOND, self._carry_out_beside, work)
+        for work in self._background:
+            self._scheduler.after(MICROSECOND, self._execute_background, work)
 
-    def _carry_out_batch(self) -> None:
-        rest = self._rest
+    def _execute_batch(self) -> None:
+        remaining = self._remaining
         to_sync = self._to_sync
         try:
-            while rest:
-                operation = rest[0]
+            while remaining:
+                operation = remaining[0]
                 if to_sync and isinstance(operation, Rename | Remove):
                     # what was to be synced before must not come after
                     self._wait(self._sync_batch, self.latency)
                     return
-                rest.popleft()
+                remaining.popleft()
                 if isinstance(operation, Sync):
                     to_sync[operation.path] = None
                 elif not self._step(operation):
@@ -304,8 +304,8 @@ class VirtualDisk:
         except StorageError as error:
             self._fail(error)
         self._to_sync.clear()
-        if self._rest:
-            self._carry_out_batch()
+        if self._remaining:
+            self._execute_batch()
         else:
             self._wait(self._report, self.latency // 8)
 
@@ -318,36 +318,36 @@ class VirtualDisk:
         """Carry it out; False if the process ended over it."""
         on_step = self.on_step
         if on_step is None:
-            self._carry_out(operation)
+            self._execute(operation)
             return True
         before, after = _STEPS[type(operation)]
-        life = self._life
-        self._under_way = operation
+        incarnation = self._incarnation
+        self._in_progress = operation
         on_step(before)
-        if life != self._life:
+        if incarnation != self._incarnation:
             return False
-        self._under_way = None
-        self._carry_out(operation)
+        self._in_progress = None
+        self._execute(operation)
         on_step(after)
-        return life == self._life
+        return incarnation == self._incarnation
 
-    def _carry_out(self, operation: Operation) -> None:
+    def _execute(self, operation: Operation) -> None:
         self._touch()
-        self.files.carry_out(operation)
+        self.files.execute(operation)
 
     def _touch(self) -> None:
         self.files.now_ms = WALL_ORIGIN_MS + self._scheduler.now // MILLISECOND
 
     def _report(self) -> None:
-        self._post(partial(self._tell, self._life))
+        self._post(partial(self._complete, self._incarnation))
 
-    def _tell(self, life: int) -> None:
-        if life != self._life:
+    def _complete(self, incarnation: int) -> None:
+        if incarnation != self._incarnation:
             return
         error = self._error
         for submission in self._batch:
             submission.done(error)
-            if life != self._life:
+            if incarnation != self._incarnation:
                 return
         self._batch = []
         if self._waiting:
@@ -355,22 +355,22 @@ class VirtualDisk:
 
     def _fail(self, error: StorageError) -> None:
         self._error = error
-        self._rest.clear()
+        self._remaining.clear()
         self._to_sync.clear()
 
     # ---- the end of a process
 
-    def _leave_unfinished(self) -> None:
+    def _execute_unfinished(self) -> None:
         """Carry out what the system may still carry out of what it was given."""
         if self._error is not None or self.files.syncs_to_fail:
             return
         stream = self._stream
         self._touch()
         with contextlib.suppress(StorageError):  # nobody is left to be told
-            if self._under_way is not None:
-                self.files.carry_out_part(self._under_way)
+            if self._in_progress is not None:
+                self.files.execute_partially(self._in_progress)
             elif stream.chance(0.5):
-                queued = [*self._rest]
+                queued = [*self._remaining]
                 for submission in self._waiting:
                     queued += submission.operations
                 whole = stream.between(0, len(queued))
@@ -379,15 +379,15 @@ class VirtualDisk:
                         self._to_sync[operation.path] = None
                     else:
                         self._sync_before(operation)
-                        self.files.carry_out(operation)
+                        self.files.execute(operation)
                 for operation in queued[whole : whole + 1]:
                     self._sync_before(operation)
-                    self.files.carry_out_part(operation)
+                    self.files.execute_partially(operation)
             for path in self._paths_to_sync():
-                self.files.carry_out_part(Sync(path))
+                self.files.execute_partially(Sync(path))
 
     def _sync_before(self, operation: Operation) -> None:
         if isinstance(operation, Rename | Remove):
             for path in self._paths_to_sync():
-                self.files.carry_out(Sync(path))
+                self.files.execute(Sync(path))
             self._to_sync.clear()

@@ -25,22 +25,22 @@ from quorate.common.disk import (
 )
 from quorate.errors import LocalProtocolError, StorageError
 from quorate.simulation.engine.disk.content import VirtualFile, read_content
-from quorate.simulation.engine.scheduler import Stream
+from quorate.simulation.engine.scheduler import RandomStream
 
 NO_SPACE: Final = "no space left on device"
 IO_ERROR: Final = "input/output error"
 _MISSING: Final = "no such file or directory"
 _NO_FOLDER: Final = "not a directory"
 _FOLDER_SIZE: Final = 4096
-_ROOM: Final = 1 << 40
-_MOST_ZEROS: Final = 1 << 20
+_FREE_SPACE: Final = 1 << 40
+_ZEROS_MAX: Final = 1 << 20
 
 _CREATE: Final = 0
 _REMOVE: Final = 1
 _RENAME: Final = 2
 
 
-class _Entry:
+class _JournalEntry:
     """A change to a folder, or, for some renames, two."""
 
     __slots__ = ("file", "folders", "kind", "path", "target")
@@ -52,7 +52,7 @@ class _Entry:
         self.file = file
         self.folders = (_parent(path), _parent(target)) if target else (_parent(path),)
 
-    def make(self, names: dict[str, VirtualFile]) -> None:
+    def apply(self, names: dict[str, VirtualFile]) -> None:
         if self.kind == _CREATE:
             names[self.path] = self.file
         else:
@@ -61,11 +61,11 @@ class _Entry:
                 names[self.target] = self.file
 
     @property
-    def crosses(self) -> bool:
+    def crosses_folders(self) -> bool:
         return self.folders[0] != self.folders[-1]
 
 
-class Flip(NamedTuple):
+class BitFlip(NamedTuple):
     """A bit of a file that has changed by itself."""
 
     path: str
@@ -82,7 +82,7 @@ class Flip(NamedTuple):
 class VirtualFiles:
     """Paths are relative, with ``/`` between parts; ``root`` is put before them in messages. All methods raise StorageError."""
 
-    def __init__(self, stream: Stream, root: str = "") -> None:
+    def __init__(self, stream: RandomStream, root: str = "") -> None:
         self.root = root
         self.full = False
         """No write succeeds; some part of each is carried out."""
@@ -98,9 +98,9 @@ class VirtualFiles:
         self.changes = 0
         """How many times what a loss of power leaves may have changed."""
         self._durable: dict[str, VirtualFile] = {}
-        self._unsure: dict[str, None] = {}
+        self._unsynced_folders: dict[str, None] = {}
         """Folders that a loss of power may take away again."""
-        self._journal: list[_Entry] = []
+        self._journal: list[_JournalEntry] = []
         self._stream = stream
 
     def error(self, path: str, reason: str) -> StorageError:
@@ -108,7 +108,7 @@ class VirtualFiles:
 
     # ---- operations
 
-    def carry_out(self, operation: Operation) -> None:
+    def execute(self, operation: Operation) -> None:
         if isinstance(operation, Write):
             pieces = operation.data
             self._write(operation.path, operation.offset, pieces[0] if len(pieces) == 1 else b"".join(pieces))
@@ -120,7 +120,7 @@ class VirtualFiles:
             self.sync(operation.path)
         elif isinstance(operation, Allocate):
             # without space for it this is a hole, as with a real file
-            self.created(operation.path).extend(operation.size)
+            self.get_or_create(operation.path).extend(operation.size)
         elif isinstance(operation, Truncate):
             self.file(operation.path).resize(operation.size)
         elif isinstance(operation, Rename):
@@ -143,16 +143,16 @@ class VirtualFiles:
         self.reads_failed += 1
         return self.error(path, IO_ERROR)
 
-    def carry_out_part(self, operation: Operation) -> None:
+    def execute_partially(self, operation: Operation) -> None:
         """The whole, or nothing, or, of a write, its data up to any byte."""
         if isinstance(operation, Write):
             data = b"".join(operation.data)
             self._write(operation.path, operation.offset, data[: self._stream.between(0, len(data))])
         elif self._stream.chance(0.5):
-            self.carry_out(operation)
+            self.execute(operation)
 
     def _write(self, path: str, offset: int, data: Piece) -> None:
-        file = self.created(path)
+        file = self.get_or_create(path)
         file.modified_ms = self.now_ms
         if self.full and data:
             file.write(offset, data[: self._stream.between(0, max(len(data) - 1, 0))])
@@ -167,10 +167,10 @@ class VirtualFiles:
     def file(self, path: str) -> VirtualFile:
         file = self.files.get(path)
         if file is None:
-            raise self.error(path, "is a directory" if path in self.folders else self._why_missing(path))
+            raise self.error(path, "is a directory" if path in self.folders else self._missing_reason(path))
         return file
 
-    def _why_missing(self, path: str) -> str:
+    def _missing_reason(self, path: str) -> str:
         parent = _parent(path)
         while parent not in self.folders:
             if parent in self.files:
@@ -180,10 +180,10 @@ class VirtualFiles:
 
     def check_path(self, path: str) -> None:
         """Raises StorageError if the path leads through a file, which is an error even where a missing file is none."""
-        if self._why_missing(path) == _NO_FOLDER:
+        if self._missing_reason(path) == _NO_FOLDER:
             raise self.error(path, _NO_FOLDER)
 
-    def created(self, path: str) -> VirtualFile:
+    def get_or_create(self, path: str) -> VirtualFile:
         """The file, created if need be."""
         file = self.files.get(path)
         if file is None:
@@ -191,7 +191,7 @@ class VirtualFiles:
                 raise self.error(path, "is a directory")
             self._check_parent(path)
             file = self.files[path] = VirtualFile()
-            self._journal.append(_Entry(_CREATE, path, "", file))
+            self._journal.append(_JournalEntry(_CREATE, path, "", file))
         return file
 
     def remove(self, path: str) -> None:
@@ -200,7 +200,7 @@ class VirtualFiles:
         self.check_path(path)
         file = self.files.pop(path, None)
         if file is not None:
-            self._journal.append(_Entry(_REMOVE, path, "", file))
+            self._journal.append(_JournalEntry(_REMOVE, path, "", file))
 
     def rename(self, source: str, target: str) -> None:
         if source in self.folders:
@@ -212,8 +212,8 @@ class VirtualFiles:
         if target in self.folders:
             raise self.error(source, "directory not empty" if source.startswith(f"{target}/") else "is a directory")
         if source != target:
-            entry = _Entry(_RENAME, source, target, file)
-            entry.make(self.files)
+            entry = _JournalEntry(_RENAME, source, target, file)
+            entry.apply(self.files)
             self._journal.append(entry)
 
     def _rename_folder(self, source: str, target: str) -> None:
@@ -229,10 +229,10 @@ class VirtualFiles:
 
         self.files = {renamed(path): file for path, file in self.files.items()}
         self.folders = {renamed(path): None for path in self.folders}
-        self._unsure = {renamed(path): None for path in self._unsure}
+        self._unsynced_folders = {renamed(path): None for path in self._unsynced_folders}
         self._durable = {renamed(path): file for path, file in self._durable.items()}
         self._journal = [
-            _Entry(entry.kind, renamed(entry.path), entry.target and renamed(entry.target), entry.file)
+            _JournalEntry(entry.kind, renamed(entry.path), entry.target and renamed(entry.target), entry.file)
             for entry in self._journal
         ]
         self.changes += 1
@@ -253,7 +253,7 @@ class VirtualFiles:
         self._journal = [entry for entry in self._journal if not entry.path.startswith(below)]
         for folder in [name for name in self.folders if name == path or name.startswith(below)]:
             del self.folders[folder]
-            self._unsure.pop(folder, None)
+            self._unsynced_folders.pop(folder, None)
         self.changes += 1
 
     def sync(self, path: str) -> None:
@@ -263,27 +263,27 @@ class VirtualFiles:
         elif path in self.folders:
             self._sync_folder(path)
         else:
-            raise self.error(path, self._why_missing(path))
+            raise self.error(path, self._missing_reason(path))
         self.changes += 1
 
     def _sync_folder(self, folder: str) -> None:
-        self._unsure = {path: None for path in self._unsure if _parent(path) != folder}
+        self._unsynced_folders = {path: None for path in self._unsynced_folders if _parent(path) != folder}
         # a rename from one folder to another is in both at once, and so is all that came before it
         whole = 0
         for index, entry in enumerate(self._journal):
-            if entry.crosses and folder in entry.folders:
+            if entry.crosses_folders and folder in entry.folders:
                 whole = index + 1
-        rest: list[_Entry] = []
+        rest: list[_JournalEntry] = []
         for index, entry in enumerate(self._journal):
             if index < whole or folder in entry.folders:
-                entry.make(self._durable)
+                entry.apply(self._durable)
             else:
                 rest.append(entry)
         self._journal = rest
 
     def room(self) -> int:
         """Plenty: that the disk is full is found out by writing."""
-        return _ROOM
+        return _FREE_SPACE
 
     def make_folder(self, folder: str, durable: bool = True) -> None:
         """Durable at once, or when its parent is synced."""
@@ -297,7 +297,7 @@ class VirtualFiles:
                     raise self.error(path, NO_SPACE)
                 self.folders[path] = None
                 if not durable:
-                    self._unsure[path] = None
+                    self._unsynced_folders[path] = None
                 self.changes += 1
 
     def list(self, folder: str) -> list[str]:
@@ -312,7 +312,7 @@ class VirtualFiles:
     def _check_parent(self, path: str, reported: str = "") -> None:
         """Raises StorageError, which names ``reported`` or else ``path``, unless the parent folder exists."""
         if _parent(path) not in self.folders:
-            raise self.error(reported or path, self._why_missing(path))
+            raise self.error(reported or path, self._missing_reason(path))
 
     # ---- what happens to them
 
@@ -320,59 +320,59 @@ class VirtualFiles:
         """The system has given up on this file's changes: some are gone, and the others as unsure as before."""
         file = self.files.get(path)
         if file is not None:
-            file.lose(self._stream, power=False)
+            file.lose_unsynced(self._stream, power_lost=False)
 
     def lose_power(self) -> None:
         """Processes on it must have been ended before."""
         stream = self._stream
-        if any(entry.crosses for entry in self._journal):
+        if any(entry.crosses_folders for entry in self._journal):
             groups = [self._journal]
         else:
-            by_folder: dict[str, list[_Entry]] = {}
+            by_folder: dict[str, list[_JournalEntry]] = {}
             for entry in self._journal:
                 by_folder.setdefault(entry.folders[0], []).append(entry)
             groups = [*by_folder.values()]
         for group in groups:
-            how = stream.between(0, 2)
-            count = 0 if how == 0 else len(group) if how == 1 else stream.between(0, len(group))
+            mode = stream.between(0, 2)
+            count = 0 if mode == 0 else len(group) if mode == 1 else stream.between(0, len(group))
             for entry in group[:count]:
-                entry.make(self._durable)
+                entry.apply(self._durable)
         self._journal = []
-        for folder in [*self._unsure]:
-            if folder in self._unsure and stream.chance(0.5):
+        for folder in [*self._unsynced_folders]:
+            if folder in self._unsynced_folders and stream.chance(0.5):
                 self._forget_folder(folder)
-        self._unsure = {}
+        self._unsynced_folders = {}
         self.files = dict(self._durable)
         for file in self.files.values():
-            file.lose(stream, power=True)
+            file.lose_unsynced(stream, power_lost=True)
         self.changes += 1
 
     def wipe(self) -> None:
         self.files = {}
         self.folders = {"": None}
         self._durable = {}
-        self._unsure = {}
+        self._unsynced_folders = {}
         self._journal = []
         self.changes += 1
 
-    def flip_bit(self, stream: Stream, path: str) -> "Flip | None":
+    def flip_bit(self, stream: RandomStream, path: str) -> "BitFlip | None":
         """Flip some bit of the file; None if it has no content."""
         file = self.files[path]
         if file.size == 0:
             return None
-        zeros = min(file.size - len(file.data), _MOST_ZEROS)
+        zeros = min(file.size - len(file.data), _ZEROS_MAX)
         if not file.data or (zeros and stream.chance(0.25)):
             # mostly not far behind the data, where the next are going to be written
-            offset = len(file.data) + stream.spread(1, zeros) - 1
+            offset = len(file.data) + stream.log_uniform(1, zeros) - 1
             file.data += bytes(offset + 1 - len(file.data))
         else:
             offset = stream.between(0, len(file.data) - 1)
         bit = stream.between(0, 7)
         file.data[offset] ^= 1 << bit
         self.changes += 1
-        return Flip(path, file, offset, bit, file.data[offset])
+        return BitFlip(path, file, offset, bit, file.data[offset])
 
-    def flip_back(self, flip: "Flip") -> None:
+    def undo_flip(self, flip: "BitFlip") -> None:
         """Take back a flip, if the file is still there and nothing else has changed the byte since (a loss of power may have)."""
         data = flip.file.data
         if self.files.get(flip.path) is flip.file and flip.offset < len(data) and data[flip.offset] == flip.value:
@@ -415,7 +415,7 @@ class DurableView:
         return content
 
     def room(self) -> int:
-        return _ROOM
+        return _FREE_SPACE
 
     def make_folder(self, folder: str) -> None:
         """Only here; the disk does not get it."""

@@ -15,7 +15,7 @@ Zookeeper's log relies on just this (see ``zookeeper.persistence.txn_log``: "Wha
 
 from typing import Final
 
-from quorate.simulation.engine.scheduler import Stream
+from quorate.simulation.engine.scheduler import RandomStream
 
 WRITE: Final = 0
 EXTEND: Final = 1
@@ -28,19 +28,19 @@ SECTOR: Final = 512
 PAGE: Final = 4096
 
 
-def survivors(changes: list[Change], size: int, stream: Stream) -> list[Change]:
+def survivors(changes: list[Change], size: int, stream: RandomStream) -> list[Change]:
     """Which of ``changes``, made in this order to a file of ``size`` bytes, are there; to be made in the order given."""
-    how = stream.between(0, 7)
-    if how == 0:
+    mode = stream.between(0, 7)
+    if mode == 0:
         return []
-    if how == 1:
+    if mode == 1:
         return changes
-    if how <= 4:
-        return _beginning(changes, size, stream)
+    if mode <= 4:
+        return _prefix(changes, size, stream)
     return _sectors(changes, size, stream)
 
 
-def _beginning(changes: list[Change], size: int, stream: Stream) -> list[Change]:
+def _prefix(changes: list[Change], size: int, stream: RandomStream) -> list[Change]:
     """All up to some byte."""
     count = stream.between(0, len(changes) - 1)
     kept = changes[:count]
@@ -52,7 +52,7 @@ def _beginning(changes: list[Change], size: int, stream: Stream) -> list[Change]
     return kept
 
 
-def _sectors(changes: list[Change], size: int, stream: Stream) -> list[Change]:
+def _sectors(changes: list[Change], size: int, stream: RandomStream) -> list[Change]:
     """Any sectors or pages, each as it was at some moment."""
     unit = stream.choice((SECTOR, SECTOR, PAGE))
     probability = stream.choice((0.1, 0.5, 0.9))
@@ -100,7 +100,7 @@ def _sectors(changes: list[Change], size: int, stream: Stream) -> list[Change]:
     return result
 
 
-def _tear(kept: list[Change], stream: Stream) -> None:
+def _tear(kept: list[Change], stream: RandomStream) -> None:
     """Cut the data that reach furthest at any byte."""
     furthest = len(kept) - 1
     for index in range(len(kept) - 2, -1, -1):

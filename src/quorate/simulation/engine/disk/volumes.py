@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import VirtualFiles
 from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
-from quorate.simulation.engine.scheduler import Scheduler, Stream
+from quorate.simulation.engine.scheduler import RandomStream, Scheduler
 
 
 class Volumes:
@@ -108,7 +108,7 @@ class Volumes:
         for files in self.files:
             files.syncs_to_fail = files.reads_to_fail = 0
         for disk in self.disks:
-            disk.hurry()
+            disk.restore_speed()
 
 
 class WatermarkedVolumes(Volumes):
@@ -124,7 +124,7 @@ class WatermarkedVolumes(Volumes):
         files: Sequence[VirtualFiles],
         disks: Sequence[VirtualDisk],
         scheduler: Scheduler,
-        stream: Stream,
+        stream: RandomStream,
     ) -> None:
         super().__init__(machine, files, disks)
         self.watermark = VirtualDisk(scheduler, stream, VirtualFiles(stream), 0)
@@ -141,4 +141,4 @@ class WatermarkedVolumes(Volumes):
 
     def crash(self, power_lost: bool) -> None:
         super().crash(power_lost)
-        self.watermark.crash(power=power_lost)
+        self.watermark.crash(power_lost=power_lost)
