@@ -22,13 +22,15 @@ from quorate.runtime.net import resolver
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.programs import Programs
 from quorate.runtime.process.worker import Worker
+from quorate.sentinel.commands import dispatch
 from quorate.sentinel.config.directives import LOG_LEVELS
 from quorate.sentinel.config.file import ConfigFile
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.events import DEBUG
 from quorate.sentinel.monitor.monitor import Monitor
 from quorate.sentinel.monitor.scripts import Scripts
-from quorate.sentinel.server.clients import Clients, Process
+from quorate.sentinel.server.connection import Clients
+from quorate.sentinel.server.process import Process
 from quorate.sentinel.server.pubsub import Channels
 
 log = logging.getLogger(__name__)
@@ -70,7 +72,7 @@ class SentinelProcess:
         )
         self._scripts = Scripts(env, Programs(env.loop), self._publish, self._monitor.parameters)
         self._process = _Process(env, file, self._worker, self._scripts)
-        self._clients = Clients(env, config, self._monitor, self._channels, self._process)
+        self._clients = Clients(env, config, self._monitor, self._channels, self._process, dispatch.run)
         self._events: dict[str, int] = {}
         """How often each was published, for metrics."""
         try:
@@ -143,7 +145,7 @@ class SentinelProcess:
         for listener in self._listeners:
             listener.close()
         self._clients.close()
-        self._monitor.state.when_durable(lambda _: self._end(stopped))
+        self._monitor.persistence.when_durable(lambda _: self._end(stopped))
 
     def _end(self, stopped: Callable[[], None]) -> None:
         self._monitor.stop()

@@ -5,11 +5,12 @@ from collections.abc import Callable
 from tests.support.clock import Clock
 
 from quorate.common.disk import File
+from quorate.sentinel.commands import dispatch
 from quorate.sentinel.config.model import MasterConfig, SentinelConfig
 from quorate.sentinel.monitor.monitor import Monitor
 from quorate.sentinel.protocol.resp import Replies, Value, command
-from quorate.sentinel.server.clients import Clients, Process
-from quorate.sentinel.server.connection import Client
+from quorate.sentinel.server.connection import Client, Clients
+from quorate.sentinel.server.process import Process
 from quorate.sentinel.server.pubsub import Channels
 
 
@@ -94,7 +95,7 @@ class Bench:
             lambda path, arguments: None,
             lambda: None,
         )
-        self.clients = Clients(self.env, self.config, self.monitor, self.channels, Process())
+        self.clients = Clients(self.env, self.config, self.monitor, self.channels, Process(), dispatch.run)
         self.monitor.start()
 
     def _save(self, done: Callable[[str], None]) -> None:

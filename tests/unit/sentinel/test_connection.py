@@ -73,7 +73,7 @@ def test_dear_requests_of_one_client_leave_room_for_others(monkeypatch: pytest.M
         bench.env.spend(8)
         return run(client, request)
 
-    monkeypatch.setattr(dispatch, "run", dear)
+    monkeypatch.setattr(bench.clients, "dispatch", dear)
     beats: list[int] = []
     bench.env.call_soon(lambda: beats.append(len(greedy.heard())))
     greedy.send(*[f"ping {number}" for number in range(50)])

@@ -4,6 +4,7 @@ import pytest
 from tests.unit.sentinel.scenario import FIRST, Scenario
 
 from quorate.common.address import is_address
+from quorate.sentinel.commands.sentinel_set import set_options
 from quorate.sentinel.config.debug_parameters import Parameters
 from quorate.sentinel.monitor.replica_selection import candidates
 from quorate.sentinel.monitor.resolver import is_name
@@ -101,16 +102,18 @@ def test_the_best_replica_has_the_lowest_priority_then_the_highest_offset() -> N
     for replica, priority, offset in ((first, 100, 9), (second, 10, 5), (third, 10, 7)):
         replica.priority, replica.offset = priority, offset
     monitor = scenario.monitor(1)
-    assert candidates(monitor, master) == [third, second, first]
+    assert candidates(master, monitor.parameters, monitor.env.now()) == [third, second, first]
     third.priority = 0
     second.in_step = False
-    assert candidates(monitor, master) == [first, second]
+    assert candidates(master, monitor.parameters, monitor.env.now()) == [first, second]
 
 
 def test_options_before_a_wrong_one_hold() -> None:
     scenario = Scenario()
     answers: list[str] = []
-    scenario.monitor(1).set_options("mymaster", ["quorum", "3", "quorum", "x", "parallel-syncs", "7"], answers.append)
+    set_options(
+        scenario.monitor(1), scenario.master(1), ["quorum", "3", "quorum", "x", "parallel-syncs", "7"], answers.append
+    )
     scenario.until(lambda: answers)
     assert answers == ["ERR Invalid argument 'x' for SENTINEL SET 'quorum'"]
     config = scenario.master(1).config

@@ -95,7 +95,7 @@ def test_an_answer_beyond_the_bound_does_not_hold_up_the_election(caplog: pytest
 def test_a_saved_epoch_beyond_the_bound_is_logged_at_the_start(caplog: pytest.LogCaptureFixture) -> None:
     scenario = Scenario(writers=0)
     epoch = 2 * bound(scenario)
-    scenario.monitor(1).adopt_epoch(epoch, scenario.master(1))
+    scenario.monitor(1).epochs.adopt(epoch, scenario.master(1))
     scenario.run_until(3 * SECOND)
     scenario.kill(1)
     scenario.world.start(1)

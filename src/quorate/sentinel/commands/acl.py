@@ -1,15 +1,11 @@
 """AUTH, and ACL with its subcommands."""
 
-from typing import TYPE_CHECKING
-
 from quorate.sentinel.commands.replies import client_line
 from quorate.sentinel.protocol.resp import ReplyError, Value, integer
 from quorate.sentinel.server.acl import DEFAULT, RuleError, User
 from quorate.sentinel.server.command_table import ALL, CATEGORIES, COMMANDS, find
+from quorate.sentinel.server.connection import Client
 from quorate.sentinel.server.responses import NOT_AN_INTEGER, SYNTAX_ERROR, Answer, Later, failure, wrong_use
-
-if TYPE_CHECKING:
-    from quorate.sentinel.server.connection import Client
 
 WRONG_PASSWORD = ReplyError("WRONGPASS invalid username-password pair or user is disabled.")
 _PASSWORD_BITS = 256
@@ -26,7 +22,7 @@ def _text(word: bytes) -> str:
     return word.decode("utf-8", "surrogateescape")
 
 
-def log_in(client: "Client", name: bytes, password: bytes) -> ReplyError | None:
+def log_in(client: Client, name: bytes, password: bytes) -> ReplyError | None:
     """Returns the error, if there is one."""
     users = client.clients.users
     username = _text(name)
@@ -38,7 +34,7 @@ def log_in(client: "Client", name: bytes, password: bytes) -> ReplyError | None:
     return None
 
 
-def auth(client: "Client", arguments: list[bytes]) -> Answer:
+def auth(client: Client, arguments: list[bytes]) -> Answer:
     if len(arguments) > 2:
         return SYNTAX_ERROR
     if len(arguments) == 1:
@@ -50,7 +46,7 @@ def auth(client: "Client", arguments: list[bytes]) -> Answer:
     return log_in(client, arguments[0], arguments[1]) or "OK"
 
 
-def cat(client: "Client", arguments: list[bytes]) -> Answer:
+def cat(client: Client, arguments: list[bytes]) -> Answer:
     if not arguments:
         return [category.encode() for category in CATEGORIES]
     if len(arguments) > 1:
@@ -61,7 +57,7 @@ def cat(client: "Client", arguments: list[bytes]) -> Answer:
     return [name.encode() for name, one in ALL.items() if one.listed and category.lower() in one.categories]
 
 
-def delete_user(client: "Client", arguments: list[bytes]) -> Answer:
+def delete_user(client: Client, arguments: list[bytes]) -> Answer:
     removed = 0
     for name in map(_text, arguments):
         if name == DEFAULT:
@@ -71,7 +67,7 @@ def delete_user(client: "Client", arguments: list[bytes]) -> Answer:
     return removed
 
 
-def set_user(client: "Client", arguments: list[bytes]) -> Answer:
+def set_user(client: Client, arguments: list[bytes]) -> Answer:
     name, *rules = map(_text, arguments)
     if set(name) & set(" \t\n\r\v\f\0"):
         return ReplyError("ERR Usernames can't contain spaces or null characters")
@@ -83,24 +79,24 @@ def set_user(client: "Client", arguments: list[bytes]) -> Answer:
     return "OK"
 
 
-def get_user(client: "Client", arguments: list[bytes]) -> Answer:
+def get_user(client: Client, arguments: list[bytes]) -> Answer:
     user = client.clients.users.by_name.get(_text(arguments[0]))
     return None if user is None else user.described()
 
 
-def list_users(client: "Client", arguments: list[bytes]) -> Answer:
+def list_users(client: Client, arguments: list[bytes]) -> Answer:
     return [str(user).encode("utf-8", "surrogateescape") for user in client.clients.users.sorted()]
 
 
-def user_names(client: "Client", arguments: list[bytes]) -> Answer:
+def user_names(client: Client, arguments: list[bytes]) -> Answer:
     return [user.name.encode("utf-8", "surrogateescape") for user in client.clients.users.sorted()]
 
 
-def who_am_i(client: "Client", arguments: list[bytes]) -> Answer:
+def who_am_i(client: Client, arguments: list[bytes]) -> Answer:
     return client.username.encode("utf-8", "surrogateescape")
 
 
-def generate_password(client: "Client", arguments: list[bytes]) -> Answer:
+def generate_password(client: Client, arguments: list[bytes]) -> Answer:
     """Not from the environment's random numbers, which can be foretold."""
     if len(arguments) > 1:
         return wrong_use(client.request)
@@ -118,7 +114,7 @@ def generate_password(client: "Client", arguments: list[bytes]) -> Answer:
     return client.clients.process.secret((digits + 1) // 2).hex()[:digits].encode()
 
 
-def log(client: "Client", arguments: list[bytes]) -> Answer:
+def log(client: Client, arguments: list[bytes]) -> Answer:
     users = client.clients.users
     if len(arguments) > 1:
         return wrong_use(client.request)
@@ -135,7 +131,7 @@ def log(client: "Client", arguments: list[bytes]) -> Answer:
     return [refusal.described(now) for refusal in list(users.refusals)[:count]]
 
 
-def dry_run(client: "Client", arguments: list[bytes]) -> Answer:
+def dry_run(client: Client, arguments: list[bytes]) -> Answer:
     name = _text(arguments[0])
     user: User | None = client.clients.users.by_name.get(name)
     if user is None:
@@ -154,7 +150,7 @@ def dry_run(client: "Client", arguments: list[bytes]) -> Answer:
     return f"This user has no permissions to run the '{thing}' command".encode()
 
 
-def save(client: "Client", arguments: list[bytes]) -> Answer:
+def save(client: Client, arguments: list[bytes]) -> Answer:
     clients = client.clients
     if not clients.config.aclfile:
         return _NO_FILE
@@ -173,7 +169,7 @@ def save(client: "Client", arguments: list[bytes]) -> Answer:
     return later
 
 
-def load(client: "Client", arguments: list[bytes]) -> Answer:
+def load(client: Client, arguments: list[bytes]) -> Answer:
     clients = client.clients
     if not clients.config.aclfile:
         return _NO_FILE
@@ -188,7 +184,7 @@ def load(client: "Client", arguments: list[bytes]) -> Answer:
     return "OK"
 
 
-def show_help(client: "Client", arguments: list[bytes]) -> Value:
+def show_help(client: Client, arguments: list[bytes]) -> Value:
     return COMMANDS["acl"].help()
 
 

@@ -1,12 +1,12 @@
 """CLIENT with its subcommands: what a connection is called and how it is treated, and a view of the others."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
+from quorate.sentinel.commands import tracking
 from quorate.sentinel.commands.replies import client_line, joined
 from quorate.sentinel.protocol.resp import ReplyError, Value, Verbatim, integer
-from quorate.sentinel.server import tracking
 from quorate.sentinel.server.command_table import COMMANDS
+from quorate.sentinel.server.connection import Client
 from quorate.sentinel.server.responses import (
     NOT_AN_INTEGER,
     REPLIES_OFF,
@@ -18,17 +18,14 @@ from quorate.sentinel.server.responses import (
     wrong_use,
 )
 
-if TYPE_CHECKING:
-    from quorate.sentinel.server.connection import Client
-
-Filter = Callable[["Client"], bool]
+Filter = Callable[[Client], bool]
 
 
 def _text(word: bytes) -> str:
     return word.decode("utf-8", "surrogateescape")
 
 
-def _lines(clients: "list[Client]") -> Answer:
+def _lines(clients: list[Client]) -> Answer:
     return Verbatim("".join(client_line(client) + "\n" for client in clients).encode("utf-8", "surrogateescape"))
 
 
@@ -39,22 +36,22 @@ def _printable(text: bytes) -> bool:
 # ---- this connection
 
 
-def get_id(client: "Client", arguments: list[bytes]) -> Answer:
+def get_id(client: Client, arguments: list[bytes]) -> Answer:
     return client.id
 
 
-def get_name(client: "Client", arguments: list[bytes]) -> Answer:
+def get_name(client: Client, arguments: list[bytes]) -> Answer:
     return client.name or None
 
 
-def set_name(client: "Client", arguments: list[bytes]) -> Answer:
+def set_name(client: Client, arguments: list[bytes]) -> Answer:
     if not _printable(arguments[0]):
         return ReplyError("ERR Client names cannot contain spaces, newlines or special characters.")
     client.name = arguments[0]
     return "OK"
 
 
-def set_info(client: "Client", arguments: list[bytes]) -> Answer:
+def set_info(client: Client, arguments: list[bytes]) -> Answer:
     attribute = arguments[0].lower()
     if attribute not in (b"lib-name", b"lib-ver"):
         return ReplyError(f"ERR Unrecognized option '{_text(arguments[0])}'")
@@ -64,11 +61,11 @@ def set_info(client: "Client", arguments: list[bytes]) -> Answer:
     return "OK"
 
 
-def get_info(client: "Client", arguments: list[bytes]) -> Answer:
+def get_info(client: Client, arguments: list[bytes]) -> Answer:
     return _lines([client])
 
 
-def set_replies(client: "Client", arguments: list[bytes]) -> Answer:
+def set_replies(client: Client, arguments: list[bytes]) -> Answer:
     choice = arguments[0].lower()
     if choice == b"on":
         client.replies = REPLIES_ON
@@ -83,7 +80,7 @@ def set_replies(client: "Client", arguments: list[bytes]) -> Answer:
     return Several()
 
 
-def keep(client: "Client", arguments: list[bytes]) -> Answer:
+def keep(client: Client, arguments: list[bytes]) -> Answer:
     choice = arguments[0].lower()
     if choice not in (b"on", b"off"):
         return SYNTAX_ERROR
@@ -94,7 +91,7 @@ def keep(client: "Client", arguments: list[bytes]) -> Answer:
 # ---- the others
 
 
-def _kind(client: "Client") -> str:
+def _kind(client: Client) -> str:
     return "pubsub" if client.channels or client.patterns else "normal"
 
 
@@ -105,7 +102,7 @@ def _of_kind(word: bytes) -> Filter | ReplyError:
     return lambda client: _kind(client) == kind
 
 
-def list_clients(client: "Client", arguments: list[bytes]) -> Answer:
+def list_clients(client: Client, arguments: list[bytes]) -> Answer:
     connected = client.clients.connected
     if not arguments:
         return _lines(list(connected.values()))
@@ -121,7 +118,7 @@ def list_clients(client: "Client", arguments: list[bytes]) -> Answer:
     return SYNTAX_ERROR
 
 
-def kill(client: "Client", arguments: list[bytes]) -> Answer:
+def kill(client: Client, arguments: list[bytes]) -> Answer:
     everybody = list(client.clients.connected.values())
     if len(arguments) == 1:
         for one in everybody:
@@ -149,7 +146,7 @@ def kill(client: "Client", arguments: list[bytes]) -> Answer:
     return len(killed)
 
 
-def _filter(client: "Client", option: bytes, value: bytes) -> Filter | ReplyError:
+def _filter(client: Client, option: bytes, value: bytes) -> Filter | ReplyError:
     text = _text(value)
     if option == b"id":
         number = integer(value)
@@ -169,7 +166,7 @@ def _filter(client: "Client", option: bytes, value: bytes) -> Filter | ReplyErro
     return SYNTAX_ERROR
 
 
-def pause(client: "Client", arguments: list[bytes]) -> Answer:
+def pause(client: Client, arguments: list[bytes]) -> Answer:
     if len(arguments) > 2:
         return wrong_use(client.request)
     mode = arguments[1].lower() if len(arguments) > 1 else b"all"
@@ -185,12 +182,12 @@ def pause(client: "Client", arguments: list[bytes]) -> Answer:
     return "OK"
 
 
-def unpause(client: "Client", arguments: list[bytes]) -> Answer:
+def unpause(client: Client, arguments: list[bytes]) -> Answer:
     client.clients.unpause()
     return "OK"
 
 
-def unblock(client: "Client", arguments: list[bytes]) -> Answer:
+def unblock(client: Client, arguments: list[bytes]) -> Answer:
     if len(arguments) > 2:
         return wrong_use(client.request)
     if len(arguments) > 1 and arguments[1].lower() not in (b"timeout", b"error"):
@@ -198,7 +195,7 @@ def unblock(client: "Client", arguments: list[bytes]) -> Answer:
     return NOT_AN_INTEGER if integer(arguments[0]) is None else 0
 
 
-def show_help(client: "Client", arguments: list[bytes]) -> Value:
+def show_help(client: Client, arguments: list[bytes]) -> Value:
     return COMMANDS["client"].help()
 
 

@@ -4,19 +4,16 @@ The checks come in the order of Redis 7.0, so that a request with several mistak
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from quorate.sentinel.commands import acl, pubsub, sentinel, server
 from quorate.sentinel.commands import client as commands_client
 from quorate.sentinel.commands.replies import client_line
 from quorate.sentinel.protocol.resp import ReplyError
 from quorate.sentinel.server.command_table import find
+from quorate.sentinel.server.connection import Client
 from quorate.sentinel.server.responses import Answer, Several
 
-if TYPE_CHECKING:
-    from quorate.sentinel.server.connection import Client
-
-Handler = Callable[["Client", list[bytes]], Answer]
+Handler = Callable[[Client, list[bytes]], Answer]
 """Gets the words behind the command's name."""
 
 HANDLERS: dict[str, Handler] = {
@@ -33,7 +30,7 @@ _FOREIGN = frozenset((b"post", b"host:"))
 """How a request of HTTP begins, or goes on: a web page may have made a browser send it."""
 
 
-def run(client: "Client", request: list[bytes]) -> Answer:
+def run(client: Client, request: list[bytes]) -> Answer:
     """The answer to a request, or a promise of it."""
     clients = client.clients
     clients.traffic.commands += 1

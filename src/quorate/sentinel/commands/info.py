@@ -4,15 +4,12 @@ A line about something that a sentinel of ours does not have (keys, a replicatio
 """
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
 
 import quorate
 from quorate.common import internal_errors
 from quorate.common.environment import MILLISECOND
 from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN
-
-if TYPE_CHECKING:
-    from quorate.sentinel.server.clients import Clients
+from quorate.sentinel.server.connection import Clients
 
 VERSION = "7.0.15"
 """The Redis whose behaviour this is; clients choose by it what they may use."""
@@ -46,7 +43,7 @@ def _none(names: Iterable[str]) -> Lines:
     return {name: "0.00" if name.endswith("_perc") else 0 for name in names}
 
 
-def _server(clients: "Clients") -> Lines:
+def _server(clients: Clients) -> Lines:
     env, process, config = clients.env, clients.process, clients.config
     uptime = (env.now() - clients.started) // (1000 * MILLISECOND)
     return {
@@ -78,7 +75,7 @@ def _server(clients: "Clients") -> Lines:
     }
 
 
-def _clients(clients: "Clients") -> Lines:
+def _clients(clients: Clients) -> Lines:
     lines: Lines = {
         "connected_clients": len(clients.connected),
         "cluster_connections": 0,
@@ -91,7 +88,7 @@ def _clients(clients: "Clients") -> Lines:
     return lines
 
 
-def _stats(clients: "Clients") -> Lines:
+def _stats(clients: Clients) -> Lines:
     traffic = clients.traffic
     commands, received, sent = traffic.measured(clients.env.now())
     return {
@@ -119,7 +116,7 @@ def _stats(clients: "Clients") -> Lines:
     }
 
 
-def _cpu(clients: "Clients") -> Lines:
+def _cpu(clients: Clients) -> Lines:
     system, user, children_system, children_user = clients.process.cpu_seconds()
     return {
         "used_cpu_sys": f"{system:.6f}",
@@ -131,7 +128,7 @@ def _cpu(clients: "Clients") -> Lines:
     }
 
 
-def _sentinel(clients: "Clients") -> Lines:
+def _sentinel(clients: Clients) -> Lines:
     monitor = clients.monitor
     scripts = clients.process.scripts
     tilt = monitor.tilt
@@ -143,13 +140,13 @@ def _sentinel(clients: "Clients") -> Lines:
         "sentinel_total_tilt": tilt.total,
         "sentinel_running_scripts": 0 if scripts is None else scripts.running,
         "sentinel_scripts_queue_length": 0 if scripts is None else len(scripts),
-        "sentinel_simulate_failure_flags": monitor.simulate_failure_flags,
+        "sentinel_simulate_failure_flags": monitor.simulated_failure.flags,
     }
     if errors := internal_errors.repeated():
         lines[internal_errors.METRIC] = errors
     for number, master in enumerate(monitor.masters.values()):
         status = "odown" if master.flags & O_DOWN else "sdown" if master.flags & S_DOWN else "ok"
-        host = master.address.shown(clients.config.announce_hostnames)
+        host = master.address.announced_host(clients.config)
         lines[f"master{number}"] = (
             f"name={master.name},status={status},address={host}:{master.address.port},"
             f"slaves={len(master.replicas)},sentinels={len(master.sentinels) + 1}"
@@ -157,7 +154,7 @@ def _sentinel(clients: "Clients") -> Lines:
     return lines
 
 
-SECTIONS: dict[str, Callable[["Clients"], Lines]] = {
+SECTIONS: dict[str, Callable[[Clients], Lines]] = {
     "Server": _server,
     "Clients": _clients,
     "Stats": _stats,
@@ -167,7 +164,7 @@ SECTIONS: dict[str, Callable[["Clients"], Lines]] = {
 _ALL = {"all", "default", "everything"}
 
 
-def information(clients: "Clients", asked: Iterable[str]) -> str:
+def information(clients: Clients, asked: Iterable[str]) -> str:
     """The text of INFO with the sections that were ``asked`` for, in lower case; all without any."""
     wanted = set(asked) or _ALL
     return "\r\n".join(

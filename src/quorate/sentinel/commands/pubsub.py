@@ -1,17 +1,13 @@
 """SUBSCRIBE and its kin, and PUBLISH, by which other sentinels say hello."""
 
-from typing import TYPE_CHECKING
-
 from quorate.sentinel.protocol.resp import Push, ReplyError
+from quorate.sentinel.server.connection import Client
 from quorate.sentinel.server.responses import Answer, Several
-
-if TYPE_CHECKING:
-    from quorate.sentinel.server.connection import Client
 
 HELLO_CHANNEL = b"__sentinel__:hello"
 
 
-def subscribe(client: "Client", channels: list[bytes]) -> Answer:
+def subscribe(client: Client, channels: list[bytes]) -> Answer:
     answers = Several()
     for channel in channels:
         client.channels[channel] = None
@@ -20,7 +16,7 @@ def subscribe(client: "Client", channels: list[bytes]) -> Answer:
     return answers
 
 
-def unsubscribe(client: "Client", channels: list[bytes]) -> Answer:
+def unsubscribe(client: Client, channels: list[bytes]) -> Answer:
     answers = Several()
     for channel in channels or list(client.channels):
         client.channels.pop(channel, None)
@@ -29,7 +25,7 @@ def unsubscribe(client: "Client", channels: list[bytes]) -> Answer:
     return answers or Several([Push([b"unsubscribe", None, _count(client)])])
 
 
-def psubscribe(client: "Client", patterns: list[bytes]) -> Answer:
+def psubscribe(client: Client, patterns: list[bytes]) -> Answer:
     answers = Several()
     for pattern in patterns:
         client.patterns[pattern] = None
@@ -38,7 +34,7 @@ def psubscribe(client: "Client", patterns: list[bytes]) -> Answer:
     return answers
 
 
-def punsubscribe(client: "Client", patterns: list[bytes]) -> Answer:
+def punsubscribe(client: Client, patterns: list[bytes]) -> Answer:
     answers = Several()
     for pattern in patterns or list(client.patterns):
         client.patterns.pop(pattern, None)
@@ -47,11 +43,11 @@ def punsubscribe(client: "Client", patterns: list[bytes]) -> Answer:
     return answers or Several([Push([b"punsubscribe", None, _count(client)])])
 
 
-def _count(client: "Client") -> int:
+def _count(client: Client) -> int:
     return len(client.channels) + len(client.patterns)
 
 
-def publish(client: "Client", arguments: list[bytes]) -> Answer:
+def publish(client: Client, arguments: list[bytes]) -> Answer:
     channel, message = arguments
     if channel != HELLO_CHANNEL:
         return ReplyError("ERR Only HELLO messages are accepted by Sentinel instances.")

@@ -1,22 +1,18 @@
 """How masters, replicas, sentinels and clients look in replies: the fields and their order are the original's, some clients count them."""
 
-from typing import TYPE_CHECKING
-
 from quorate.common.environment import MILLISECOND
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.instances import (
     FAILOVER_STATES,
-    Endpoint,
     Instance,
     Master,
     RedisReplica,
     Sentinel,
     age_ms,
 )
+from quorate.sentinel.monitor.resolver import Endpoint
 from quorate.sentinel.protocol.resp import Value
-
-if TYPE_CHECKING:
-    from quorate.sentinel.server.connection import Client
+from quorate.sentinel.server.connection import Client
 
 
 def _bulk(text: str | int) -> bytes:
@@ -25,7 +21,7 @@ def _bulk(text: str | int) -> bytes:
 
 def address(endpoint: Endpoint, config: SentinelConfig) -> list[Value]:
     """Host and port, as clients connect to them."""
-    return [_bulk(endpoint.shown(config.announce_hostnames)), _bulk(endpoint.port)]
+    return [_bulk(endpoint.announced_host(config)), _bulk(endpoint.port)]
 
 
 def instance(one: Instance, config: SentinelConfig, now: int) -> dict[Value, Value]:
@@ -33,7 +29,7 @@ def instance(one: Instance, config: SentinelConfig, now: int) -> dict[Value, Val
     link = one.link
     fields: dict[str, str | int] = {
         "name": one.name,
-        "ip": one.address.shown(config.announce_hostnames),
+        "ip": one.address.announced_host(config),
         "port": one.address.port,
         "runid": one.runid,
         "flags": ",".join(one.flag_names()),
@@ -105,7 +101,7 @@ def joined(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def client_line(client: "Client") -> str:
+def client_line(client: Client) -> str:
     """A client as CLIENT LIST shows it. Buffers are not divided as in Redis: what it tells of their parts is 0."""
     now = client.clients.env.now()
     second = 1000 * MILLISECOND

@@ -3,16 +3,12 @@
 The forms of arguments are checked here, what they mean is checked by the monitor.
 """
 
-from typing import TYPE_CHECKING
-
-from quorate.sentinel.commands import replies
+from quorate.sentinel.commands import replies, sentinel_set
 from quorate.sentinel.monitor.instances import Instance, Master, age_ms
 from quorate.sentinel.protocol.resp import NULL_ARRAY, ReplyError, Value, integer
 from quorate.sentinel.server.command_table import COMMANDS
+from quorate.sentinel.server.connection import Client
 from quorate.sentinel.server.responses import NOT_AN_INTEGER, Answer, Later, failure
-
-if TYPE_CHECKING:
-    from quorate.sentinel.server.connection import Client
 
 NO_SUCH_MASTER = ReplyError("ERR No such master with that name")
 _FAILURES = {"crash-after-election": 1, "crash-after-promotion": 2}
@@ -29,48 +25,48 @@ def _bulk(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
 
 
-def _master(client: "Client", name: bytes) -> Master | None:
+def _master(client: Client, name: bytes) -> Master | None:
     return client.clients.monitor.masters.get(_text(name))
 
 
-def _described(client: "Client", one: Instance) -> Value:
+def _described(client: Client, one: Instance) -> Value:
     return replies.instance(one, client.clients.config, client.clients.env.now())
 
 
 # ---- what is known
 
 
-def masters(client: "Client", arguments: list[bytes]) -> Answer:
+def masters(client: Client, arguments: list[bytes]) -> Answer:
     return [_described(client, master) for master in client.clients.monitor.masters.values()]
 
 
-def master(client: "Client", arguments: list[bytes]) -> Answer:
+def master(client: Client, arguments: list[bytes]) -> Answer:
     found = _master(client, arguments[0])
     return NO_SUCH_MASTER if found is None else _described(client, found)
 
 
-def replicas(client: "Client", arguments: list[bytes]) -> Answer:
+def replicas(client: Client, arguments: list[bytes]) -> Answer:
     found = _master(client, arguments[0])
     if found is None:
         return NO_SUCH_MASTER
     return [_described(client, replica) for replica in found.replicas.values() if replica.announced]
 
 
-def sentinels(client: "Client", arguments: list[bytes]) -> Answer:
+def sentinels(client: Client, arguments: list[bytes]) -> Answer:
     found = _master(client, arguments[0])
     return NO_SUCH_MASTER if found is None else [_described(client, one) for one in found.sentinels.values()]
 
 
-def master_address(client: "Client", arguments: list[bytes]) -> Answer:
+def master_address(client: Client, arguments: list[bytes]) -> Answer:
     found = client.clients.monitor.master_address(_text(arguments[0]))
     return NULL_ARRAY if found is None else replies.address(found, client.clients.config)
 
 
-def my_id(client: "Client", arguments: list[bytes]) -> Answer:
+def my_id(client: Client, arguments: list[bytes]) -> Answer:
     return _bulk(client.clients.config.my_id)
 
 
-def info_cache(client: "Client", arguments: list[bytes]) -> Answer:
+def info_cache(client: Client, arguments: list[bytes]) -> Answer:
     """Names and lists in turn, an array also in RESP3."""
     now = client.clients.env.now()
     cached: list[Value] = []
@@ -85,7 +81,7 @@ def info_cache(client: "Client", arguments: list[bytes]) -> Answer:
     return cached
 
 
-def check_quorum(client: "Client", arguments: list[bytes]) -> Answer:
+def check_quorum(client: Client, arguments: list[bytes]) -> Answer:
     found = _master(client, arguments[0])
     if found is None:
         return NO_SUCH_MASTER
@@ -100,7 +96,7 @@ def check_quorum(client: "Client", arguments: list[bytes]) -> Answer:
     return ReplyError(text)
 
 
-def pending_scripts(client: "Client", arguments: list[bytes]) -> Answer:
+def pending_scripts(client: Client, arguments: list[bytes]) -> Answer:
     scripts = client.clients.process.scripts
     return (
         []
@@ -113,7 +109,7 @@ def _shown(value: object) -> Value:
     return [_bulk(word) for word in value] if isinstance(value, list) else _bulk(str(value))
 
 
-def is_master_down(client: "Client", arguments: list[bytes]) -> Answer:
+def is_master_down(client: Client, arguments: list[bytes]) -> Answer:
     """Also how other sentinels ask for a vote, which is durable before it is answered."""
     port, epoch = integer(arguments[1]), integer(arguments[2])
     if port is None or epoch is None:
@@ -130,7 +126,7 @@ def is_master_down(client: "Client", arguments: list[bytes]) -> Answer:
 # ---- orders
 
 
-def monitor(client: "Client", arguments: list[bytes]) -> Answer:
+def monitor(client: Client, arguments: list[bytes]) -> Answer:
     name, host, port, quorum = arguments
     votes = integer(quorum)
     if votes is None:
@@ -145,7 +141,7 @@ def monitor(client: "Client", arguments: list[bytes]) -> Answer:
     return later
 
 
-def remove(client: "Client", arguments: list[bytes]) -> Answer:
+def remove(client: Client, arguments: list[bytes]) -> Answer:
     if _master(client, arguments[0]) is None:
         return NO_SUCH_MASTER
     later = Later()
@@ -153,20 +149,21 @@ def remove(client: "Client", arguments: list[bytes]) -> Answer:
     return later
 
 
-def reset(client: "Client", arguments: list[bytes]) -> Answer:
+def reset(client: Client, arguments: list[bytes]) -> Answer:
     return client.clients.monitor.reset(_text(arguments[0]))
 
 
-def set_options(client: "Client", arguments: list[bytes]) -> Answer:
-    if _master(client, arguments[0]) is None:
+def set_options(client: Client, arguments: list[bytes]) -> Answer:
+    found = _master(client, arguments[0])
+    if found is None:
         return NO_SUCH_MASTER
     later = Later()
-    name, *options = map(_text, arguments)
-    client.clients.monitor.set_options(name, options, later.outcome)
+    options = [_text(word) for word in arguments[1:]]
+    sentinel_set.set_options(client.clients.monitor, found, options, later.outcome)
     return later
 
 
-def failover(client: "Client", arguments: list[bytes]) -> Answer:
+def failover(client: Client, arguments: list[bytes]) -> Answer:
     """``COORDINATED`` is Valkey's word for a switchover that loses nothing."""
     coordinated = len(arguments) == 2 and arguments[1].lower() == b"coordinated"
     if len(arguments) > 1 and not coordinated:
@@ -178,26 +175,26 @@ def failover(client: "Client", arguments: list[bytes]) -> Answer:
     return failure(error) if error else "OK"
 
 
-def flush_config(client: "Client", arguments: list[bytes]) -> Answer:
+def flush_config(client: Client, arguments: list[bytes]) -> Answer:
     later = Later()
     client.clients.monitor.flush_config(later.outcome)
     return later
 
 
-def config(client: "Client", arguments: list[bytes]) -> Answer:
+def config(client: Client, arguments: list[bytes]) -> Answer:
     action, *words = map(_text, arguments)
     if action.lower() == "get" and words:
-        found = client.clients.monitor.config_get(words)
+        found = sentinel_set.config_get(client.clients.monitor, words)
         return {_bulk(name): _bulk(value) for name, value in found.items()}
     if action.lower() == "set" and words and not len(words) % 2:
         later = Later()
         pairs = list(zip(words[::2], words[1::2], strict=True))
-        client.clients.monitor.config_set(pairs, later.outcome)
+        sentinel_set.config_set(client.clients.monitor, pairs, later.outcome)
         return later
     return _CONFIG_USAGE
 
 
-def debug(client: "Client", arguments: list[bytes]) -> Answer:
+def debug(client: Client, arguments: list[bytes]) -> Answer:
     if not arguments:
         parameters = client.clients.monitor.debug_parameters()
         return {_bulk(name): b"%d" % value for name, value in parameters.items()}
@@ -205,19 +202,19 @@ def debug(client: "Client", arguments: list[bytes]) -> Answer:
     return failure(error) if error else "OK"
 
 
-def simulate_failure(client: "Client", arguments: list[bytes]) -> Answer:
-    client.clients.monitor.simulate_failure_flags = 0
+def simulate_failure(client: Client, arguments: list[bytes]) -> Answer:
+    client.clients.monitor.simulated_failure.flags = 0
     for word in arguments:
         name = _text(word).lower()
         if name == "help":
             return [_bulk(failure_name) for failure_name in _FAILURES]
         if name not in _FAILURES:
             return ReplyError("ERR Unknown failure simulation specified")
-        client.clients.monitor.simulate_failure_flags |= _FAILURES[name]
+        client.clients.monitor.simulated_failure.flags |= _FAILURES[name]
     return "OK"
 
 
-def show_help(client: "Client", arguments: list[bytes]) -> Value:
+def show_help(client: Client, arguments: list[bytes]) -> Value:
     return COMMANDS["sentinel"].help()
 
 

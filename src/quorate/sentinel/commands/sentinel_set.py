@@ -4,19 +4,15 @@ Options are applied from left to right; the ones before a wrong one hold. The an
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING
 
 from quorate.common.address import is_address
 from quorate.sentinel.config.debug_parameters import positive
 from quorate.sentinel.monitor.events import WARNING
 from quorate.sentinel.monitor.instances import Master
+from quorate.sentinel.monitor.monitor import NOT_SAVED, Monitor
 from quorate.sentinel.monitor.resolver import is_name
 from quorate.sentinel.protocol.glob import Pattern
 
-if TYPE_CHECKING:
-    from quorate.sentinel.monitor.monitor import Monitor
-
-NOT_SAVED = "ERR Failed to save config file. Check server logs."
 _DENIED = (
     "ERR Reconfiguration of scripts path is denied for security reasons. Check the deny-scripts-reconfig configuration "
     "directive in your Sentinel configuration"
@@ -38,116 +34,116 @@ _NUMBERS = {
 """Field of MasterConfig and the least value."""
 
 
-class SettingCommands:
-    __slots__ = ("_monitor",)
+# ---- SENTINEL SET
 
-    def __init__(self, monitor: "Monitor") -> None:
-        self._monitor = monitor
 
-    # ---- SENTINEL SET
-
-    def change(self, master: Master, arguments: Sequence[str], answer: Callable[[str], None]) -> None:
-        at = 0
-        problem = ""
-        while at < len(arguments):
-            option = arguments[at]
-            count = 2 if option.lower() == "rename-command" else 1
-            values = arguments[at + 1 : at + 1 + count]
-            if len(values) < count:
-                problem = _unknown(option)
-            else:
-                problem = self._set(master, option, values)
-            if problem:
-                break
-            shown = ["******"] if option.lower() == "auth-pass" else values
-            self._monitor.events.about(WARNING, "+set", master, f" {option} {' '.join(shown)}")
-            at += 1 + count
-        if at:
-            # a wrong option does not undo the ones before it
-            self._monitor.state.changed(master)
-            self._monitor.state.save(lambda failed: answer(problem or (NOT_SAVED if failed else "")))
+def set_options(monitor: Monitor, master: Master, arguments: Sequence[str], answer: Callable[[str], None]) -> None:
+    at = 0
+    problem = ""
+    while at < len(arguments):
+        option = arguments[at]
+        count = 2 if option.lower() == "rename-command" else 1
+        values = arguments[at + 1 : at + 1 + count]
+        if len(values) < count:
+            problem = _unknown(option)
         else:
-            answer(problem)
+            problem = _set(monitor, master, option, values)
+        if problem:
+            break
+        shown = ["******"] if option.lower() == "auth-pass" else values
+        monitor.events.about(WARNING, "+set", master, f" {option} {' '.join(shown)}")
+        at += 1 + count
+    if at:
+        # a wrong option does not undo the ones before it
+        monitor.persistence.changed(master)
+        monitor.persistence.save(lambda failed: answer(problem or (NOT_SAVED if failed else "")))
+    else:
+        answer(problem)
 
-    def _set(self, master: Master, option: str, values: Sequence[str]) -> str:
-        config = master.config
-        name, value = option.lower(), values[0]
-        if name in _NUMBERS:
-            field, least = _NUMBERS[name]
-            number = positive(value, least)
-            if number is None:
-                return f"ERR Invalid argument '{value}' for SENTINEL SET '{option}'"
-            setattr(config, field, number)
-            if name == "down-after-milliseconds":
-                self._monitor.down_after_changed(master)
-            return ""
-        if name in _NO_SCRIPT:
-            if self._monitor.config.deny_scripts_reconfig:
-                return _DENIED
-            if value and not self._monitor.executable(value):
-                return _NO_SCRIPT[name]
-            setattr(config, name.replace("-", "_"), value or None)
-        elif name in ("auth-pass", "auth-user"):
-            setattr(config, name.replace("-", "_"), value or None)
-            for instance in (master, *master.replicas.values()):
-                instance.link.drop()
-        elif name == "rename-command":
-            old, new = values
-            if not old or not new:
-                return f"ERR Invalid argument '{old if new else new}' for SENTINEL SET '{option}'"
-            config.renamed_commands.pop(old.lower(), None)
-            if old.lower() != new.lower():
-                config.renamed_commands[old.lower()] = new
-        elif name == "consistency" and value.lower() in ("strict", "default"):
-            config.strict = value.lower() == "strict"
-        else:
-            return _unknown(option)
+
+def _set(monitor: Monitor, master: Master, option: str, values: Sequence[str]) -> str:
+    config = master.config
+    name, value = option.lower(), values[0]
+    if name in _NUMBERS:
+        field, least = _NUMBERS[name]
+        number = positive(value, least)
+        if number is None:
+            return f"ERR Invalid argument '{value}' for SENTINEL SET '{option}'"
+        setattr(config, field, number)
+        if name == "down-after-milliseconds":
+            monitor.down_after_changed(master)
         return ""
+    if name in _NO_SCRIPT:
+        if monitor.config.deny_scripts_reconfig:
+            return _DENIED
+        if value and not monitor.executable(value):
+            return _NO_SCRIPT[name]
+        setattr(config, name.replace("-", "_"), value or None)
+    elif name in ("auth-pass", "auth-user"):
+        setattr(config, name.replace("-", "_"), value or None)
+        for instance in (master, *master.replicas.values()):
+            instance.link.drop()
+    elif name == "rename-command":
+        old, new = values
+        if not old or not new:
+            return f"ERR Invalid argument '{old if new else new}' for SENTINEL SET '{option}'"
+        config.renamed_commands.pop(old.lower(), None)
+        if old.lower() != new.lower():
+            config.renamed_commands[old.lower()] = new
+    elif name == "consistency" and value.lower() in ("strict", "default"):
+        config.strict = value.lower() == "strict"
+    else:
+        return _unknown(option)
+    return ""
 
-    # ---- SENTINEL CONFIG
 
-    def values(self) -> dict[str, str]:
-        config = self._monitor.config
-        return {
-            "resolve-hostnames": _yes_no(config.resolve_hostnames),
-            "announce-hostnames": _yes_no(config.announce_hostnames),
-            "announce-ip": config.announce_ip,
-            "announce-port": str(config.announce_port),
-            "sentinel-user": config.sentinel_user,
-            "sentinel-pass": config.sentinel_pass,
-            "loglevel": config.loglevel,
-        }
+# ---- SENTINEL CONFIG
 
-    def get(self, patterns: Iterable[str]) -> dict[str, str]:
-        wanted = [Pattern(pattern.encode("utf-8", "surrogateescape"), ignore_case=True) for pattern in patterns]
-        return {
-            name: value
-            for name, value in self.values().items()
-            if any(pattern.matches(name.encode()) for pattern in wanted)
-        }
 
-    def set(self, pairs: Sequence[tuple[str, str]], answer: Callable[[str], None]) -> None:
-        """All or nothing."""
-        checked = {}
-        for option, value in pairs:
-            name = option.lower()
-            if name not in self.values():
-                answer(f"ERR Invalid argument '{option}' to SENTINEL CONFIG SET")
-                return
-            if name in checked:
-                answer(f"ERR Duplicate argument '{option}' to SENTINEL CONFIG SET")
-                return
-            parsed = _parsed(name, value)
-            if parsed is None:
-                answer(f"ERR Invalid value '{value}' to SENTINEL CONFIG SET '{option}'")
-                return
-            checked[name] = parsed
-        for name, parsed in checked.items():
-            setattr(self._monitor.config, name.replace("-", "_"), parsed)
-        if "sentinel-user" in checked or "sentinel-pass" in checked:
-            for link in self._monitor.topology.peer_links():
-                link.drop()
-        self._monitor.state.save(lambda failed: answer(NOT_SAVED if failed else ""))
+def _values(monitor: Monitor) -> dict[str, str]:
+    config = monitor.config
+    return {
+        "resolve-hostnames": _yes_no(config.resolve_hostnames),
+        "announce-hostnames": _yes_no(config.announce_hostnames),
+        "announce-ip": config.announce_ip,
+        "announce-port": str(config.announce_port),
+        "sentinel-user": config.sentinel_user,
+        "sentinel-pass": config.sentinel_pass,
+        "loglevel": config.loglevel,
+    }
+
+
+def config_get(monitor: Monitor, patterns: Iterable[str]) -> dict[str, str]:
+    wanted = [Pattern(pattern.encode("utf-8", "surrogateescape"), ignore_case=True) for pattern in patterns]
+    return {
+        name: value
+        for name, value in _values(monitor).items()
+        if any(pattern.matches(name.encode()) for pattern in wanted)
+    }
+
+
+def config_set(monitor: Monitor, pairs: Sequence[tuple[str, str]], answer: Callable[[str], None]) -> None:
+    """All or nothing."""
+    checked = {}
+    for option, value in pairs:
+        name = option.lower()
+        if name not in _values(monitor):
+            answer(f"ERR Invalid argument '{option}' to SENTINEL CONFIG SET")
+            return
+        if name in checked:
+            answer(f"ERR Duplicate argument '{option}' to SENTINEL CONFIG SET")
+            return
+        parsed = _parsed(name, value)
+        if parsed is None:
+            answer(f"ERR Invalid value '{value}' to SENTINEL CONFIG SET '{option}'")
+            return
+        checked[name] = parsed
+    for name, parsed in checked.items():
+        setattr(monitor.config, name.replace("-", "_"), parsed)
+    if "sentinel-user" in checked or "sentinel-pass" in checked:
+        for link in monitor.topology.peer_links():
+            link.drop()
+    monitor.persistence.save(lambda failed: answer(NOT_SAVED if failed else ""))
 
 
 def _parsed(name: str, value: str) -> bool | int | str | None:

@@ -1,24 +1,20 @@
 """PING, HELLO, INFO, ROLE, SHUTDOWN, and COMMAND with its subcommands."""
 
-from typing import TYPE_CHECKING
-
 from quorate.sentinel.commands.acl import log_in
 from quorate.sentinel.commands.client import set_name
 from quorate.sentinel.commands.info import VERSION, information
 from quorate.sentinel.protocol.glob import Pattern
 from quorate.sentinel.protocol.resp import ReplyError, Value, integer
 from quorate.sentinel.server.command_table import ALL, COMMANDS, Command, find
+from quorate.sentinel.server.connection import Client
 from quorate.sentinel.server.responses import SYNTAX_ERROR, Answer, Several
-
-if TYPE_CHECKING:
-    from quorate.sentinel.server.connection import Client
 
 
 def _text(word: bytes) -> str:
     return word.decode("utf-8", "surrogateescape")
 
 
-def ping(client: "Client", arguments: list[bytes]) -> Answer:
+def ping(client: Client, arguments: list[bytes]) -> Answer:
     if len(arguments) > 1:
         return ReplyError("ERR wrong number of arguments for 'ping' command")
     if client.protocol == 2 and (client.channels or client.patterns):
@@ -26,7 +22,7 @@ def ping(client: "Client", arguments: list[bytes]) -> Answer:
     return arguments[0] if arguments else "PONG"
 
 
-def hello(client: "Client", arguments: list[bytes]) -> Answer:
+def hello(client: Client, arguments: list[bytes]) -> Answer:
     protocol = client.protocol
     if arguments:
         asked = integer(arguments[0])
@@ -69,16 +65,16 @@ def hello(client: "Client", arguments: list[bytes]) -> Answer:
     }
 
 
-def info(client: "Client", arguments: list[bytes]) -> Answer:
+def info(client: Client, arguments: list[bytes]) -> Answer:
     text = information(client.clients, [_text(section).lower() for section in arguments])
     return text.encode("utf-8", "surrogateescape")
 
 
-def role(client: "Client", arguments: list[bytes]) -> Answer:
+def role(client: Client, arguments: list[bytes]) -> Answer:
     return [b"sentinel", [name.encode("utf-8", "surrogateescape") for name in client.clients.monitor.masters]]
 
 
-def shut_down(client: "Client", arguments: list[bytes]) -> Answer:
+def shut_down(client: Client, arguments: list[bytes]) -> Answer:
     """There is nothing to save, so the options only have to make sense."""
     options = [argument.lower() for argument in arguments]
     if not set(options) <= {b"save", b"nosave", b"now", b"force", b"abort"} or {b"save", b"nosave"} <= set(options):
@@ -97,21 +93,21 @@ def _listed() -> list[Command]:
     return [command for command in COMMANDS.values() if command.listed]
 
 
-def all_commands(client: "Client", arguments: list[bytes]) -> Answer:
+def all_commands(client: Client, arguments: list[bytes]) -> Answer:
     return [command.info() for command in _listed()]
 
 
-def count(client: "Client", arguments: list[bytes]) -> Answer:
+def count(client: Client, arguments: list[bytes]) -> Answer:
     return len(_listed())
 
 
-def command_info(client: "Client", names: list[bytes]) -> Answer:
+def command_info(client: Client, names: list[bytes]) -> Answer:
     if not names:
         return all_commands(client, names)
     return [None if (found := ALL.get(_text(name).lower())) is None else found.info() for name in names]
 
 
-def command_docs(client: "Client", names: list[bytes]) -> Answer:
+def command_docs(client: Client, names: list[bytes]) -> Answer:
     if names:
         found = [command for name in names if (command := ALL.get(_text(name).lower())) is not None]
     else:
@@ -119,7 +115,7 @@ def command_docs(client: "Client", names: list[bytes]) -> Answer:
     return {command.name.encode(): command.docs() for command in found}
 
 
-def command_list(client: "Client", arguments: list[bytes]) -> Answer:
+def command_list(client: Client, arguments: list[bytes]) -> Answer:
     commands = [command for command in ALL.values() if command.listed]
     if arguments:
         if len(arguments) != 3 or arguments[0].lower() != b"filterby":
@@ -137,14 +133,14 @@ def command_list(client: "Client", arguments: list[bytes]) -> Answer:
     return [command.name.encode() for command in commands]
 
 
-def keys(client: "Client", request: list[bytes]) -> Answer:
+def keys(client: Client, request: list[bytes]) -> Answer:
     found = find(request)
     if isinstance(found, ReplyError) and "wrong number" not in found:
         return ReplyError("ERR Invalid command specified")
     return ReplyError("ERR The command has no key arguments")
 
 
-def show_help(client: "Client", arguments: list[bytes]) -> Value:
+def show_help(client: Client, arguments: list[bytes]) -> Value:
     return COMMANDS["command"].help()
 
 

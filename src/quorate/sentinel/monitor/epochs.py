@@ -7,6 +7,10 @@ So the bound follows the clock, and grows faster than honest epochs do.
 from logging import getLogger
 
 from quorate.common.environment import MILLISECOND, Environment
+from quorate.sentinel.config.model import SentinelConfig
+from quorate.sentinel.monitor.events import WARNING, Events
+from quorate.sentinel.monitor.instances import Master
+from quorate.sentinel.monitor.persistence import Persistence
 
 log = getLogger(__name__)
 
@@ -23,10 +27,11 @@ def highest_epoch(wall_ms: int) -> int:
 
 
 class Epochs:
-    __slots__ = ("_env", "_warned_at")
-
-    def __init__(self, env: Environment) -> None:
+    def __init__(self, env: Environment, config: SentinelConfig, persistence: Persistence, events: Events) -> None:
         self._env = env
+        self._config = config
+        self._persistence = persistence
+        self._events = events
         self._warned_at: dict[str, int] = {}
 
     def check(self, epoch: int, kind: str, source: str) -> bool:
@@ -45,3 +50,9 @@ class Epochs:
                 highest,
             )
         return False
+
+    def adopt(self, epoch: int, master: Master) -> None:
+        """Adopt the newer epoch of another sentinel. It must have passed ``check``."""
+        self._config.current_epoch = epoch
+        self._persistence.changed()
+        self._events.plain(WARNING, "+new-epoch", str(epoch), master)

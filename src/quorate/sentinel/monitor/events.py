@@ -4,12 +4,12 @@ An event's name is the channel that it is published on. Its text describes the i
 ``slave 10.0.0.2:6379 10.0.0.2 6379 @ mymaster 10.0.0.1 6379``, without the part from ``@`` for a master. Clients (Lettuce) read this text.
 """
 
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
+from typing import Protocol
 
-from quorate.sentinel.monitor.instances import Endpoint, Instance, Master, RedisReplica, Sentinel
-
-if TYPE_CHECKING:
-    from quorate.sentinel.monitor.monitor import Monitor
+from quorate.sentinel.config.model import SentinelConfig
+from quorate.sentinel.monitor.instances import Instance, Master, RedisReplica, Sentinel
+from quorate.sentinel.monitor.resolver import Endpoint
 
 DEBUG = 10
 """For the log only."""
@@ -19,13 +19,26 @@ WARNING = 30
 """Notification scripts hear of these."""
 
 
+class Publish(Protocol):
+    """Takes every event."""
+
+    def __call__(self, event: str, text: str, level: int) -> None:
+        """``event`` is the channel (``+sdown``), ``text`` the payload, ``level`` one of ``events`` (as in ``logging``). Subscribers get all above DEBUG."""
+
+
+class RunScript(Protocol):
+    """Queues a notification or reconfiguration script."""
+
+    def __call__(self, path: str, arguments: Sequence[str]) -> None: ...
+
+
 class Events:
     """Sends them."""
 
-    __slots__ = ("_monitor",)
-
-    def __init__(self, monitor: "Monitor") -> None:
-        self._monitor = monitor
+    def __init__(self, config: SentinelConfig, publish: Publish, run_script: RunScript) -> None:
+        self._config = config
+        self._publish = publish
+        self._run_script = run_script
 
     def about(self, level: int, event: str, instance: Instance, tail: str = "") -> None:
         """An event whose text describes ``instance``, with ``tail`` after it."""
@@ -33,31 +46,40 @@ class Events:
 
     def plain(self, level: int, event: str, text: str, master: Master | None = None) -> None:
         """An event with a text of its own. ``master``: whose notification script is called."""
-        self._monitor.publish(event, text, level)
+        self._publish(event, text, level)
         if level == WARNING and master is not None and master.config.notification_script:
-            self._monitor.run_script(master.config.notification_script, (event, text))
+            self._run_script(master.config.notification_script, (event, text))
 
     def describe(self, instance: Instance) -> str:
-        shown = self._monitor.shown
-        text = f"{instance.kind} {instance.name} {shown(instance.address)} {instance.address.port}"
+        text = (
+            f"{instance.kind} {instance.name} {instance.address.announced_host(self._config)} {instance.address.port}"
+        )
         if isinstance(instance, RedisReplica | Sentinel):
             master = instance.master
-            text += f" @ {master.name} {shown(master.address)} {master.address.port}"
+            text += f" @ {master.name} {master.address.announced_host(self._config)} {master.address.port}"
         return text
 
     def switched(self, master: Master, old: Endpoint, new: Endpoint) -> None:
         """The event that every client waits for."""
-        shown = self._monitor.shown
-        text = f"{master.name} {shown(old)} {old.port} {shown(new)} {new.port}"
+        text = (
+            f"{master.name} {old.announced_host(self._config)} {old.port} {new.announced_host(self._config)} {new.port}"
+        )
         self.plain(WARNING, "+switch-master", text, master)
 
     def reconfigure_clients(self, master: Master, role: str, old: Endpoint, new: Endpoint) -> None:
         """Call the client-reconfig-script; ``role`` is ``leader`` or ``observer``."""
         script = master.config.client_reconfig_script
         if script:
-            shown = self._monitor.shown
-            arguments = (master.name, role, "start", shown(old), str(old.port), shown(new), str(new.port))
-            self._monitor.run_script(script, arguments)
+            arguments = (
+                master.name,
+                role,
+                "start",
+                old.announced_host(self._config),
+                str(old.port),
+                new.announced_host(self._config),
+                str(new.port),
+            )
+            self._run_script(script, arguments)
 
 
 def master_of(instance: Instance) -> Master:

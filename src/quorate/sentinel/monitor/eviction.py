@@ -5,28 +5,26 @@ has that, so that the others, who keep counting everybody, cannot elect a leader
 """
 
 from logging import getLogger
-from typing import TYPE_CHECKING
 
-from quorate.common.environment import MILLISECOND, Timer
+from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.sentinel.monitor.instances import NO_FAILOVER, S_DOWN, Master, RedisReplica
-
-if TYPE_CHECKING:
-    from quorate.sentinel.monitor.monitor import Monitor
+from quorate.sentinel.monitor.tilt import Tilt
+from quorate.sentinel.monitor.topology import Topology
 
 log = getLogger(__name__)
 
 EVERY = 1000 * MILLISECOND
 
 
-class Ageing:
-    __slots__ = ("_monitor", "_timer")
-
-    def __init__(self, monitor: "Monitor") -> None:
-        self._monitor = monitor
+class Eviction:
+    def __init__(self, env: Environment, tilt: Tilt, topology: Topology) -> None:
+        self._env = env
+        self._tilt = tilt
+        self._topology = topology
         self._timer: Timer | None = None
 
     def start(self) -> None:
-        env = self._monitor.env
+        env = self._env
         self._timer = env.call_at(env.now() + EVERY, self._look)
 
     def stop(self) -> None:
@@ -34,8 +32,8 @@ class Ageing:
             self._timer.cancel()
 
     def _look(self) -> None:
-        if not self._monitor.tilt.active:
-            for master in self._monitor.masters.values():
+        if not self._tilt.active:
+            for master in self._topology.masters.values():
                 config = master.config
                 if master.flags & S_DOWN or master.failover_state != NO_FAILOVER:
                     continue
@@ -46,14 +44,14 @@ class Ageing:
         self.start()
 
     def _forget_replicas(self, master: Master, limit: int) -> None:
-        now = self._monitor.env.now()
+        now = self._env.now()
         for replica in list(master.replicas.values()):
             if replica.flags & S_DOWN and now - replica.s_down_at >= limit and not _listed(master, replica):
                 log.info("replica %s of %s is forgotten: it is down for long", replica.name, master.name)
-                self._monitor.topology.remove_replica(replica)
+                self._topology.remove_replica(replica)
 
     def _forget_sentinels(self, master: Master, limit: int) -> None:
-        now = self._monitor.env.now()
+        now = self._env.now()
         known = len(master.sentinels) + 1
         gone = [sentinel for sentinel in master.sentinels.values() if sentinel.flags & S_DOWN]
         if 2 * (known - len(gone)) <= known:
@@ -61,7 +59,7 @@ class Ageing:
         for sentinel in gone:
             if now - max(sentinel.s_down_at, sentinel.hello_at) >= limit:
                 log.warning("sentinel %s of %s is forgotten: it is silent for long", sentinel.name, master.name)
-                self._monitor.topology.remove_sentinel(sentinel)
+                self._topology.remove_sentinel(sentinel)
 
 
 def _listed(master: Master, replica: RedisReplica) -> bool:

@@ -11,14 +11,17 @@ After an attempt that failed (no good replica, no promotion) the next one comes 
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.environment import MILLISECOND, Environment
+from quorate.sentinel.config.debug_parameters import Parameters
+from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor import replicaof
-from quorate.sentinel.monitor.events import NOTICE, WARNING
+from quorate.sentinel.monitor.events import NOTICE, WARNING, Events
+from quorate.sentinel.monitor.failover_state import FailoverState
+from quorate.sentinel.monitor.heartbeat import Heartbeat
+from quorate.sentinel.monitor.hello import HelloPublisher
 from quorate.sentinel.monitor.instances import (
-    FAILOVER_IN_PROGRESS,
-    FORCE_FAILOVER,
     NO_FAILOVER,
     PROMOTED,
     RECONF,
@@ -34,10 +37,13 @@ from quorate.sentinel.monitor.instances import (
     Master,
     RedisReplica,
 )
+from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.replica_selection import candidates
-
-if TYPE_CHECKING:
-    from quorate.sentinel.monitor.monitor import Monitor
+from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
+from quorate.sentinel.monitor.strict import StrictSelection
+from quorate.sentinel.monitor.switchover import Switchover
+from quorate.sentinel.monitor.tilt import Tilt
+from quorate.sentinel.monitor.topology import Topology
 
 FRESH_WITHIN = 200
 """Milliseconds that replicas have to tell their offsets before one is chosen."""
@@ -48,287 +54,292 @@ RETRY_FIRST_MS = 1000
 CRASH_AFTER_ELECTION, CRASH_AFTER_PROMOTION = 1, 2
 
 
-class Failovers:
-    __slots__ = ("_monitor",)
+@dataclass(slots=True)
+class SimulatedFailure:
+    """The state of SENTINEL SIMULATE-FAILURE."""
 
-    def __init__(self, monitor: "Monitor") -> None:
-        self._monitor = monitor
+    crash: Callable[[], None]
+    """Ends the process at once."""
+    flags: int = 0
+    """A combination of ``CRASH_AFTER_ELECTION`` and ``CRASH_AFTER_PROMOTION``, as INFO shows it."""
 
-    # ---- steps
 
-    def enter(self, master: Master, state: str) -> None:
-        master.failover_state = state
-        master.failover_state_changed_at = self._monitor.env.now()
-        self._cancel(master)
+class Failover:
+    def __init__(
+        self,
+        master: Master,
+        state: FailoverState,
+        env: Environment,
+        config: SentinelConfig,
+        parameters: Parameters,
+        events: Events,
+        persistence: Persistence,
+        resolver: HostResolver,
+        tilt: Tilt,
+        heartbeat: Heartbeat,
+        hellos: HelloPublisher,
+        topology: Topology,
+        simulated_failure: SimulatedFailure,
+    ) -> None:
+        self._master = master
+        self._state = state
+        self._env = env
+        self._config = config
+        self._parameters = parameters
+        self._events = events
+        self._persistence = persistence
+        self._resolver = resolver
+        self._tilt = tilt
+        self._heartbeat = heartbeat
+        self._hellos = hellos
+        self._topology = topology
+        self._simulated_failure = simulated_failure
+        self._strict = StrictSelection(master, state, env, config, resolver, heartbeat, self.choose, self.abort)
+        self._switchover = Switchover(
+            master, state, env, config, events, persistence, resolver, heartbeat, self.promote, self.abort
+        )
 
-    def step_at(self, master: Master, when: int, action: Callable[[Master], None]) -> None:
-        """Call ``action`` then, unless the failover goes on before."""
-        self._cancel(master)
-
-        def act() -> None:
-            master.step_timer = None
-            if self._monitor.tilt.beat():
-                action(master)
-            else:
-                self.step_at(master, self._monitor.env.now() + 1000 * MILLISECOND, action)
-
-        master.step_timer = self._monitor.env.call_at(when, act)
-
-    def _cancel(self, master: Master) -> None:
-        if master.step_timer is not None:
-            master.step_timer.cancel()
-            master.step_timer = None
-
-    def _late(self, master: Master) -> bool:
-        """Whether this state has lasted longer than the failover-timeout."""
-        age = self._monitor.env.now() - master.failover_state_changed_at
-        return age > master.config.failover_timeout_ms * MILLISECOND
-
-    def poll(self, master: Master, replica: RedisReplica, action: Callable[[Master], None]) -> None:
+    def poll(self, replica: RedisReplica, action: Callable[[], None]) -> None:
         """Look at ``replica`` again soon, less often each time, with ``action`` after it."""
         delay = min(POLL_FIRST << min(replica.polls, 10), POLL_MOST)
         replica.polls += 1
-        self._monitor.heartbeat.ask_info_in(replica, delay)
-        self.step_at(master, self._monitor.env.now() + delay * MILLISECOND, action)
+        self._heartbeat.ask_info_in(replica, delay)
+        self._state.step_at(self._env.now() + delay * MILLISECOND, action)
 
     # ---- select_slave
 
-    def lead(self, master: Master) -> None:
+    def lead(self) -> None:
         """We won the election, or need none."""
-        monitor = self._monitor
-        monitor.events.about(WARNING, "+elected-leader", master)
-        if monitor.simulate_failure_flags & CRASH_AFTER_ELECTION:
-            monitor.crash()
+        master = self._master
+        self._events.about(WARNING, "+elected-leader", master)
+        if self._simulated_failure.flags & CRASH_AFTER_ELECTION:
+            self._simulated_failure.crash()
             return
-        self.enter(master, SELECT_SLAVE)
-        monitor.events.about(WARNING, "+failover-state-select-slave", master)
-        if master.config.strict and not monitor.switchover.possible(master):
-            monitor.strict.begin(master)
+        self._state.enter(SELECT_SLAVE)
+        self._events.about(WARNING, "+failover-state-select-slave", master)
+        if master.config.strict and not self._switchover.possible():
+            self._strict.begin()
         else:
-            self.refresh(master, self._select)
+            self.refresh(self._select)
 
-    def refresh(self, master: Master, then: Callable[[Master], None]) -> None:
+    def refresh(self, then: Callable[[], None]) -> None:
         """Ask all replicas for INFO, and go on when they have answered or had their time."""
         waiting = 0
 
         def answered(_heard: bool) -> None:
             nonlocal waiting
             waiting -= 1
-            if waiting == 0 and master.step_timer is timer:
-                self._cancel(master)
-                then(master)
+            if waiting == 0 and self._state.timer is timer:
+                self._state.cancel_step()
+                then()
 
-        self.step_at(master, self._monitor.env.now() + FRESH_WITHIN * MILLISECOND, then)
-        timer = master.step_timer
+        self._state.step_at(self._env.now() + FRESH_WITHIN * MILLISECOND, then)
+        timer = self._state.timer
         waiting = 1  # so that nothing ends before all are asked
-        for replica in master.replicas.values():
-            if not replica.flags & S_DOWN and self._monitor.heartbeat.ask_info(replica, answered):
+        for replica in self._master.replicas.values():
+            if not replica.flags & S_DOWN and self._heartbeat.ask_info(replica, answered):
                 waiting += 1
         answered(True)
 
-    def _select(self, master: Master) -> None:
-        switchover = self._monitor.switchover
-        if master.config.strict and not switchover.possible(master):
-            self._monitor.strict.begin(master)  # the master was lost while the replicas answered
+    def _select(self) -> None:
+        if self._master.config.strict and not self._switchover.possible():
+            self._strict.begin()  # the master was lost while the replicas answered
             return
-        found = candidates(self._monitor, master)
-        best = switchover.prefer(master, found) if switchover.possible(master) else found[0] if found else None
+        found = candidates(self._master, self._parameters, self._env.now())
+        best = self._switchover.prefer(found) if self._switchover.possible() else found[0] if found else None
         if best is None:
-            self.abort(master, "-failover-abort-no-good-slave")
+            self.abort("-failover-abort-no-good-slave")
         else:
-            self.choose(master, best)
+            self.choose(best)
 
-    def choose(self, master: Master, replica: RedisReplica) -> None:
-        monitor = self._monitor
-        monitor.events.about(WARNING, "+selected-slave", replica)
-        monitor.switchover.warn(master, replica)
+    def choose(self, replica: RedisReplica) -> None:
+        self._events.about(WARNING, "+selected-slave", replica)
+        self._switchover.warn(replica)
         replica.flags |= PROMOTED
         replica.polls = 0
-        master.promoted = replica
-        master.promotion_ordered = False
-        self.enter(master, SEND_SLAVEOF_NOONE)
-        monitor.events.about(NOTICE, "+failover-state-send-slaveof-noone", replica)
-        if monitor.switchover.possible(master):
-            monitor.switchover.begin(master)
+        self._master.promoted = replica
+        self._master.promotion_ordered = False
+        self._state.enter(SEND_SLAVEOF_NOONE)
+        self._events.about(NOTICE, "+failover-state-send-slaveof-noone", replica)
+        if self._switchover.possible():
+            self._switchover.begin()
         else:
-            self.promote(master)
+            self.promote()
 
     # ---- send_slaveof_noone, wait_promotion
 
-    def promote(self, master: Master) -> None:
+    def promote(self) -> None:
+        master = self._master
         replica = master.promoted
         assert replica is not None
         link = replica.link
         if master.handover and not link.unbroken_since(replica.info_at):
-            self.abort(master, "-failover-abort-slave-timeout")  # it may have lost the data that was compared
+            self.abort("-failover-abort-slave-timeout")  # it may have lost the data that was compared
             return
         if not link.usable:
-            if self._late(master):
-                self.abort(master, "-failover-abort-slave-timeout")
+            if self._state.timed_out():
+                self.abort("-failover-abort-slave-timeout")
             else:
-                self.step_at(master, self._monitor.env.now() + POLL_FIRST * MILLISECOND, self.promote)
+                self._state.step_at(self._env.now() + POLL_FIRST * MILLISECOND, self.promote)
             return
         link.hold()
         master.promotion_ordered = True
-        replicaof.follow(self._monitor, replica, None)
-        self._monitor.heartbeat.ask_info(replica)
+        replicaof.follow(self._config, replica, None)
+        self._heartbeat.ask_info(replica)
         if master.failover_state != WAIT_PROMOTION:
-            self._monitor.events.about(NOTICE, "+failover-state-wait-promotion", replica)
-            self.enter(master, WAIT_PROMOTION)
-        self.poll(master, replica, self.await_promotion)
+            self._events.about(NOTICE, "+failover-state-wait-promotion", replica)
+            self._state.enter(WAIT_PROMOTION)
+        self.poll(replica, self.await_promotion)
         link.flush()
 
-    def await_promotion(self, master: Master) -> None:
+    def await_promotion(self) -> None:
         """``info_handler`` notices the promotion; this only looks again, until it is too late."""
-        if self._late(master) or master.promoted is None:
-            self.abort(master, "-failover-abort-slave-timeout")
+        if self._state.timed_out() or self._master.promoted is None:
+            self.abort("-failover-abort-slave-timeout")
         else:
-            self.poll(master, master.promoted, self.await_promotion)
+            self.poll(self._master.promoted, self.await_promotion)
 
-    def promoted(self, master: Master, replica: RedisReplica) -> None:
+    def promoted(self, replica: RedisReplica) -> None:
         """The chosen replica reports that it is a master: from here on there is no way back."""
-        monitor = self._monitor
+        master = self._master
         master.config_epoch = master.failover_epoch
-        self.enter(master, RECONF_SLAVES)
-        monitor.state.changed(master)
-        monitor.events.about(WARNING, "+promoted-slave", replica)
-        if monitor.simulate_failure_flags & CRASH_AFTER_PROMOTION:
-            monitor.state.when_durable(lambda _problem: monitor.crash())
+        self._state.enter(RECONF_SLAVES)
+        self._persistence.changed(master)
+        self._events.about(WARNING, "+promoted-slave", replica)
+        if self._simulated_failure.flags & CRASH_AFTER_PROMOTION:
+            self._persistence.when_durable(lambda _problem: self._simulated_failure.crash())
             return
-        monitor.events.about(WARNING, "+failover-state-reconf-slaves", master)
-        monitor.events.reconfigure_clients(master, "leader", master.address, replica.address)
+        self._events.about(WARNING, "+failover-state-reconf-slaves", master)
+        self._events.reconfigure_clients(master, "leader", master.address, replica.address)
         if master.handover:
-            monitor.switchover.release(master, replica)
-        monitor.hellos.send_all(master)
-        self.proceed(master)
-        monitor.state.when_durable(lambda _problem: self.recount(master))
+            self._switchover.release(replica)
+        self._hellos.send_all(master)
+        self.proceed()
+        self._persistence.when_durable(lambda _problem: self.recount())
 
-    def recount(self, master: Master) -> None:
+    def recount(self) -> None:
         """One more sentinel may have saved the new master. A strict failover waits for a majority of them."""
-        if master.config.strict and not self._monitor.tilt.active:
-            self.proceed(master)
+        if self._master.config.strict and not self._tilt.active:
+            self.proceed()
 
     # ---- reconf_slaves
 
-    def proceed(self, master: Master) -> None:
+    def proceed(self) -> None:
         """Point the next replicas to the new master, ``parallel-syncs`` at a time, and see whether all are done."""
+        master = self._master
         if master.failover_state != RECONF_SLAVES:
             return
-        now = self._monitor.env.now()
-        self._give_up_slow(master, now)
+        now = self._env.now()
+        self._give_up_slow(now)
         busy = sum([1 for replica in master.replicas.values() if replica.flags & (RECONF_SENT | RECONF_INPROG)])
         for replica in master.replicas.values():
             if busy >= master.config.parallel_syncs:
                 break
-            if not replica.flags & (RECONF | PROMOTED) and self._point(master, replica, "+slave-reconf-sent"):
+            if not replica.flags & (RECONF | PROMOTED) and self._point(replica, "+slave-reconf-sent"):
                 busy += 1
-        self._see_end(master, now)
+        self._see_end(now)
 
-    def _point(self, master: Master, replica: RedisReplica, event: str) -> bool:
+    def _point(self, replica: RedisReplica, event: str) -> bool:
+        master = self._master
         if master.config.strict and not master.confirmed():
             return False  # the other sentinels might never hear of the writes that it would acknowledge
         link = replica.link
         link.hold()
-        sent = replicaof.follow(self._monitor, replica, master.current)
+        sent = replicaof.follow(self._config, replica, master.current)
         if sent:
             replica.flags |= RECONF_SENT
-            replica.reconf_sent_at = self._monitor.env.now()
+            replica.reconf_sent_at = self._env.now()
             replica.polls = 0
-            self._monitor.events.about(NOTICE, event, replica)
-            self._monitor.heartbeat.ask_info(replica)
+            self._events.about(NOTICE, event, replica)
+            self._heartbeat.ask_info(replica)
         link.flush()
         return sent
 
-    def _give_up_slow(self, master: Master, now: int) -> None:
+    def _give_up_slow(self, now: int) -> None:
         """A replica that does not obey must not hold up the others; it is repaired later."""
-        patience = self._monitor.parameters.slave_reconf_timeout * MILLISECOND
-        for replica in master.replicas.values():
+        patience = self._parameters.slave_reconf_timeout * MILLISECOND
+        for replica in self._master.replicas.values():
             if replica.flags & RECONF_SENT and now - replica.reconf_sent_at > patience:
-                self._monitor.events.about(NOTICE, "-slave-reconf-sent-timeout", replica)
+                self._events.about(NOTICE, "-slave-reconf-sent-timeout", replica)
                 replica.flags = replica.flags & ~RECONF_SENT | RECONF_DONE
 
     def followed(self, replica: RedisReplica) -> None:
         """A replica that was told to follow the new master sent its INFO."""
         master = replica.master
-        if replica.flags & RECONF_SENT and self._monitor.follows(replica, master.current):
+        if replica.flags & RECONF_SENT and replica.follows(master.current, self._resolver):
             replica.flags = replica.flags & ~RECONF_SENT | RECONF_INPROG
-            self._monitor.events.about(NOTICE, "+slave-reconf-inprog", replica)
+            self._events.about(NOTICE, "+slave-reconf-inprog", replica)
         if replica.flags & RECONF_INPROG and replica.master_link_up:
             replica.flags = replica.flags & ~RECONF_INPROG | RECONF_DONE
-            self._monitor.events.about(NOTICE, "+slave-reconf-done", replica)
+            self._events.about(NOTICE, "+slave-reconf-done", replica)
         if replica.flags & RECONF_DONE:
-            self.proceed(master)
+            self.proceed()
 
-    def _see_end(self, master: Master, now: int) -> None:
+    def _see_end(self, now: int) -> None:
+        master = self._master
         left = [
             replica
             for replica in master.replicas.values()
             if not replica.flags & (PROMOTED | RECONF_DONE) and not replica.flags & S_DOWN
         ]
         if not left:
-            self.finish(master)
-        elif self._late(master):
-            self._monitor.events.about(WARNING, "+failover-end-for-timeout", master)
+            self.finish()
+        elif self._state.timed_out():
+            self._events.about(WARNING, "+failover-end-for-timeout", master)
             for replica in left:
                 if not replica.flags & RECONF_SENT:
-                    self._point(master, replica, "+slave-reconf-sent-be")
-            self.finish(master)
+                    self._point(replica, "+slave-reconf-sent-be")
+            self.finish()
         else:
             announce_at = master.failover_state_changed_at + ANNOUNCE_WITHIN
             if not master.switched and now >= announce_at:
-                self._announce(master)
+                self._announce()
             delay = POLL_MOST
             for replica in left:
                 if replica.flags & (RECONF_SENT | RECONF_INPROG):
                     wait = min(POLL_FIRST << min(replica.polls, 10), POLL_MOST)
                     replica.polls += 1
-                    self._monitor.heartbeat.ask_info_in(replica, wait)
+                    self._heartbeat.ask_info_in(replica, wait)
                     delay = min(delay, wait)
             when = now + delay * MILLISECOND
-            self.step_at(master, when if master.switched else min(when, announce_at), self.proceed)
+            self._state.step_at(when if master.switched else min(when, announce_at), self.proceed)
 
-    def _announce(self, master: Master) -> None:
+    def _announce(self) -> None:
         """Switch before all replicas follow."""
+        master = self._master
         promoted = master.promoted
         assert promoted is not None
-        self._monitor.events.switched(master, master.address, promoted.address)
-        self._monitor.topology.switch(master, promoted.address, finished=False)
+        self._events.switched(master, master.address, promoted.address)
+        self._topology.switch(master, promoted.address, finished=False)
 
-    def finish(self, master: Master) -> None:
+    def finish(self) -> None:
         """``update_config``: the promoted replica is the master from now on."""
-        self._monitor.events.about(WARNING, "+failover-end", master)
-        self.enter(master, UPDATE_CONFIG)
+        master = self._master
+        self._events.about(WARNING, "+failover-end", master)
+        self._state.enter(UPDATE_CONFIG)
         if master.switched:
-            self.clear(master)
+            self._state.clear()
             return
         promoted = master.promoted
         assert promoted is not None
-        self._monitor.events.switched(master, master.address, promoted.address)
-        self._monitor.topology.switch(master, promoted.address)
+        self._events.switched(master, master.address, promoted.address)
+        self.switch(promoted.address)
+
+    def switch(self, address: Endpoint) -> None:
+        """End any failover in progress, and make ``address`` the master."""
+        self._state.clear()
+        self._topology.switch(self._master, address)
 
     # ---- the end
 
-    def clear(self, master: Master) -> None:
-        """No failover is under way."""
-        self._cancel(master)
-        master.flags &= ~(FAILOVER_IN_PROGRESS | FORCE_FAILOVER)
-        master.failover_state = NO_FAILOVER
-        master.failover_state_changed_at = self._monitor.env.now()
-        master.asking_votes = master.switched = False
-        master.handover = ""
-        if master.promoted is not None:
-            master.promoted.flags &= ~PROMOTED
-            master.promoted = None
-        for replica in master.replicas.values():
-            replica.flags &= ~RECONF
-
-    def abort(self, master: Master, event: str, retry_ms: int | None = None) -> None:
+    def abort(self, event: str, retry_ms: int | None = None) -> None:
         """Give up a failover before the promotion. ``retry_ms``: when to try again; longer after each attempt if not given."""
+        master = self._master
         assert master.failover_state not in (NO_FAILOVER, RECONF_SLAVES, UPDATE_CONFIG)
-        self._monitor.events.about(WARNING, event, master)
-        self._monitor.switchover.cancel(master)
-        self.clear(master)
+        self._events.about(WARNING, event, master)
+        self._switchover.cancel()
+        self._state.clear()
         if retry_ms is None:
             retry_ms = min(RETRY_FIRST_MS << min(master.attempts, 20), 2 * master.config.failover_timeout_ms)
             master.attempts += 1
-        master.retry_at = self._monitor.env.now() + retry_ms * MILLISECOND
+        master.retry_at = self._env.now() + retry_ms * MILLISECOND

@@ -15,37 +15,45 @@ to five ask-periods old. The vote that follows is what makes a failover safe.
 The original looks ten times a second; here a timer fires at the moment in which a rule begins to hold, and an answer is judged when it comes.
 """
 
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from quorate.common.environment import MILLISECOND
-from quorate.sentinel.monitor.events import WARNING
+from quorate.sentinel.config.debug_parameters import Parameters
+from quorate.sentinel.monitor.events import WARNING, Events
 from quorate.sentinel.monitor.instances import (
-    MASTER_DOWN,
     MASTER_REBOOT,
-    O_DOWN,
     S_DOWN,
     SCRIPT_KILL_SENT,
     SENTINEL,
     SLAVE,
     Instance,
+    InstanceLink,
     Master,
 )
-from quorate.sentinel.monitor.links import Link
-
-if TYPE_CHECKING:
-    from quorate.sentinel.monitor.monitor import Monitor
+from quorate.sentinel.monitor.tilt import Tilt
 
 HELLOS_MISSED = 3
 """A subscription that has heard nothing for so many publish-periods, not even our own hellos, is replaced."""
 
 
-class Detection:
-    __slots__ = ("_monitor",)
+class SdownListener(Protocol):
+    """The receiver of SDOWN results for masters."""
 
-    def __init__(self, monitor: "Monitor") -> None:
-        self._monitor = monitor
+    def master_sdown(self, master: Master) -> None:
+        """The master has just entered SDOWN."""
 
-    def deadline(self, link: Link, now: int) -> int:
+    def master_checked(self, master: Master) -> None:
+        """The SDOWN flag of the master is up to date, whether or not it changed."""
+
+
+class SdownDetector:
+    def __init__(self, parameters: Parameters, events: Events, tilt: Tilt, listener: SdownListener) -> None:
+        self._parameters = parameters
+        self._events = events
+        self._tilt = tilt
+        self._listener = listener
+
+    def deadline(self, link: InstanceLink, now: int) -> int:
         """The next instant at which one of the rules may begin to hold; 0 if none is in sight."""
         least = 0
         for user in link.users:
@@ -54,16 +62,16 @@ class Detection:
             for since, limit in self._reasons(user):
                 if since and (not least or since + limit < least):
                     least = since + limit
-        tilt = self._monitor.tilt
+        tilt = self._tilt
         if least and tilt.active:
             # nothing is judged before that
-            least = max(least, tilt.at + self._monitor.parameters.tilt_period * MILLISECOND)
+            least = max(least, tilt.at + self._parameters.tilt_period * MILLISECOND)
         return least
 
-    def examine(self, link: Link, now: int) -> None:
+    def examine(self, link: InstanceLink, now: int) -> None:
         """Judge everything that uses ``link``."""
         self._replace_silent(link, now)
-        if self._monitor.tilt.active:
+        if self._tilt.active:
             return
         suspected = False
         for user in list(link.users):
@@ -72,14 +80,14 @@ class Detection:
             if down and not user.flags & S_DOWN:
                 user.flags |= S_DOWN
                 user.s_down_at = now
-                self._monitor.events.about(WARNING, "+sdown", user)
+                self._events.about(WARNING, "+sdown", user)
                 if isinstance(user, Master):
-                    self._monitor.agreement.suspect(user)
+                    self._listener.master_sdown(user)
             elif not down and user.flags & S_DOWN:
                 user.flags &= ~(S_DOWN | SCRIPT_KILL_SENT)
-                self._monitor.events.about(WARNING, "-sdown", user)
+                self._events.about(WARNING, "-sdown", user)
             if isinstance(user, Master):
-                self.agree(user)
+                self._listener.master_checked(user)
         link.suspected = suspected
 
     def _reasons(self, instance: Instance) -> list[tuple[int, int]]:
@@ -90,15 +98,15 @@ class Detection:
             if instance.link.unresolved and not _replicas_lost(instance):
                 return []
             if instance.role_reported == SLAVE:
-                patience = 2 * self._monitor.parameters.info_period * MILLISECOND
+                patience = 2 * self._parameters.info_period * MILLISECOND
                 reasons.append((instance.role_reported_at, limit + patience))
             if instance.flags & MASTER_REBOOT:
                 reasons.append((instance.reboot_at, instance.config.reboot_down_after_ms * MILLISECOND))
         return reasons
 
-    def _replace_silent(self, link: Link, now: int) -> None:
+    def _replace_silent(self, link: InstanceLink, now: int) -> None:
         """Close connections that look open but have carried nothing for too long; new ones follow at once."""
-        parameters = self._monitor.parameters
+        parameters = self._parameters
         half = link.users[0].down_after_ms * MILLISECOND // 2
         if (
             link.ping_since
@@ -113,27 +121,6 @@ class Detection:
             and link.subscription_age_ms() > parameters.min_link_reconnect_period
         ):
             link.drop_subscription()
-
-    def agree(self, master: Master) -> None:
-        """Count the sentinels that take the master for down, and act on the outcome."""
-        if self._monitor.tilt.active:
-            return
-        count = 0
-        if master.flags & S_DOWN:
-            count = 1 + sum([1 for sentinel in master.sentinels.values() if sentinel.flags & MASTER_DOWN])
-        if count and count >= master.config.quorum:
-            if not master.flags & O_DOWN:
-                master.flags |= O_DOWN
-                master.o_down_at = self._monitor.env.now()
-                tail = f" #quorum {count}/{master.config.quorum}"
-                self._monitor.events.about(WARNING, "+odown", master, tail)
-                for replica in master.replicas.values():
-                    self._monitor.heartbeat.ask_info(replica)  # the choice among them needs fresh offsets
-            self._monitor.elections.consider(master)
-        elif master.flags & O_DOWN:
-            master.flags &= ~O_DOWN
-            master.lost_votes = 0
-            self._monitor.events.about(WARNING, "-odown", master)
 
 
 def _replicas_lost(master: Master) -> bool:

@@ -8,10 +8,14 @@ it, so a hung server is noticed soon after it, and a server that is replaced is 
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import Protocol
 
-from quorate.common.environment import MILLISECOND
-from quorate.sentinel.monitor.events import DEBUG
+from quorate.common.environment import MILLISECOND, Environment
+from quorate.sentinel.config.debug_parameters import Parameters
+from quorate.sentinel.config.model import SentinelConfig
+from quorate.sentinel.monitor.events import DEBUG, Events
+from quorate.sentinel.monitor.failure_detector import SdownDetector
+from quorate.sentinel.monitor.hello import HelloPublisher
 from quorate.sentinel.monitor.instances import (
     FAILOVER_IN_PROGRESS,
     MASTER_REBOOT,
@@ -20,14 +24,14 @@ from quorate.sentinel.monitor.instances import (
     SCRIPT_KILL_SENT,
     SENTINEL,
     Instance,
+    InstanceLink,
     Master,
     RedisReplica,
 )
 from quorate.sentinel.monitor.links import LOST, PENDING_MAX, Link
+from quorate.sentinel.monitor.resolver import HostResolver
+from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.protocol.resp import Value
-
-if TYPE_CHECKING:
-    from quorate.sentinel.monitor.monitor import Monitor
 
 RETRY_FIRST = 20 * MILLISECOND
 PING_LEAST = 25 * MILLISECOND
@@ -37,41 +41,75 @@ LATE = 10 * MILLISECOND
 """A timer that fires so late may have been held up together with the replies that it would miss."""
 
 
+class HeartbeatListener(Protocol):
+    """The receiver of the data that arrives on links."""
+
+    def hello(self, payload: bytes) -> None:
+        """Process a hello message."""
+
+    def info(self, instance: Instance, data: bytes, asked_at: int) -> None:
+        """Process an INFO reply, given the time of its request."""
+
+    def remove_if_duplicate(self, instance: Instance) -> bool:
+        """Handle the first resolution of an instance's host name. Return True if the instance was removed."""
+
+
 class Heartbeat:
     """The owner of all links."""
 
-    __slots__ = ("_monitor",)
+    def __init__(
+        self,
+        env: Environment,
+        config: SentinelConfig,
+        parameters: Parameters,
+        events: Events,
+        resolver: HostResolver,
+        tilt: Tilt,
+        sdown: SdownDetector,
+        hellos: HelloPublisher,
+        listener: HeartbeatListener,
+    ) -> None:
+        self._env = env
+        self._config = config
+        self._parameters = parameters
+        self._events = events
+        self._resolver = resolver
+        self._tilt = tilt
+        self._sdown = sdown
+        self._hellos = hellos
+        self._listener = listener
 
-    def __init__(self, monitor: "Monitor") -> None:
-        self._monitor = monitor
+    def new_link(self) -> InstanceLink:
+        """Create a link. It connects after ``watch``."""
+        return Link(self._env, self._config, self._parameters, self._resolver, self)
 
-    def watch(self, link: Link, delay: int = 0) -> None:
+    def watch(self, link: InstanceLink, delay: int = 0) -> None:
         """Begin with a new link, ``delay`` nanoseconds from now."""
-        link.retry_at = max(self._monitor.env.now() + delay, 1)
+        link.retry_at = max(self._env.now() + delay, 1)
         self.arm(link)
 
-    def hurry(self, link: Link) -> None:
+    def hurry(self, link: InstanceLink) -> None:
         """Connect and ask for INFO at once, whatever was planned."""
-        now = self._monitor.env.now()
+        now = self._env.now()
         link.failures = 0
         link.info_due = now
         if link.disconnected:
             link.retry_at = now
         self.arm(link)
 
-    def sooner(self, link: Link) -> None:
+    def sooner(self, link: InstanceLink) -> None:
         """A period has changed: nothing is due later than it says now."""
-        now = self._monitor.env.now()
+        now = self._env.now()
         link.ping_due = min(link.ping_due, now + self._ping_period(link))
-        link.hello_due = min(link.hello_due, now + self._monitor.parameters.publish_period * MILLISECOND)
+        link.hello_due = min(link.hello_due, now + self._parameters.publish_period * MILLISECOND)
         if link.users[0].kind != SENTINEL:
             link.info_due = min(link.info_due, now + self._info_period(link.users[0]) * MILLISECOND)
         self.arm(link)
 
     # ---- links.Owner
 
-    def opened(self, link: Link) -> None:
-        now = self._monitor.env.now()
+    def opened(self, link: InstanceLink) -> None:
+        now = self._env.now()
         link.ping_due = link.info_due = now
         if not link.hello_due:
             link.hello_due = now
@@ -80,34 +118,37 @@ class Heartbeat:
             link.send(lambda answer: self._recognise(link, answer), "INFO", "server")
         self.arm(link)
 
-    def _recognise(self, link: Link, answer: Value) -> None:
+    def _recognise(self, link: InstanceLink, answer: Value) -> None:
         if answer is not LOST:
             link.ours = isinstance(answer, bytes) and b"\r\nquorate_version:" in answer
 
-    def lost(self, link: Link, reason: str) -> None:
-        now = self._monitor.env.now()
+    def lost(self, link: InstanceLink, reason: str) -> None:
+        now = self._env.now()
         delay = 0
         if link.failures:
-            most = self._monitor.parameters.ping_period * MILLISECOND
+            most = self._parameters.ping_period * MILLISECOND
             delay = min(RETRY_FIRST << min(link.failures - 1, 10), most)
-            delay = int(delay * (0.8 + 0.4 * self._monitor.env.random.random()))
+            delay = int(delay * (0.8 + 0.4 * self._env.random.random()))
         link.retry_at = now + delay
         if link.failures <= 1:
             event = "-pubsub-link-reconnection" if link.usable else "-cmd-link-reconnection"
-            self._monitor.events.about(DEBUG, event, link.users[0], f" #{reason}")
+            self._events.about(DEBUG, event, link.users[0], f" #{reason}")
         self.arm(link)
 
-    def heard(self, link: Link, payload: bytes) -> None:
-        self._monitor.hellos.heard(payload)
+    def heard(self, link: InstanceLink, payload: bytes) -> None:
+        self._listener.hello(payload)
+
+    def remove_if_duplicate(self, instance: Instance) -> bool:
+        return self._listener.remove_if_duplicate(instance)
 
     # ---- the timer
 
-    def arm(self, link: Link) -> None:
+    def arm(self, link: InstanceLink) -> None:
         """Set the link's timer to whatever comes next."""
         if link.ended:
             return
-        now = self._monitor.env.now()
-        due = self._monitor.detection.deadline(link, now)
+        now = self._env.now()
+        due = self._sdown.deadline(link, now)
         if link.retry_at:
             due = min(due, link.retry_at) if due else link.retry_at
         if link.usable:
@@ -123,14 +164,14 @@ class Heartbeat:
                 return  # it looks again when it fires
             link.timer.cancel()
         link.timer_at = due
-        link.timer = self._monitor.env.call_at(due, lambda: self._fire(link))
+        link.timer = self._env.call_at(due, lambda: self._fire(link))
 
-    def _fire(self, link: Link) -> None:
+    def _fire(self, link: InstanceLink) -> None:
         link.timer = None
         if link.ended:
             return
-        self._monitor.tilt.beat()
-        now = self._monitor.env.now()
+        self._tilt.beat()
+        now = self._env.now()
         if link.retry_at and now >= link.retry_at:
             link.retry_at = 0
             link.open()
@@ -140,15 +181,15 @@ class Heartbeat:
             # read what has come meanwhile before judging
             link.reconsidered = True
             link.timer_at = now + MILLISECOND
-            link.timer = self._monitor.env.call_at(link.timer_at, lambda: self._fire(link))
+            link.timer = self._env.call_at(link.timer_at, lambda: self._fire(link))
             return
         link.reconsidered = False
-        self._monitor.detection.examine(link, now)
+        self._sdown.examine(link, now)
         self.arm(link)
 
     # ---- what is sent
 
-    def _send(self, link: Link, now: int) -> None:
+    def _send(self, link: InstanceLink, now: int) -> None:
         """Everything that is due, in one write."""
         room = link.pending < PENDING_MAX * len(link.users)
         link.hold()
@@ -161,18 +202,18 @@ class Heartbeat:
             if room:
                 self.ask_info(link.users[0])
         if now >= link.hello_due:
-            link.hello_due = now + self._monitor.parameters.publish_period * MILLISECOND
+            link.hello_due = now + self._parameters.publish_period * MILLISECOND
             if room:
                 for user in link.users:
-                    self._monitor.hellos.send(user)
+                    self._hellos.send(user)
         link.flush()
 
-    def _ping_period(self, link: Link) -> int:
+    def _ping_period(self, link: InstanceLink) -> int:
         shortest = min([user.down_after_ms for user in link.users]) * MILLISECOND // 4
-        return min(max(shortest, PING_LEAST), self._monitor.parameters.ping_period * MILLISECOND)
+        return min(max(shortest, PING_LEAST), self._parameters.ping_period * MILLISECOND)
 
     def _info_period(self, instance: Instance) -> int:
-        period = self._monitor.parameters.info_period
+        period = self._parameters.info_period
         if isinstance(instance, RedisReplica) and (
             instance.master.flags & (S_DOWN | O_DOWN | FAILOVER_IN_PROGRESS) or instance.master_link_down_ms
         ):
@@ -181,14 +222,14 @@ class Heartbeat:
             return min(period, INFO_OFTEN)  # to know which replicas may acknowledge writes
         return period
 
-    def _ping(self, link: Link, now: int) -> None:
+    def _ping(self, link: InstanceLink, now: int) -> None:
         if link.send(lambda answer: self._pong(link, answer), "PING") and not link.ping_since:
             link.ping_since = now
 
-    def _pong(self, link: Link, answer: Value) -> None:
+    def _pong(self, link: InstanceLink, answer: Value) -> None:
         if answer is LOST or link.ended:
             return
-        now = self._monitor.env.now()
+        now = self._env.now()
         link.last_pong_at = now
         if not isinstance(answer, str):
             return
@@ -198,7 +239,7 @@ class Heartbeat:
             if user.flags & MASTER_REBOOT and answer.startswith("PONG"):
                 user.flags &= ~MASTER_REBOOT
             if link.suspected:
-                self._monitor.detection.examine(link, now)
+                self._sdown.examine(link, now)
         elif answer.startswith("BUSY") and user.flags & S_DOWN and not user.flags & SCRIPT_KILL_SENT:
             # a script runs for too long: end it, once
             link.send(None, "SCRIPT", "KILL")
@@ -206,13 +247,13 @@ class Heartbeat:
 
     def ask_info(self, instance: Instance, done: Callable[[bool], None] | None = None) -> bool:
         """Send INFO now. ``done(True)`` once its answer was taken in, ``done(False)`` if there is none. False if it could not be sent."""
-        link, asked_at = instance.link, self._monitor.env.now()
+        link, asked_at = instance.link, self._env.now()
 
         def answered(answer: Value) -> None:
             heard = isinstance(answer, bytes) and not link.ended
             if isinstance(answer, bytes) and heard:
                 # after a switch the link belongs to another record of the same server
-                self._monitor.reports.received(link.users[0], answer, asked_at)
+                self._listener.info(link.users[0], answer, asked_at)
             if done is not None:
                 done(heard)
 
@@ -220,7 +261,7 @@ class Heartbeat:
 
     def ask_info_in(self, instance: Instance, delay_ms: int) -> None:
         """Send the next INFO in ``delay_ms`` already."""
-        due = self._monitor.env.now() + delay_ms * MILLISECOND
+        due = self._env.now() + delay_ms * MILLISECOND
         if due < instance.link.info_due:
             instance.link.info_due = due
             self.arm(instance.link)

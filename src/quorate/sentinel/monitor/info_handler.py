@@ -7,12 +7,15 @@ Ours demotes it at the first contact, if nothing can speak against it: this proc
 the new master is well, and a majority of the sentinels has confirmed the configuration by a hello that is no older than the returning server's connection.
 """
 
+from collections.abc import Mapping
 from logging import getLogger
-from typing import TYPE_CHECKING
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.environment import MILLISECOND, Environment
+from quorate.sentinel.config.debug_parameters import Parameters
+from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor import replicaof, replication_ids
-from quorate.sentinel.monitor.events import NOTICE, VERBOSE
+from quorate.sentinel.monitor.events import NOTICE, VERBOSE, Events
+from quorate.sentinel.monitor.heartbeat import Heartbeat
 from quorate.sentinel.monitor.instances import (
     FAILOVER_IN_PROGRESS,
     MASTER,
@@ -23,18 +26,18 @@ from quorate.sentinel.monitor.instances import (
     S_DOWN,
     SLAVE,
     WAIT_PROMOTION,
-    Endpoint,
     Instance,
     Master,
     RedisReplica,
-    master_config,
 )
-from quorate.sentinel.monitor.strict import FENCED_MOST, NOWHERE
+from quorate.sentinel.monitor.persistence import Persistence
+from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
+from quorate.sentinel.monitor.state_machine import MasterStateMachine
+from quorate.sentinel.monitor.strict import FENCED_MOST, NOWHERE, FenceGuard
+from quorate.sentinel.monitor.tilt import Tilt
+from quorate.sentinel.monitor.topology import Topology
 from quorate.sentinel.protocol.info_parser import Report
 from quorate.sentinel.protocol.resp import Value
-
-if TYPE_CHECKING:
-    from quorate.sentinel.monitor.monitor import Monitor
 
 log = getLogger(__name__)
 
@@ -46,23 +49,44 @@ CONVERT_AFTER = 4
 """Publish-periods for which a replica may claim to be a master."""
 
 
-class Reports:
-    __slots__ = ("_monitor",)
-
-    def __init__(self, monitor: "Monitor") -> None:
-        self._monitor = monitor
+class InfoHandler:
+    def __init__(
+        self,
+        env: Environment,
+        config: SentinelConfig,
+        parameters: Parameters,
+        events: Events,
+        persistence: Persistence,
+        resolver: HostResolver,
+        tilt: Tilt,
+        heartbeat: Heartbeat,
+        topology: Topology,
+        fences: FenceGuard,
+        machines: Mapping[Master, MasterStateMachine],
+    ) -> None:
+        self._env = env
+        self._config = config
+        self._parameters = parameters
+        self._events = events
+        self._persistence = persistence
+        self._resolver = resolver
+        self._tilt = tilt
+        self._heartbeat = heartbeat
+        self._topology = topology
+        self._fences = fences
+        self._machines = machines
 
     def received(self, instance: Instance, data: bytes, asked_at: int) -> None:
         """Take in the answer to INFO."""
         text = data.decode("utf-8", "surrogateescape")
         report = Report(text)
-        now = self._monitor.env.now()
+        now = self._env.now()
         instance.info = text
         instance.info_at, instance.asked_at = now, asked_at
         instance.version = report.version
         replication_ids.note(instance, report)
         self._identity(instance, report, now)
-        if report.fileless and not instance.link.warned_fileless and master_config(instance).strict:
+        if report.fileless and not instance.link.warned_fileless and instance.master_config.strict:
             instance.link.warned_fileless = True
             replicaof.warn_unsaved(instance, "it has no config file")
         if isinstance(instance, Master):
@@ -78,11 +102,11 @@ class Reports:
             if isinstance(instance, RedisReplica) and report.role == SLAVE:
                 instance.conf_changed_at = now
             event = "+role-change" if report.role == instance.kind else "-role-change"
-            self._monitor.events.about(VERBOSE, event, instance, f" new reported role is {report.role}")
-        if not self._monitor.tilt.beat():
+            self._events.about(VERBOSE, event, instance, f" new reported role is {report.role}")
+        if not self._tilt.beat():
             return
         if report.loading:
-            self._monitor.heartbeat.ask_info_in(instance, LOADING_AGAIN)  # it takes no orders yet
+            self._heartbeat.ask_info_in(instance, LOADING_AGAIN)  # it takes no orders yet
         elif isinstance(instance, RedisReplica):
             if report.role == MASTER:
                 self._claims_to_be_master(instance, now)
@@ -93,34 +117,34 @@ class Reports:
         if not report.runid or report.runid == instance.runid:
             return
         if instance.runid:
-            self._monitor.events.about(NOTICE, "+reboot", instance)
+            self._events.about(NOTICE, "+reboot", instance)
             if isinstance(instance, RedisReplica):
                 instance.in_step = False
             if isinstance(instance, Master) and instance.config.reboot_down_after_ms:
                 instance.flags |= MASTER_REBOOT
                 instance.reboot_at = now
-                self._monitor.heartbeat.arm(instance.link)
+                self._heartbeat.arm(instance.link)
         instance.runid = report.runid
 
     def _add_unknown(self, master: Master, report: Report) -> None:
-        topology = self._monitor.topology
+        topology = self._topology
         for host, port in report.replicas:
             if topology.find_replica(master, host, port) is not None:
                 continue
-            self._monitor.names.find(host, port, lambda address: self._add_replica(master, address))
+            self._resolver.find(host, port, lambda address: self._add_replica(master, address))
 
     def _add_replica(self, master: Master, address: Endpoint | None) -> None:
         if (
             address is None
-            or self._monitor.masters.get(master.name) is not master
+            or self._topology.masters.get(master.name) is not master
             or master.address == address
-            or self._monitor.topology.find_replica(master, address.host, address.port) is not None
+            or self._topology.find_replica(master, address.host, address.port) is not None
         ):
             return
-        replica = self._monitor.topology.add_replica(master, address)
+        replica = self._topology.add_replica(master, address)
         if replica is not None:
-            self._monitor.events.about(NOTICE, "+slave", replica)
-            self._monitor.state.changed(master)
+            self._events.about(NOTICE, "+slave", replica)
+            self._persistence.changed(master)
 
     # ---- replicas
 
@@ -133,19 +157,19 @@ class Reports:
                 and master.failover_state == WAIT_PROMOTION
                 and master.promotion_ordered
             ):
-                self._monitor.failovers.promoted(master, replica)
+                self._machines[master].replica_promoted(replica)
             return
         replica.in_step = False
         if not self._sane(master, now):
             return
-        wait = CONVERT_AFTER * self._monitor.parameters.publish_period * MILLISECOND
+        wait = CONVERT_AFTER * self._parameters.publish_period * MILLISECOND
         patient = now - replica.role_reported_at > wait and _up_for(replica, now) > wait
-        current = not master.config.strict or self._monitor.strict.current(master)
+        current = not master.config.strict or self._fences.current(master)
         if (patient and current) or (replica.is_former and self._confirmed(master, replica)):
             self._convert(replica)
-            self._monitor.heartbeat.ask_info_in(replica, 100)
+            self._heartbeat.ask_info_in(replica, 100)
         elif replica.is_former:
-            self._monitor.heartbeat.ask_info_in(replica, 100)
+            self._heartbeat.ask_info_in(replica, 100)
 
     def _convert(self, replica: RedisReplica) -> None:
         """INFO goes out in one write with the order, because clients have written more since the last one."""
@@ -154,48 +178,48 @@ class Reports:
         def done(problem: str) -> None:
             if problem:
                 return
-            self._monitor.events.about(NOTICE, "+convert-to-slave", replica)
+            self._events.about(NOTICE, "+convert-to-slave", replica)
             if isinstance(last[0], bytes):
                 _tell_diverged(replica, Report(last[0].decode("utf-8", "surrogateescape")))
 
         replica.link.hold()
         replica.link.send(last.append, "INFO")
-        replicaof.follow(self._monitor, replica, replica.master.address, done)
+        replicaof.follow(self._config, replica, replica.master.address, done)
         replica.link.flush()
 
     def _follows(self, replica: RedisReplica, now: int) -> None:
         master = replica.master
         replica.has_followed = True
-        following = replica.master_link_up and self._monitor.follows(replica, master.address)
+        following = replica.master_link_up and replica.follows(master.address, self._resolver)
         if following or (replica.replid and replica.replid == master.replid):
             replica.in_step = True
         if replica.flags & RECONF:
-            self._monitor.failovers.followed(replica)
-        elif not self._monitor.follows(replica, master.address) and self._sane(master, now):
+            self._machines[master].replica_reported(replica)
+        elif not replica.follows(master.address, self._resolver) and self._sane(master, now):
             wait = master.config.failover_timeout_ms * MILLISECOND
             patient = now - replica.conf_changed_at > wait and _up_for(replica, now) > wait
             left_behind = self._came_late(master, replica, now) or self._forgotten(replica, now)
             due = patient or (left_behind and self._confirmed(master, replica))
-            if due and (not master.config.strict or self._monitor.strict.may_follow(replica)):
-                if replicaof.follow(self._monitor, replica, master.address):
+            if due and (not master.config.strict or self._fences.may_follow(replica)):
+                if replicaof.follow(self._config, replica, master.address):
                     replica.conf_changed_at = now
-                    self._monitor.events.about(NOTICE, "+fix-slave-config", replica)
+                    self._events.about(NOTICE, "+fix-slave-config", replica)
             elif due or left_behind:
-                self._monitor.heartbeat.ask_info_in(replica, 200)
+                self._heartbeat.ask_info_in(replica, 200)
 
     def _came_late(self, master: Master, replica: RedisReplica, now: int) -> bool:
         """Whether it follows the old master because it was away during the failover. Those that were there get their turn from the leader."""
         connected_at = now - replica.link.commands_age_ms() * MILLISECOND
         away = connected_at > master.switched_at + SWITCHING
-        return away and master.former is not None and self._monitor.follows(replica, master.former)
+        return away and master.former is not None and replica.follows(master.former, self._resolver)
 
     def _forgotten(self, replica: RedisReplica, now: int) -> bool:
         """Whether a leader in strict mode has fenced it, and ended before it could do more."""
-        return self._monitor.follows(replica, NOWHERE) and now - replica.conf_changed_at > FENCED_MOST
+        return replica.follows(NOWHERE, self._resolver) and now - replica.conf_changed_at > FENCED_MOST
 
     def _confirmed(self, master: Master, replica: RedisReplica) -> bool:
         """Whether a majority of the sentinels has named this master since ``replica`` was connected."""
-        since = self._monitor.env.now() - replica.link.commands_age_ms() * MILLISECOND
+        since = self._env.now() - replica.link.commands_age_ms() * MILLISECOND
         return master.failover_state != WAIT_PROMOTION and master.confirmed(since)
 
     def _sane(self, master: Master, now: int) -> bool:
@@ -203,7 +227,7 @@ class Reports:
         return (
             master.role_reported == MASTER
             and not master.flags & (S_DOWN | O_DOWN)
-            and now - master.info_at < 2 * self._monitor.parameters.info_period * MILLISECOND
+            and now - master.info_at < 2 * self._parameters.info_period * MILLISECOND
         )
 
 

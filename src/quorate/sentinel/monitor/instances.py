@@ -6,13 +6,10 @@ Plain data with a few views on it; the rules live in the modules that write it. 
 The maps of SENTINEL MASTERS, REPLICAS and SENTINELS show these fields; the order there is the original's (``sentinel.commands.replies``).
 """
 
-from typing import TYPE_CHECKING
-
-from quorate.common.environment import MILLISECOND, Timer
+from quorate.common.environment import MILLISECOND
 from quorate.sentinel.config.model import MasterConfig
-
-if TYPE_CHECKING:
-    from quorate.sentinel.monitor.links import Link
+from quorate.sentinel.monitor.links import Link
+from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
 
 MASTER, SLAVE, SENTINEL = "master", "slave", "sentinel"
 """Kinds of instances, as in flags and events."""
@@ -56,30 +53,6 @@ FAILOVER_STATES = (
 """In the order they are gone through."""
 
 
-class Endpoint:
-    """Where an instance is. ``host`` is the name it was given with, ``ip`` what that resolved to (the same for a plain address)."""
-
-    __slots__ = ("host", "ip", "port")
-
-    def __init__(self, host: str, port: int, ip: str = "") -> None:
-        self.host = host
-        self.ip = ip or host
-        self.port = port
-
-    def __eq__(self, other: object) -> bool:
-        return isinstance(other, Endpoint) and self.port == other.port and self.ip == other.ip
-
-    def __hash__(self) -> int:
-        return hash((self.ip, self.port))
-
-    def __repr__(self) -> str:
-        return f"{self.host}:{self.port}"
-
-    def shown(self, announce_hostnames: bool) -> str:
-        """The host as events and replies have it."""
-        return self.host if announce_hostnames else self.ip
-
-
 class Instance:
     """What is common to all three kinds."""
 
@@ -92,6 +65,7 @@ class Instance:
         "flags",
         "info",
         "info_at",
+        "is_sentinel",
         "kind",
         "link",
         "name",
@@ -106,8 +80,11 @@ class Instance:
         "version",
     )
 
-    def __init__(self, kind: str, name: str, address: Endpoint, link: "Link", now: int, down_after_ms: int) -> None:
+    def __init__(
+        self, kind: str, name: str, address: Endpoint, link: "InstanceLink", now: int, down_after_ms: int
+    ) -> None:
         self.kind = kind
+        self.is_sentinel = kind == SENTINEL
         self.name = name
         """A master's configured name, a replica's ``ip:port``, a sentinel's run id."""
         self.address = address
@@ -143,6 +120,11 @@ class Instance:
         self.version = ""
         """Server and version by its INFO, for example ``redis 7.0.15``."""
 
+    @property
+    def master_config(self) -> MasterConfig:
+        """The settings of the master that this instance belongs to."""
+        raise NotImplementedError
+
     def flag_names(self) -> list[str]:
         """The flags as the replies show them, in their order."""
         flags = self.flags
@@ -157,6 +139,8 @@ class Instance:
         names += [name for flag, name in _FLAG_NAMES if flags & flag]
         return names
 
+
+InstanceLink = Link[Instance]
 
 _FLAG_NAMES = (
     (MASTER_DOWN, "master_down"),
@@ -192,7 +176,7 @@ class RedisReplica(Instance):
         "reconf_sent_at",
     )
 
-    def __init__(self, master: "Master", address: Endpoint, link: "Link", now: int) -> None:
+    def __init__(self, master: "Master", address: Endpoint, link: "InstanceLink", now: int) -> None:
         super().__init__(SLAVE, f"{address.ip}:{address.port}", address, link, now, master.down_after_ms)
         self.master = master
         self.announced = True
@@ -223,6 +207,14 @@ class RedisReplica(Instance):
         """It has reported to be a replica since the last switch."""
 
     @property
+    def master_config(self) -> MasterConfig:
+        return self.master.config
+
+    def follows(self, address: Endpoint, resolver: HostResolver) -> bool:
+        """Return whether the last INFO of this replica named ``address`` as its master."""
+        return resolver.same(address, self.master_host, self.master_port)
+
+    @property
     def is_former(self) -> bool:
         """Whether it was the master before the last switch, and nobody has told it so far."""
         return self.address == self.master.former and not self.has_followed
@@ -242,7 +234,7 @@ class Sentinel(Instance):
         "master_down_reply_at",
     )
 
-    def __init__(self, master: "Master", runid: str, address: Endpoint, link: "Link", now: int) -> None:
+    def __init__(self, master: "Master", runid: str, address: Endpoint, link: "InstanceLink", now: int) -> None:
         super().__init__(SENTINEL, runid, address, link, now, master.down_after_ms)
         self.master = master
         self.runid = runid
@@ -260,14 +252,16 @@ class Sentinel(Instance):
         self.config_epoch = 0
         """The highest of its hellos that confirmed the same address for the master as we have."""
 
+    @property
+    def master_config(self) -> MasterConfig:
+        return self.master.config
+
 
 class Master(Instance):
     """One watched master with its replicas, sentinels, and the failover that is under way."""
 
     __slots__ = (
         "abstained_epoch",
-        "ask_interval_ms",
-        "ask_timer",
         "asking_votes",
         "attempts",
         "config",
@@ -288,14 +282,12 @@ class Master(Instance):
         "retry_at",
         "saved_epoch",
         "sentinels",
-        "start_timer",
-        "step_timer",
         "switched",
         "switched_at",
         "voted_at",
     )
 
-    def __init__(self, config: MasterConfig, address: Endpoint, link: "Link", now: int) -> None:
+    def __init__(self, config: MasterConfig, address: Endpoint, link: "InstanceLink", now: int) -> None:
         super().__init__(MASTER, config.name, address, link, now, config.down_after_ms)
         self.config = config
         """quorum, failover-timeout, parallel-syncs, scripts and passwords are read from here at each use."""
@@ -343,13 +335,10 @@ class Master(Instance):
         """Where the master was before the last switch that this process saw."""
         self.reboot_at = 0
         """Since when it has the flag MASTER_REBOOT."""
-        self.ask_interval_ms = 0
-        self.ask_timer: Timer | None = None
-        """Asks the other sentinels again."""
-        self.start_timer: Timer | None = None
-        """Begins a failover when it is our turn."""
-        self.step_timer: Timer | None = None
-        """Goes on with the failover that we lead."""
+
+    @property
+    def master_config(self) -> MasterConfig:
+        return self.config
 
     @property
     def current(self) -> Endpoint:
@@ -368,14 +357,6 @@ class Master(Instance):
         others = self.sentinels.values()
         agree = sum([1 for one in others if one.hello_at >= since and one.config_epoch == self.config_epoch])
         return agree + int(self.we_confirm) > (len(others) + 1) // 2
-
-
-def master_config(instance: Instance) -> MasterConfig:
-    """The settings that hold for an instance of any kind."""
-    if isinstance(instance, RedisReplica | Sentinel):
-        return instance.master.config
-    assert isinstance(instance, Master)
-    return instance.config
 
 
 def age_ms(now: int, at: int) -> int:

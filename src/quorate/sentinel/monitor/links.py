@@ -8,16 +8,15 @@ The other sentinels are the same processes for all masters: their records share 
 
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Protocol
+from typing import Generic, Protocol, TypeVar
 
 from quorate.common.address import is_address
-from quorate.common.environment import MILLISECOND, Connection, Timer
+from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
 from quorate.errors import RemoteProtocolError
-from quorate.sentinel.monitor.instances import SENTINEL, Endpoint, Instance, master_config
+from quorate.sentinel.config.debug_parameters import Parameters
+from quorate.sentinel.config.model import MasterConfig, SentinelConfig
+from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
 from quorate.sentinel.protocol.resp import Replies, ReplyError, Value, command
-
-if TYPE_CHECKING:
-    from quorate.sentinel.monitor.monitor import Monitor
 
 CHANNEL = "__sentinel__:hello"
 PENDING_MAX = 100
@@ -38,25 +37,48 @@ LOST = ReplyError("LOST the connection ended before the reply")
 """The reply to every request that gets none."""
 
 
-class Owner(Protocol):
+class LinkUser(Protocol):
+    """The attributes of a monitored instance that its link reads."""
+
+    address: Endpoint
+    down_after_ms: int
+    is_sentinel: bool
+
+    @property
+    def master_config(self) -> MasterConfig: ...
+
+
+User = TypeVar("User", bound=LinkUser)
+
+
+class LinkOwner(Protocol[User]):
     """Who is told what happens to a link."""
 
-    def opened(self, link: "Link") -> None:
+    def opened(self, link: "Link[User]") -> None:
         """Commands can be sent; the login is on its way already."""
 
-    def lost(self, link: "Link", reason: str) -> None:
+    def lost(self, link: "Link[User]", reason: str) -> None:
         """A connection ended or could not be made."""
 
-    def heard(self, link: "Link", payload: bytes) -> None:
+    def heard(self, link: "Link[User]", payload: bytes) -> None:
         """A hello was published."""
 
+    def watch(self, link: "Link[User]", delay: int = 0) -> None:
+        """Call ``link.open`` in ``delay`` nanoseconds."""
 
-class Channel:
+    def arm(self, link: "Link[User]") -> None:
+        """Set the link's timer to its next deadline."""
+
+    def remove_if_duplicate(self, instance: User) -> bool:
+        """Handle the first resolution of an instance's host name. Return True if the instance was removed."""
+
+
+class Channel(Generic[User]):
     """One connection of a link. Requests are answered in order."""
 
     __slots__ = ("_connection", "_held", "_link", "_out", "_replies", "_subscribing", "good", "opened_at", "waiting")
 
-    def __init__(self, link: "Link", subscribing: bool) -> None:
+    def __init__(self, link: "Link[User]", subscribing: bool) -> None:
         self._link = link
         self._subscribing = subscribing
         self._connection: Connection | None = None
@@ -132,13 +154,16 @@ class Channel:
                 reply(LOST)
 
 
-class Link:
+class Link(Generic[User]):
     """Instants are nanoseconds of ``Environment.now()``, 0 for never."""
 
     __slots__ = (
         "_commands",
-        "_monitor",
+        "_config",
+        "_env",
         "_owner",
+        "_parameters",
+        "_resolver",
         "_resolving",
         "_subscription",
         "ended",
@@ -163,20 +188,30 @@ class Link:
         "warned_fileless",
     )
 
-    def __init__(self, monitor: "Monitor", owner: Owner) -> None:
-        self._monitor = monitor
+    def __init__(
+        self,
+        env: Environment,
+        config: SentinelConfig,
+        parameters: Parameters,
+        resolver: HostResolver,
+        owner: LinkOwner[User],
+    ) -> None:
+        self._env = env
+        self._config = config
+        self._parameters = parameters
+        self._resolver = resolver
         self._owner = owner
-        self._commands: Channel | None = None
-        self._subscription: Channel | None = None
+        self._commands: Channel[User] | None = None
+        self._subscription: Channel[User] | None = None
         self._resolving: Endpoint | None = None
         """The address whose host name is being looked up."""
         self.unresolved = False
         """No look-up has said yet whether the host name exists, so no connection could be tried."""
-        self.users: list[Instance] = []
+        self.users: list[User] = []
         """The records it belongs to; several only for another sentinel."""
         self.ended = False
         self.subscribed = False
-        now = monitor.env.now()
+        now = env.now()
         self.ping_since = now
         """When the oldest unanswered PING was sent (last-ping-sent is its age); 0 if none is. An instance that cannot be reached counts as pinged."""
         self.last_ok_at = now
@@ -207,7 +242,7 @@ class Link:
     @property
     def disconnected(self) -> bool:
         """Whether a connection that there should be is missing (flag ``disconnected``)."""
-        return not (self.usable and (self.subscribed or self.users[0].kind == SENTINEL))
+        return not (self.usable and (self.subscribed or self.users[0].is_sentinel))
 
     @property
     def pending(self) -> int:
@@ -236,7 +271,7 @@ class Link:
         return "" if self._commands is None else self._commands.local_address
 
     def now(self) -> int:
-        return self._monitor.env.now()
+        return self._env.now()
 
     def send(self, reply: Reply | None, *arguments: str | int) -> bool:
         """Send one command under the name that this server has for it; False if there is no connection."""
@@ -252,8 +287,8 @@ class Link:
 
     def _encoded(self, arguments: tuple[str | int, ...]) -> bytes:
         user = self.users[0]
-        if user.kind != SENTINEL:
-            renamed = master_config(user).renamed_commands
+        if not user.is_sentinel:
+            renamed = user.master_config.renamed_commands
             if renamed:
                 name = str(arguments[0])
                 return command(renamed.get(name.lower(), name), *arguments[1:])
@@ -288,15 +323,15 @@ class Link:
         if not is_address(address.ip) and not self.suspected and not self.failures:
             self.unresolved = True
         grace = min(LOOKUP_GRACE, self.users[0].down_after_ms * MILLISECOND // 10)
-        self._monitor.heartbeat.watch(self, grace)
-        self._monitor.names.resolve(address.host, lambda found: self._resolved(address, found))
+        self._owner.watch(self, grace)
+        self._resolver.resolve(address.host, lambda found: self._resolved(address, found))
 
     def _resolved(self, address: Endpoint, found: list[str] | None) -> None:
         if self.ended or self._resolving is not address:
             return
         self._resolving = None
         if address is not self.users[0].address:
-            self._monitor.heartbeat.watch(self)
+            self._owner.watch(self)
             return
         if found is not None and (self.unresolved or (found and not is_address(address.ip))):
             self.unresolved = False
@@ -306,8 +341,8 @@ class Link:
         if found and address.ip != found[0] and not (self.usable and address.ip in found):
             first = not is_address(address.ip)
             address.ip = found[0]
-            self._monitor.names.remember(address.host, address.ip)
-            if first and self._monitor.topology.remove_if_duplicate(self.users[0]):
+            self._resolver.remember(address.host, address.ip)
+            if first and self._owner.remove_if_duplicate(self.users[0]):
                 return
             self.drop()
         self.retry_at = 0
@@ -318,29 +353,29 @@ class Link:
             return
         if not found:
             # the last address may be outdated even if it accepts connections
-            self._monitor.heartbeat.watch(self, self._monitor.parameters.ping_period * MILLISECOND)
+            self._owner.watch(self, self._parameters.ping_period * MILLISECOND)
         self._connect()
-        self._monitor.heartbeat.arm(self)
+        self._owner.arm(self)
 
     def _connect(self) -> None:
         address = self.users[0].address
         if not is_address(address.ip):
             return
-        env = self._monitor.env
+        env = self._env
         timeout = min(max(self.users[0].down_after_ms, 1000), 5000)
         if self._commands is None:
             self._commands = Channel(self, False)
             env.connect(address.ip, address.port, self._commands, timeout)
-        if self._subscription is None and self.users[0].kind != SENTINEL:
+        if self._subscription is None and not self.users[0].is_sentinel:
             self._subscription = Channel(self, True)
             env.connect(address.ip, address.port, self._subscription, timeout)
 
-    def established(self, channel: Channel, subscribing: bool) -> bool:
+    def established(self, channel: Channel[User], subscribing: bool) -> bool:
         """Log in on a new connection; False if nobody wants it any more."""
         if self.ended or channel not in (self._commands, self._subscription):
             return False
-        login = self._monitor.login(self.users[0])
-        name = f"sentinel-{self._monitor.config.my_id[:8]}-{'pubsub' if subscribing else 'cmd'}"
+        login = self._login()
+        name = f"sentinel-{self._config.my_id[:8]}-{'pubsub' if subscribing else 'cmd'}"
         first = [login] if login else []
         first.append(("CLIENT", "SETNAME", name))
         reply: Reply | None = None
@@ -351,6 +386,20 @@ class Link:
         if not subscribing:
             self._owner.opened(self)
         return True
+
+    def _login(self) -> tuple[str | int, ...]:
+        """Return the AUTH command for a new connection, or an empty tuple if there is no password."""
+        instance = self.users[0]
+        if instance.is_sentinel:
+            # Without sentinel-pass, a sentinel sends its own requirepass to the others.
+            password = self._config.sentinel_pass or self._config.requirepass
+            user = self._config.sentinel_user if self._config.sentinel_pass else ""
+        else:
+            config = instance.master_config
+            user, password = config.auth_user or "", config.auth_pass or ""
+        if not password:
+            return ()
+        return ("AUTH", user, password) if user else ("AUTH", password)
 
     def _subscribed(self, answer: Value) -> None:
         if isinstance(answer, ReplyError):
@@ -369,7 +418,7 @@ class Link:
             if isinstance(payload, bytes):
                 self._owner.heard(self, payload)
 
-    def closed(self, channel: Channel, reason: str) -> None:
+    def closed(self, channel: Channel[User], reason: str) -> None:
         """Called once for each channel that is in use."""
         lasted = channel.opened_at and self.now() - channel.opened_at >= LASTING
         if channel is self._commands:
@@ -398,7 +447,7 @@ class Link:
         if self._subscription is not None:
             self._drop(self._subscription)
 
-    def _drop(self, channel: Channel) -> None:
+    def _drop(self, channel: Channel[User]) -> None:
         if channel.opened_at:
             channel.abort()
         else:

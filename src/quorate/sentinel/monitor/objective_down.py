@@ -10,14 +10,18 @@ seconds, and can take the healthy new master for down because of them.
 epoch. That is the vote it has given, as an original would answer it to a request for a vote. Ours then knows that somebody is at work, and waits.
 """
 
-from typing import TYPE_CHECKING
+from collections.abc import Sized
+from typing import Protocol
 
-from quorate.common.environment import MILLISECOND
-from quorate.sentinel.monitor.instances import MASTER_DOWN, S_DOWN, WAIT_START, Endpoint, Master, Sentinel
+from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.sentinel.config.debug_parameters import Parameters
+from quorate.sentinel.config.model import SentinelConfig
+from quorate.sentinel.monitor.epochs import Epochs
+from quorate.sentinel.monitor.events import WARNING, Events
+from quorate.sentinel.monitor.heartbeat import Heartbeat
+from quorate.sentinel.monitor.instances import MASTER_DOWN, O_DOWN, S_DOWN, WAIT_START, Endpoint, Master, Sentinel
+from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.protocol.resp import Value
-
-if TYPE_CHECKING:
-    from quorate.sentinel.monitor.monitor import Monitor
 
 ASK_FIRST = 10
 """Milliseconds until the others are asked for the second time; doubles from there."""
@@ -28,66 +32,126 @@ STALE = 5
 """Ask-periods after which an answer counts no more."""
 
 
-class Agreement:
-    __slots__ = ("_monitor",)
+class OdownListener(Protocol):
+    """The receiver of an ``OdownDetector``'s results."""
 
-    def __init__(self, monitor: "Monitor") -> None:
-        self._monitor = monitor
+    def objectively_down(self) -> None:
+        """The master is in ODOWN. This is reported after every count, not only on a change."""
 
-    def suspect(self, master: Master) -> None:
+    def vote_received(self) -> None:
+        """A sentinel has replied to the vote request of the current failover epoch."""
+
+
+class OdownDetector:
+    def __init__(
+        self,
+        master: Master,
+        masters: Sized,
+        env: Environment,
+        config: SentinelConfig,
+        parameters: Parameters,
+        events: Events,
+        tilt: Tilt,
+        epochs: Epochs,
+        heartbeat: Heartbeat,
+        listener: OdownListener,
+    ) -> None:
+        self._master = master
+        self._masters = masters
+        self._env = env
+        self._config = config
+        self._parameters = parameters
+        self._events = events
+        self._tilt = tilt
+        self._epochs = epochs
+        self._heartbeat = heartbeat
+        self._listener = listener
+        self._interval_ms = 0
+        self._timer: Timer | None = None
+
+    def suspect(self) -> None:
         """The master has just become subjectively down."""
-        master.ask_interval_ms = ASK_FIRST
-        self.ask(master)
+        self._interval_ms = ASK_FIRST
+        self.ask()
 
-    def ask(self, master: Master) -> None:
+    def agree(self) -> None:
+        """Count the sentinels that take the master for down, and act on the outcome."""
+        master = self._master
+        if self._tilt.active:
+            return
+        count = 0
+        if master.flags & S_DOWN:
+            count = 1 + sum([1 for sentinel in master.sentinels.values() if sentinel.flags & MASTER_DOWN])
+        if count and count >= master.config.quorum:
+            if not master.flags & O_DOWN:
+                master.flags |= O_DOWN
+                master.o_down_at = self._env.now()
+                tail = f" #quorum {count}/{master.config.quorum}"
+                self._events.about(WARNING, "+odown", master, tail)
+                for replica in master.replicas.values():
+                    self._heartbeat.ask_info(replica)  # the choice among them needs fresh offsets
+            self._listener.objectively_down()
+        elif master.flags & O_DOWN:
+            master.flags &= ~O_DOWN
+            master.lost_votes = 0
+            self._events.about(WARNING, "-odown", master)
+
+    def ask(self) -> None:
         """Ask all others now, and again as long as the master is down."""
-        if master.ask_timer is not None:
-            master.ask_timer.cancel()
-            master.ask_timer = None
+        master = self._master
+        self.stop()
         if not master.flags & S_DOWN and master.failover_state != WAIT_START:
             return
-        env = self._monitor.env
+        env = self._env
         now = env.now()
-        parameters = self._monitor.parameters
+        parameters = self._parameters
         for sentinel in master.sentinels.values():
             if now - sentinel.master_down_reply_at > STALE * parameters.ask_period * MILLISECOND:
                 sentinel.flags &= ~MASTER_DOWN
                 sentinel.leader = ""
-            self._ask(master, sentinel)
+            self._ask(sentinel)
         eager = now - master.s_down_at < EAGER_FOR * MILLISECOND
         # a thousand masters that are down at once may not cost more than a sentinel can do
-        longest = max(ASK_EAGER, len(self._monitor.masters)) if eager else parameters.ask_period
-        interval = min(max(master.ask_interval_ms, ASK_FIRST), longest, parameters.ask_period)
-        master.ask_interval_ms = min(interval * 2, parameters.ask_period)
-        master.ask_timer = env.call_at(now + interval * MILLISECOND, lambda: self._again(master))
+        longest = max(ASK_EAGER, len(self._masters)) if eager else parameters.ask_period
+        interval = min(max(self._interval_ms, ASK_FIRST), longest, parameters.ask_period)
+        self._interval_ms = min(interval * 2, parameters.ask_period)
+        self._timer = env.call_at(now + interval * MILLISECOND, self._again)
 
-    def _again(self, master: Master) -> None:
-        master.ask_timer = None
-        if self._monitor.tilt.beat():
-            self._monitor.detection.agree(master)
-        self.ask(master)
+    def stop(self) -> None:
+        """Cancel the next round of queries."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
 
-    def _ask(self, master: Master, sentinel: Sentinel) -> None:
+    def _again(self) -> None:
+        self._timer = None
+        if self._tilt.beat():
+            self.agree()
+        self.ask()
+
+    def _ask(self, sentinel: Sentinel) -> None:
         """Without a vote for the epoch of our failover the question is a request for one."""
-        epoch = self._monitor.config.current_epoch
+        master = self._master
+        epoch = self._config.current_epoch
         candidate = "*"
         if master.failover_state == WAIT_START and master.asking_votes:
             epoch = master.failover_epoch
             if sentinel.answered_epoch == epoch:
                 return
-            candidate = self._monitor.config.my_id
+            candidate = self._config.my_id
         address = master.address
         sentinel.link.send(
-            lambda answer: self._answered(master, sentinel, address, epoch if candidate != "*" else 0, answer),
+            lambda answer: self._answered(sentinel, address, epoch if candidate != "*" else 0, answer),
             "SENTINEL",
             "is-master-down-by-addr",
-            self._monitor.shown(address),
+            address.announced_host(self._config),
             address.port,
             epoch,
             candidate,
         )
 
-    def _answered(self, master: Master, sentinel: Sentinel, address: Endpoint, epoch: int, answer: Value) -> None:
+    def _answered(self, sentinel: Sentinel, address: Endpoint, epoch: int, answer: Value) -> None:
+        master = self._master
         if master.address is not address or master.sentinels.get(sentinel.runid) is not sentinel:
             return
         if not isinstance(answer, list) or len(answer) != 3:
@@ -95,9 +159,9 @@ class Agreement:
         down, leader, leader_epoch = answer
         if not isinstance(down, int) or not isinstance(leader, bytes) or not isinstance(leader_epoch, int):
             return
-        if not self._monitor.epochs.check(leader_epoch, "answer", str(sentinel.address)):
+        if not self._epochs.check(leader_epoch, "answer", str(sentinel.address)):
             leader, leader_epoch = b"*", 0
-        sentinel.master_down_reply_at = self._monitor.env.now()
+        sentinel.master_down_reply_at = self._env.now()
         if down:
             sentinel.flags |= MASTER_DOWN
         else:
@@ -110,6 +174,6 @@ class Agreement:
             sentinel.answered_epoch = epoch
         else:
             sentinel.leading_epoch = leader_epoch if voted == sentinel.runid else 0
-        self._monitor.detection.agree(master)
+        self.agree()
         if epoch and epoch == master.failover_epoch:
-            self._monitor.elections.count(master)
+            self._listener.vote_received()

@@ -7,14 +7,11 @@ One save is under way at a time and covers everything that was changed before it
 from collections import deque
 from collections.abc import Callable
 from logging import getLogger
-from typing import TYPE_CHECKING
+from typing import Protocol
 
-from quorate.common.environment import MILLISECOND, Timer
+from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.sentinel.config import model
 from quorate.sentinel.monitor.instances import RECONF_SLAVES, UPDATE_CONFIG, Master
-
-if TYPE_CHECKING:
-    from quorate.sentinel.monitor.monitor import Monitor
 
 log = getLogger(__name__)
 
@@ -22,11 +19,19 @@ SAVE_DELAY = 50 * MILLISECOND
 """Changes that nothing waits for are collected for so long."""
 
 
-class State:
+class WriteConfig(Protocol):
+    """Writes the configuration with its state to disk."""
+
+    def __call__(self, done: Callable[[str], None]) -> None:
+        """``done("")`` once it is durable, else ``done(why not)``. What is changed after the call need not be in it."""
+
+
+class Persistence:
     """What was changed, and who waits until it is saved."""
 
-    def __init__(self, monitor: "Monitor") -> None:
-        self._monitor = monitor
+    def __init__(self, env: Environment, write: WriteConfig) -> None:
+        self._env = env
+        self._write = write
         self._changed: dict[str, Master] = {}
         """Masters whose part of the configuration is out of date."""
         self._recorded: dict[Master, int] = {}
@@ -48,7 +53,7 @@ class State:
 
     def _soon(self) -> None:
         if self._timer is None and not self._saving:
-            env = self._monitor.env
+            env = self._env
             self._timer = env.call_at(env.now() + SAVE_DELAY, self._save)
 
     def when_durable(self, done: Callable[[str], None]) -> None:
@@ -78,13 +83,13 @@ class State:
         self._changed.clear()
         self._saving = True
         covered = self._changes
-        began = self._monitor.env.now()
+        began = self._env.now()
 
         def saved(problem: str) -> None:
-            self.save_time = self._monitor.env.now() - began
+            self.save_time = self._env.now() - began
             self._done(covered, problem)
 
-        self._monitor.save(saved)
+        self._write(saved)
 
     def _done(self, covered: int, problem: str) -> None:
         self._saving = False

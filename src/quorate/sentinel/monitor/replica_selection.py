@@ -10,19 +10,13 @@ Left out are replicas that
 Of the rest, those come last that have never been seen with the master's data, for example an old master that came back. Then the best has the lowest priority number, then the highest offset, then the smallest run id. Apart from the first rule that is the original's order; ``strict`` has another.
 """
 
-from typing import TYPE_CHECKING
-
 from quorate.common.environment import MILLISECOND
+from quorate.sentinel.config.debug_parameters import Parameters
 from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, Master, RedisReplica
 
-if TYPE_CHECKING:
-    from quorate.sentinel.monitor.monitor import Monitor
 
-
-def candidates(monitor: "Monitor", master: Master) -> list[RedisReplica]:
+def candidates(master: Master, parameters: Parameters, now: int) -> list[RedisReplica]:
     """The replicas that may be promoted, the best one first."""
-    now = monitor.env.now()
-    parameters = monitor.parameters
     down = master.flags & S_DOWN
     separated_ms = 10 * master.down_after_ms + ((now - master.s_down_at) // MILLISECOND if down else 0)
     info_age = (5 * parameters.ping_period if down else 3 * parameters.info_period) * MILLISECOND

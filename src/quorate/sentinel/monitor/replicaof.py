@@ -8,14 +8,12 @@ Strict mode depends on CONFIG REWRITE. There it also follows a SLAVEOF that is s
 
 from collections.abc import Callable
 from logging import getLogger
-from typing import TYPE_CHECKING
 
-from quorate.sentinel.monitor.instances import Endpoint, Instance, master_config
+from quorate.sentinel.config.model import SentinelConfig
+from quorate.sentinel.monitor.instances import Instance
 from quorate.sentinel.monitor.links import LOST
+from quorate.sentinel.monitor.resolver import Endpoint
 from quorate.sentinel.protocol.resp import ReplyError, Value
-
-if TYPE_CHECKING:
-    from quorate.sentinel.monitor.monitor import Monitor
 
 log = getLogger(__name__)
 
@@ -39,7 +37,7 @@ def warn_unsaved(instance: Instance, why: str) -> None:
         " strict mode needs a file that CONFIG REWRITE can write",
         instance.address,
         why,
-        master_config(instance).name,
+        instance.master_config.name,
     )
 
 
@@ -53,7 +51,7 @@ def write_error(instance: Instance, answer: Value) -> str:
 
 
 def follow(
-    monitor: "Monitor",
+    config: SentinelConfig,
     instance: Instance,
     master: Endpoint | None,
     done: Callable[[str], None] | None = None,
@@ -63,8 +61,8 @@ def follow(
 
     In strict mode ``unsaved`` gets a ``write_error``, before any command that ``done`` sends is answered. False if there is no connection.
     """
-    strict = master_config(instance).strict
-    role = ("SLAVEOF", "NO", "ONE") if master is None else ("SLAVEOF", monitor.shown(master), str(master.port))
+    strict = instance.master_config.strict
+    role = ("SLAVEOF", "NO", "ONE") if master is None else ("SLAVEOF", master.announced_host(config), str(master.port))
 
     def alone(answer: Value) -> None:
         if isinstance(answer, ReplyError):

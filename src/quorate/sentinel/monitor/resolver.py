@@ -5,21 +5,53 @@ whenever it reconnects, because a server may come back with another address (``l
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from quorate.common.address import is_address
-from quorate.sentinel.monitor.instances import Endpoint
-
-if TYPE_CHECKING:
-    from quorate.sentinel.monitor.monitor import Monitor
+from quorate.sentinel.config.model import SentinelConfig
 
 NAMES_MAX = 10_000
 """Names kept; the oldest is forgotten first."""
 
 
-class Names:
-    def __init__(self, monitor: "Monitor") -> None:
-        self._monitor = monitor
+class Endpoint:
+    """Where an instance is. ``host`` is the name it was given with, ``ip`` what that resolved to (the same for a plain address)."""
+
+    __slots__ = ("host", "ip", "port")
+
+    def __init__(self, host: str, port: int, ip: str = "") -> None:
+        self.host = host
+        self.ip = ip or host
+        self.port = port
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Endpoint) and self.port == other.port and self.ip == other.ip
+
+    def __hash__(self) -> int:
+        return hash((self.ip, self.port))
+
+    def __repr__(self) -> str:
+        return f"{self.host}:{self.port}"
+
+    def announced_host(self, config: SentinelConfig) -> str:
+        """Return the host for events, replies and commands: the name with ``announce-hostnames yes``, else the IP."""
+        return self.host if config.announce_hostnames else self.ip
+
+
+class Lookup(Protocol):
+    """Finds the IP addresses of a host name."""
+
+    def __call__(self, host: str, done: Callable[[list[str] | None], None]) -> None:
+        """Never blocks. Called only for names, never for addresses.
+
+        ``done`` gets the addresses, an empty list if the name does not exist, or None if the look-up failed.
+        """
+
+
+class HostResolver:
+    def __init__(self, config: SentinelConfig, lookup: Lookup) -> None:
+        self._config = config
+        self._lookup = lookup
         self._known: dict[str, str] = {}
 
     def find(self, host: str, port: int, done: Callable[[Endpoint | None], None]) -> None:
@@ -31,7 +63,7 @@ class Names:
 
     def resolve(self, host: str, done: Callable[[list[str] | None], None]) -> None:
         """Look up a name. ``done`` gets the result as ``monitor.Resolver`` describes it."""
-        if not self._monitor.config.resolve_hostnames or not is_name(host):
+        if not self._config.resolve_hostnames or not is_name(host):
             done([])
             return
 
@@ -40,7 +72,7 @@ class Names:
                 self.remember(host, found[0])
             done(found)
 
-        self._monitor.resolve(host, resolved)
+        self._lookup(host, resolved)
 
     def known(self, host: str, port: int) -> Endpoint:
         """An endpoint made of what is known now; for a name that was never resolved its IP address is the name itself."""

@@ -13,16 +13,17 @@ old master collects acknowledgements from any replica that still follows it. One
 A real redis-sentinel applies its own rules if it is elected; this sentinel does not vote for one in strict mode.
 """
 
+from collections.abc import Callable
 from functools import partial
 from logging import getLogger
-from typing import TYPE_CHECKING
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.environment import MILLISECOND, Environment
+from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor import replicaof, replication_ids
+from quorate.sentinel.monitor.failover_state import FailoverState
+from quorate.sentinel.monitor.heartbeat import Heartbeat
 from quorate.sentinel.monitor.instances import NO_FAILOVER, S_DOWN, SELECT_SLAVE, SLAVE, Endpoint, Master, RedisReplica
-
-if TYPE_CHECKING:
-    from quorate.sentinel.monitor.monitor import Monitor
+from quorate.sentinel.monitor.resolver import HostResolver
 
 log = getLogger(__name__)
 
@@ -57,45 +58,56 @@ class Fencing:
         return self.master.failover_epoch == self.epoch and self.master.failover_state == SELECT_SLAVE
 
 
-class Strict:
-    __slots__ = ("_monitor", "_quiet_until")
+class StrictSelection:
+    def __init__(
+        self,
+        master: Master,
+        state: FailoverState,
+        env: Environment,
+        config: SentinelConfig,
+        resolver: HostResolver,
+        heartbeat: Heartbeat,
+        choose_replica: Callable[[RedisReplica], None],
+        abort: Callable[[str], None],
+    ) -> None:
+        self._master = master
+        self._state = state
+        self._env = env
+        self._config = config
+        self._resolver = resolver
+        self._heartbeat = heartbeat
+        self._choose_replica = choose_replica
+        self._abort = abort
 
-    def __init__(self, monitor: "Monitor") -> None:
-        self._monitor = monitor
-        self._quiet_until = 0
-
-    # ---- the leader
-
-    def begin(self, master: Master) -> None:
+    def begin(self) -> None:
         """Fence, compare and choose; the failover is in ``select_slave``."""
-        reached = [one for one in master.replicas.values() if one.link.usable and not one.flags & S_DOWN]
-        fencing = Fencing(master, self._monitor.env.now(), len(reached))
-        missing = self._missing(master, reached)
+        reached = [one for one in self._master.replicas.values() if one.link.usable and not one.flags & S_DOWN]
+        fencing = Fencing(self._master, self._env.now(), len(reached))
+        missing = self._missing(reached)
         if missing or not reached:
             self._refuse(fencing, missing or "it has no replica")
             return
-        self._monitor.failovers.step_at(master, fencing.began + ANSWER_WITHIN, lambda _master: self._choose(fencing))
+        self._state.step_at(fencing.began + ANSWER_WITHIN, lambda: self._choose(fencing))
         for replica in reached:
             self._fence(fencing, replica)
 
     def _fence(self, fencing: Fencing, replica: RedisReplica) -> None:
-        monitor = self._monitor
 
         def before(heard: bool) -> None:
-            if heard and replica.role_reported == SLAVE and monitor.follows(replica, fencing.master.address):
+            if heard and replica.role_reported == SLAVE and replica.follows(fencing.master.address, self._resolver):
                 fencing.followed.append(replica)
 
         def ordered(problem: str) -> None:
             after = partial(self._answered, fencing, replica)
-            if problem or not monitor.heartbeat.ask_info(replica, after):
+            if problem or not self._heartbeat.ask_info(replica, after):
                 after(False)
 
         def unsaved(problem: str) -> None:
             fencing.unsaved.append(f"{replica.address} cannot save its fence ({problem})")
 
         replica.link.hold()
-        monitor.heartbeat.ask_info(replica, before)
-        replicaof.follow(monitor, replica, NOWHERE, ordered, unsaved)
+        self._heartbeat.ask_info(replica, before)
+        replicaof.follow(self._config, replica, NOWHERE, ordered, unsaved)
         replica.link.flush()
 
     def _answered(self, fencing: Fencing, replica: RedisReplica, heard: bool) -> None:
@@ -108,18 +120,18 @@ class Strict:
     def _holds(self, fencing: Fencing, replica: RedisReplica) -> bool:
         """Whether our fence is the replica's last order. Another sentinel's order would have closed our connection."""
         unbroken = replica.link.unbroken_since(fencing.began)
-        return unbroken and replica in fencing.answered and self._monitor.follows(replica, NOWHERE)
+        return unbroken and replica in fencing.answered and replica.follows(NOWHERE, self._resolver)
 
-    def _missing(self, master: Master, reached: list[RedisReplica]) -> str:
+    def _missing(self, reached: list[RedisReplica]) -> str:
         """The replicas that are not among ``reached``. Each may hold acknowledged writes, or go back to the old master and acknowledge more."""
-        absent = [replica for replica in master.replicas.values() if replica not in reached]
+        absent = [replica for replica in self._master.replicas.values() if replica not in reached]
         return ", ".join([f"{replica.address} cannot be fenced" for replica in absent])
 
     def _choose(self, fencing: Fencing) -> None:
+        master = self._master
         if not fencing.under_way:
             return
-        master = fencing.master
-        missing = self._missing(master, [one for one in master.replicas.values() if self._holds(fencing, one)])
+        missing = self._missing([one for one in master.replicas.values() if self._holds(fencing, one)])
         if missing or fencing.unsaved:
             self._refuse(fencing, missing or ", ".join(fencing.unsaved))
             return
@@ -127,37 +139,45 @@ class Strict:
         best = next((heir for heir in heirs if replication_ids.ahead_of(heir, master) is None), None)
         if best is not None:
             log.info("%s has the highest offset of %s, %d", best.address, master.name, best.offset)
-            self._monitor.failovers.choose(master, best)
+            self._choose_replica(best)
             return
         ahead = replication_ids.ahead_of(heirs[0], master) if heirs else None
         why = "no replica has the master's data"
         self._refuse(fencing, why if ahead is None else f"{ahead.address} may have acknowledged more than any has")
-        self._reinstate(master)
+        self._reinstate()
 
-    def _reinstate(self, master: Master) -> None:
+    def _reinstate(self) -> None:
         """A leader that had not heard of the master's promotion may have fenced it. If it lacks nothing, it becomes a master again.
 
         So it does if it has restarted: without the fence it would have come back as the master.
         """
-        answers = self._monitor.env.now() - master.asked_at <= 2 * ANSWER_WITHIN
+        master = self._master
+        answers = self._env.now() - master.asked_at <= 2 * ANSWER_WITHIN
         complete = master.restarted or replication_ids.ahead_of(master, master) is None
         if answers and master.role_reported == SLAVE and complete:
             log.warning("%s was left a replica: it becomes the master of %s again", master.address, master.name)
-            replicaof.follow(self._monitor, master, None)
+            replicaof.follow(self._config, master, None)
 
     def _refuse(self, fencing: Fencing, why: str) -> None:
-        master = fencing.master
-        log.warning("no failover of %s, which could lose acknowledged writes: %s", master.name, why)
+        log.warning("no failover of %s, which could lose acknowledged writes: %s", self._master.name, why)
         for replica in fencing.followed:
             if self._holds(fencing, replica):
-                replicaof.follow(self._monitor, replica, master.address)
-        self._monitor.failovers.abort(master, "-failover-abort-no-good-slave")
+                replicaof.follow(self._config, replica, self._master.address)
+        self._abort("-failover-abort-no-good-slave")
 
-    # ---- every sentinel
+
+class FenceGuard:
+    """Keeps a sentinel from removing the fences of a failover that it has not heard of. All masters share one."""
+
+    def __init__(self, env: Environment, config: SentinelConfig, heartbeat: Heartbeat) -> None:
+        self._env = env
+        self._config = config
+        self._heartbeat = heartbeat
+        self._quiet_until = 0
 
     def current(self, master: Master) -> bool:
         """Whether a majority of the sentinels has lately named our master. A sentinel that is alone may have missed a failover."""
-        return master.failover_state == NO_FAILOVER and master.confirmed(self._monitor.env.now() - FENCED_MOST)
+        return master.failover_state == NO_FAILOVER and master.confirmed(self._env.now() - FENCED_MOST)
 
     def may_follow(self, replica: RedisReplica) -> bool:
         """Whether ``replica`` may be given to our master. Its fence may belong to a later failover that we have not heard of.
@@ -165,16 +185,16 @@ class Strict:
         There is none if the majority knows no later epoch. Otherwise all other servers must have just reported to be replicas:
         such a failover would have left one a master. Those that have not reported are asked.
         """
-        master, now = replica.master, self._monitor.env.now()
+        master, now = replica.master, self._env.now()
         # a leader's order would have closed our connection
         if not self.current(master) or not replica.link.unbroken_since(now - FENCED_MOST):
             return False
-        if self._monitor.config.current_epoch == master.config_epoch:
+        if self._config.current_epoch == master.config_epoch:
             return True
         others = master.replicas.values()
         doubtful = [other for other in others if other.role_reported != SLAVE or now - other.asked_at > ANSWER_WITHIN]
         for other in doubtful:
-            self._monitor.heartbeat.ask_info_in(other, 0)
+            self._heartbeat.ask_info_in(other, 0)
         if doubtful and doubtful[0].flags & S_DOWN and now >= self._quiet_until:
             self._quiet_until = now + WARN_EVERY
             log.warning(

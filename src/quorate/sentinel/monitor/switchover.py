@@ -14,20 +14,30 @@ Both take some ten milliseconds. Redis's own FAILOVER, which Valkey 9 uses for `
 replicas send once a second), and needs rights that minimal access lists lack; so ``COORDINATED`` is the same here. The rest, and all events, are those of any failover.
 """
 
+from collections.abc import Callable
 from logging import getLogger
-from typing import TYPE_CHECKING
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.environment import MILLISECOND, Environment
+from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor import replicaof
-from quorate.sentinel.monitor.events import NOTICE
-from quorate.sentinel.monitor.instances import FORCE_FAILOVER, S_DOWN, SLAVE, WAIT_PROMOTION, Master, RedisReplica
-from quorate.sentinel.monitor.links import LOST, Link
+from quorate.sentinel.monitor.events import NOTICE, Events
+from quorate.sentinel.monitor.failover_state import FailoverState
+from quorate.sentinel.monitor.heartbeat import Heartbeat
+from quorate.sentinel.monitor.instances import (
+    FORCE_FAILOVER,
+    S_DOWN,
+    SLAVE,
+    WAIT_PROMOTION,
+    InstanceLink,
+    Master,
+    RedisReplica,
+)
+from quorate.sentinel.monitor.links import LOST
+from quorate.sentinel.monitor.persistence import Persistence
+from quorate.sentinel.monitor.resolver import HostResolver
 from quorate.sentinel.monitor.strict import NOWHERE
 from quorate.sentinel.monitor.versions import can_copy, drops_replicas
 from quorate.sentinel.protocol.resp import ReplyError, Value
-
-if TYPE_CHECKING:
-    from quorate.sentinel.monitor.monitor import Monitor
 
 log = getLogger(__name__)
 
@@ -43,16 +53,36 @@ RELEASE_TRIES = 200
 
 
 class Switchover:
-    __slots__ = ("_monitor",)
+    def __init__(
+        self,
+        master: Master,
+        state: FailoverState,
+        env: Environment,
+        config: SentinelConfig,
+        events: Events,
+        persistence: Persistence,
+        resolver: HostResolver,
+        heartbeat: Heartbeat,
+        promote: Callable[[], None],
+        abort: Callable[[str], None],
+    ) -> None:
+        self._master = master
+        self._state = state
+        self._env = env
+        self._config = config
+        self._events = events
+        self._persistence = persistence
+        self._resolver = resolver
+        self._heartbeat = heartbeat
+        self._promote = promote
+        self._abort = abort
 
-    def __init__(self, monitor: "Monitor") -> None:
-        self._monitor = monitor
-
-    def possible(self, master: Master) -> bool:
+    def possible(self) -> bool:
         """Whether this failover was asked for, and the old master can take part."""
+        master = self._master
         return bool(master.flags & FORCE_FAILOVER) and not master.flags & S_DOWN and master.link.usable
 
-    def prefer(self, master: Master, found: list[RedisReplica]) -> RedisReplica | None:
+    def prefer(self, found: list[RedisReplica]) -> RedisReplica | None:
         """The best candidate that is connected to the master; of those with its priority the one that most others can copy. The offset does not matter:
         the new master will have everything."""
         connected = [
@@ -61,57 +91,59 @@ class Switchover:
             # a server that has become a master keeps the link's last state, and another one's replica has other data
             if replica.role_reported == SLAVE
             and replica.master_link_up
-            and self._monitor.follows(replica, master.address)
+            and replica.follows(self._master.address, self._resolver)
         ]
         alike = [replica for replica in connected if replica.priority == connected[0].priority]
-        return min(alike, key=lambda replica: len(self._left_out(master, replica)), default=None)
+        return min(alike, key=lambda replica: len(self._left_out(replica)), default=None)
 
-    def _left_out(self, master: Master, chosen: RedisReplica) -> list[str]:
-        others = (master, *[replica for replica in master.replicas.values() if replica is not chosen])
+    def _left_out(self, chosen: RedisReplica) -> list[str]:
+        others = (self._master, *[replica for replica in self._master.replicas.values() if replica is not chosen])
         return [f"{other.address} ({other.version})" for other in others if not can_copy(other.version, chosen.version)]
 
-    def warn(self, master: Master, replica: RedisReplica) -> None:
+    def warn(self, replica: RedisReplica) -> None:
         """Say in the log who could not copy the data of the next master."""
-        left_out = self._left_out(master, replica)
+        left_out = self._left_out(replica)
         if left_out:
             log.warning(
                 "%s becomes the master of %s and has %s: %s cannot load its snapshots, and will lose all data if one is ever needed; upgrade soon",
                 replica.address,
-                master.name,
+                self._master.name,
                 replica.version,
                 ", ".join(left_out),
             )
 
-    def begin(self, master: Master) -> None:
+    def begin(self) -> None:
         """Hand over from ``master`` to its chosen replica."""
+        master = self._master
         replica = master.promoted
         assert replica is not None
-        self._monitor.failovers.enter(master, WAIT_PROMOTION)
-        self._monitor.events.about(NOTICE, "+failover-state-wait-promotion", replica)
+        self._state.enter(WAIT_PROMOTION)
+        self._events.about(NOTICE, "+failover-state-wait-promotion", replica)
         epoch = master.failover_epoch
 
         def answered(answer: Value) -> None:
             if master.failover_epoch != epoch or master.failover_state != WAIT_PROMOTION:
                 return
             if answer is LOST:
-                self._monitor.failovers.abort(master, "-failover-abort-slave-timeout")
+                self._abort("-failover-abort-slave-timeout")
             elif isinstance(answer, ReplyError):
                 log.info("%s cannot pause its writes (%s): it becomes a replica first", master.address, answer)
-                self._demote(master, DEMOTED)
+                self._demote(DEMOTED)
             else:
                 master.handover = PAUSED
-                self._monitor.heartbeat.ask_info(master, lambda _heard: self._catch_up(master))
+                self._heartbeat.ask_info(master, lambda _heard: self._catch_up())
 
         master.link.muted = True  # a hello would wait for the end of the pause, and all other commands behind it
-        master.link.send(answered, "CLIENT", "PAUSE", 2 * self._patience(master), "WRITE")
+        master.link.send(answered, "CLIENT", "PAUSE", 2 * self._patience(), "WRITE")
 
-    def _patience(self, master: Master) -> int:
-        return min(PAUSE_MOST_MS, master.down_after_ms // 2, master.config.failover_timeout_ms)
+    def _patience(self) -> int:
+        return min(PAUSE_MOST_MS, self._master.down_after_ms // 2, self._master.config.failover_timeout_ms)
 
-    def _late(self, master: Master) -> bool:
-        return self._monitor.env.now() - master.failover_state_changed_at > self._patience(master) * MILLISECOND
+    def _late(self) -> bool:
+        return self._env.now() - self._master.failover_state_changed_at > self._patience() * MILLISECOND
 
-    def _demote(self, master: Master, handover: str) -> None:
+    def _demote(self, handover: str) -> None:
+        master = self._master
         epoch, strict = master.failover_epoch, master.config.strict
 
         def answered(answer: Value) -> None:
@@ -119,39 +151,41 @@ class Switchover:
                 return
             if isinstance(answer, ReplyError) and answer is not LOST:
                 master.handover = PAUSED if handover == FENCED else ""
-                self._give_up(master, f"it refuses to become a replica ({answer})")
-            elif not strict and not self._monitor.heartbeat.ask_info(master, lambda _heard: self._catch_up(master)):
-                self._catch_up(master)
+                self._give_up(f"it refuses to become a replica ({answer})")
+            elif not strict and not self._heartbeat.ask_info(master, lambda _heard: self._catch_up()):
+                self._catch_up()
 
         master.handover = handover
         master.link.muted = handover == FENCED
         if not master.link.send(answered, "SLAVEOF", NOWHERE.host, NOWHERE.port):
-            self._give_up(master, "its connection is lost")
+            self._give_up("its connection is lost")
         elif strict:
-            self._save_fence(master)
+            self._save_fence()
 
-    def _save_fence(self, master: Master) -> None:
+    def _save_fence(self) -> None:
         """Without the fence in its file, the old master would restart as a master."""
+        master = self._master
         epoch = master.failover_epoch
 
         def answered(answer: Value) -> None:
             if master.failover_epoch != epoch or master.failover_state != WAIT_PROMOTION:
                 return
-            if answer is LOST and not self._late(master):
-                self._monitor.failovers.step_at(master, self._monitor.env.now() + LOOK_EVERY, self._save_fence)
+            if answer is LOST and not self._late():
+                self._state.step_at(self._env.now() + LOOK_EVERY, self._save_fence)
             elif problem := replicaof.write_error(master, answer):
-                self._give_up(master, f"it cannot save its fence ({problem})")
+                self._give_up(f"it cannot save its fence ({problem})")
             elif master.role_reported != SLAVE:
-                self._give_up(master, "it did not become a replica")
+                self._give_up("it did not become a replica")
             else:
-                self._catch_up(master)
+                self._catch_up()
 
-        self._monitor.heartbeat.ask_info(master)  # shows the role that the file gets
+        self._heartbeat.ask_info(master)  # shows the role that the file gets
         if not master.link.send(answered, *replicaof.REWRITE):
             answered(LOST)
 
-    def _catch_up(self, master: Master) -> None:
+    def _catch_up(self) -> None:
         """The old master takes no more writes: promote the replica when it has everything."""
+        master = self._master
         replica = master.promoted
         if replica is None or master.failover_state != WAIT_PROMOTION:
             return
@@ -162,59 +196,62 @@ class Switchover:
         fresh = comparable and (master.handover == FENCED or replica.info_at > master.info_at)
         drained = not replica.master_link_up and drops_replicas(master.version) and not master.config.strict
         if fresh and demoted and (replica.offset >= master.offset or drained):
-            self._monitor.failovers.promote(master)
+            self._promote()
         elif fresh and not demoted and replica.offset >= master.offset:
             if master.config.strict:
-                self._demote(master, FENCED)
+                self._demote(FENCED)
             else:
-                self._confirm(master, master.replid, master.offset)
-        elif self._late(master):
-            self._give_up(master, f"{replica.address} lags too far behind" if final else "it did not become a replica")
+                self._confirm(master.replid, master.offset)
+        elif self._late():
+            self._give_up(f"{replica.address} lags too far behind" if final else "it did not become a replica")
         else:
-            self._monitor.heartbeat.ask_info(replica if final else master)
-            self._monitor.failovers.step_at(master, self._monitor.env.now() + LOOK_EVERY, self._catch_up)
+            self._heartbeat.ask_info(replica if final else master)
+            self._state.step_at(self._env.now() + LOOK_EVERY, self._catch_up)
 
-    def _confirm(self, master: Master, replid: str, offset: int) -> None:
+    def _confirm(self, replid: str, offset: int) -> None:
         """Anybody can end a pause: make sure that nothing was written since."""
+        master = self._master
 
         def heard(heard: bool) -> None:
             if master.failover_state != WAIT_PROMOTION:
                 return
             if heard and (master.replid, master.offset) == (replid, offset):
-                self._monitor.failovers.promote(master)
+                self._promote()
             else:
-                self._catch_up(master)
+                self._catch_up()
 
-        if not self._monitor.heartbeat.ask_info(master, heard):
-            self._give_up(master, "its connection is lost")
+        if not self._heartbeat.ask_info(master, heard):
+            self._give_up("its connection is lost")
 
-    def _give_up(self, master: Master, why: str) -> None:
-        log.warning("%s stays the master of %s: %s", master.address, master.name, why)
-        self._monitor.failovers.abort(master, "-failover-abort-slave-timeout")
+    def _give_up(self, why: str) -> None:
+        log.warning("%s stays the master of %s: %s", self._master.address, self._master.name, why)
+        self._abort("-failover-abort-slave-timeout")
 
-    def cancel(self, master: Master) -> None:
+    def cancel(self) -> None:
         """The failover ends before the promotion."""
+        master = self._master
         master.link.muted = False
         if master.handover in (DEMOTED, FENCED):
-            replicaof.follow(self._monitor, master, None, lambda _problem: self._look_at(master))
+            replicaof.follow(self._config, master, None, lambda _problem: self._look_at())
         if master.handover in (PAUSED, FENCED):
             master.link.send(None, "CLIENT", "UNPAUSE")
 
-    def _look_at(self, master: Master) -> None:
+    def _look_at(self) -> None:
         """The next attempt must not start from the role and the offset that this one saw."""
-        self._monitor.heartbeat.ask_info(master)
+        self._heartbeat.ask_info(self._master)
 
-    def release(self, master: Master, replica: RedisReplica) -> None:
+    def release(self, replica: RedisReplica) -> None:
         """The replica is a master: make the old one follow it, and send the clients there as soon as the other sentinels know."""
+        master = self._master
         log.info("%s handed %s over to %s %s", master.address, master.name, replica.address, master.handover)
         link, paused = master.link, master.handover != DEMOTED
         # no transaction: the server would refuse all of it if our user may not rewrite the file
-        role = ("SLAVEOF", self._monitor.shown(replica.address), replica.address.port)
+        role = ("SLAVEOF", replica.address.announced_host(self._config), replica.address.port)
         link.send_all(None, role, replicaof.REWRITE)
         # hellos leave when the new configuration is on disk
-        self._monitor.state.when_durable(lambda _problem: self._close_clients(link, paused, RELEASE_TRIES))
+        self._persistence.when_durable(lambda _problem: self._close_clients(link, paused, RELEASE_TRIES))
 
-    def _close_clients(self, link: Link, paused: bool, tries: int) -> None:
+    def _close_clients(self, link: InstanceLink, paused: bool, tries: int) -> None:
         """Where the connection has just been lost, the next one does it."""
 
         def close() -> None:
@@ -226,5 +263,5 @@ class Switchover:
             elif tries and not link.ended:
                 self._close_clients(link, paused, tries - 1)
 
-        env = self._monitor.env
+        env = self._env
         env.call_at(env.now() + SPREAD, close)

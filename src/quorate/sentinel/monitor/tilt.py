@@ -4,22 +4,18 @@ A sentinel that wakes up so must not start a failover. It watches for 30 seconds
 Every timer tells the time here before it does anything else; a clock of its own makes sure that there is a timer ten times a second.
 """
 
-from typing import TYPE_CHECKING
-
-from quorate.common.environment import MILLISECOND, Timer
-from quorate.sentinel.monitor.events import WARNING
-
-if TYPE_CHECKING:
-    from quorate.sentinel.monitor.monitor import Monitor
+from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.sentinel.config.debug_parameters import Parameters
+from quorate.sentinel.monitor.events import WARNING, Events
 
 EVERY = 100 * MILLISECOND
 
 
 class Tilt:
-    __slots__ = ("_last", "_monitor", "_timer", "active", "at", "total")
-
-    def __init__(self, monitor: "Monitor") -> None:
-        self._monitor = monitor
+    def __init__(self, env: Environment, parameters: Parameters, events: Events) -> None:
+        self._env = env
+        self._parameters = parameters
+        self._events = events
         self._timer: Timer | None = None
         self._last = 0
         self.active = False
@@ -29,7 +25,7 @@ class Tilt:
         """How often it began."""
 
     def start(self) -> None:
-        self._last = self._monitor.env.now()
+        self._last = self._env.now()
         self._again()
 
     def stop(self) -> None:
@@ -38,20 +34,20 @@ class Tilt:
 
     def _again(self) -> None:
         self.beat()
-        env = self._monitor.env
+        env = self._env
         self._timer = env.call_at(env.now() + EVERY, self._again)
 
     def beat(self) -> bool:
         """Whether this sentinel may act now."""
-        now = self._monitor.env.now()
-        parameters = self._monitor.parameters
+        now = self._env.now()
+        parameters = self._parameters
         if now - self._last > parameters.tilt_trigger * MILLISECOND:
             self.active = True
             self.at = now
             self.total += 1
-            self._monitor.events.plain(WARNING, "+tilt", "#tilt mode entered")
+            self._events.plain(WARNING, "+tilt", "#tilt mode entered")
         elif self.active and now - self.at >= parameters.tilt_period * MILLISECOND:
             self.active = False
-            self._monitor.events.plain(WARNING, "-tilt", "#tilt mode exited")
+            self._events.plain(WARNING, "-tilt", "#tilt mode exited")
         self._last = now
         return not self.active

@@ -4,10 +4,10 @@ A switch keeps all connections: the promoted replica's become the master's. So t
 next failover can follow at once. What the other sentinels said of the old master is forgotten.
 """
 
-from typing import TYPE_CHECKING
-
-from quorate.sentinel.config.model import MasterConfig
-from quorate.sentinel.monitor.events import NOTICE, WARNING
+from quorate.common.environment import Environment
+from quorate.sentinel.config.model import MasterConfig, SentinelConfig
+from quorate.sentinel.monitor.events import NOTICE, WARNING, Events
+from quorate.sentinel.monitor.heartbeat import Heartbeat
 from quorate.sentinel.monitor.instances import (
     FAILOVER_IN_PROGRESS,
     MASTER,
@@ -15,16 +15,15 @@ from quorate.sentinel.monitor.instances import (
     PROMOTED,
     RECONF,
     RECONF_DONE,
-    Endpoint,
     Instance,
+    InstanceLink,
     Master,
     RedisReplica,
     Sentinel,
 )
 from quorate.sentinel.monitor.links import Link
-
-if TYPE_CHECKING:
-    from quorate.sentinel.monitor.monitor import Monitor
+from quorate.sentinel.monitor.persistence import Persistence
+from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
 
 REPLICAS_MAX = 10_000
 SENTINELS_MAX = 1000
@@ -32,44 +31,53 @@ SENTINELS_MAX = 1000
 
 
 class Topology:
-    __slots__ = ("_monitor", "_peers", "_places")
-
-    def __init__(self, monitor: "Monitor") -> None:
-        self._monitor = monitor
-        self._peers: dict[str, Link] = {}
+    def __init__(
+        self,
+        env: Environment,
+        config: SentinelConfig,
+        events: Events,
+        persistence: Persistence,
+        resolver: HostResolver,
+        heartbeat: Heartbeat,
+    ) -> None:
+        self._env = env
+        self._config = config
+        self._events = events
+        self._persistence = persistence
+        self._resolver = resolver
+        self._heartbeat = heartbeat
+        self.masters: dict[str, Master] = {}
+        """The monitored masters by name, in the order in which they were added."""
+        self.hello_cache: dict[bytes, Sentinel] = {}
+        """The senders of hellos that changed nothing, by payload. Most hellos are exact repeats."""
+        self._peers: dict[str, InstanceLink] = {}
         """The links to other sentinels by run id."""
         self._places: dict[tuple[str, int], Master] = {}
         """Masters by the address that they were last asked about with."""
-
-    def _link(self) -> Link:
-        return Link(self._monitor, self._monitor.heartbeat)
 
     # ---- masters
 
     def add_master(self, config: MasterConfig, address: Endpoint, delay: int = 0) -> Master:
         """Watch a master, and the replicas and sentinels that its configuration knows."""
-        monitor = self._monitor
-        now = monitor.env.now()
-        link = self._link()
+        now = self._env.now()
+        link = self._heartbeat.new_link()
         master = Master(config, address, link, now)
         link.users.append(master)
-        monitor.masters[master.name] = master
-        monitor.heartbeat.watch(link, delay)
+        self.masters[master.name] = master
+        self._heartbeat.watch(link, delay)
         for known in config.replicas:
-            self.add_replica(master, monitor.names.known(known.host, known.port), delay)
+            self.add_replica(master, self._resolver.known(known.host, known.port), delay)
         for sentinel in config.sentinels:
-            if sentinel.run_id != monitor.config.my_id:
-                self.add_sentinel(master, sentinel.run_id, monitor.names.known(sentinel.host, sentinel.port), delay)
+            if sentinel.run_id != self._config.my_id:
+                self.add_sentinel(master, sentinel.run_id, self._resolver.known(sentinel.host, sentinel.port), delay)
         return master
 
     def master_at(self, host: str, port: int) -> Master | None:
         """The first master at an address. Where hundreds are down at once, others ask for each of them again and again."""
-        same = self._monitor.names.same
+        same = self._resolver.same
         found = self._places.get((host, port))
         if found is None or not same(found.address, host, port):
-            found = next(
-                (master for master in self._monitor.masters.values() if same(master.address, host, port)), None
-            )
+            found = next((master for master in self.masters.values() if same(master.address, host, port)), None)
             if found is None:
                 self._places.pop((host, port), None)
             else:
@@ -79,23 +87,18 @@ class Topology:
     def remove_master(self, master: Master) -> None:
         self.forget_all(master)
         self._release(master)
-        del self._monitor.masters[master.name]
+        del self.masters[master.name]
         self._places.clear()
 
     def forget_all(self, master: Master) -> None:
         """Stop everything that is under way for a master, and forget its replicas and sentinels."""
-        self._monitor.failovers.clear(master)
-        for timer in (master.ask_timer, master.start_timer):
-            if timer is not None:
-                timer.cancel()
-        master.ask_timer = master.start_timer = None
         for replica in master.replicas.values():
             self._release(replica)
         master.replicas.clear()
         for sentinel in master.sentinels.values():
             self._release(sentinel)
         master.sentinels.clear()
-        self._monitor.hellos.forget_seen()
+        self.hello_cache.clear()
 
     def _release(self, instance: Instance) -> None:
         """Its link ends with the last record that uses it."""
@@ -111,19 +114,19 @@ class Topology:
         self._clean(master)
         master.runid = ""
         master.link.drop()
-        self._monitor.state.changed(master)
-        self._monitor.events.about(WARNING, "+reset-master", master)
+        self._persistence.changed(master)
+        self._events.about(WARNING, "+reset-master", master)
 
     def _clean(self, master: Master) -> None:
         """What holds for one address only."""
-        now = self._monitor.env.now()
+        now = self._env.now()
         master.flags &= FAILOVER_IN_PROGRESS
         master.leader = ""
         master.voted_at = master.retry_at = master.failover_start_at = master.attempts = master.lost_votes = 0
         master.s_down_at = master.o_down_at = master.reboot_at = 0
         master.role_reported = MASTER
         master.role_reported_at = now
-        self._monitor.hellos.forget_seen()
+        self.hello_cache.clear()
         for sentinel in master.sentinels.values():
             sentinel.flags &= ~MASTER_DOWN
             sentinel.leader = ""
@@ -135,27 +138,27 @@ class Topology:
         """A replica that was not known yet; None if there are too many."""
         if len(master.replicas) >= REPLICAS_MAX:
             return None
-        link = self._link()
+        link = self._heartbeat.new_link()
         replica = self._place(master, address, link)
-        self._monitor.heartbeat.watch(link, delay)
+        self._heartbeat.watch(link, delay)
         return replica
 
-    def _place(self, master: Master, address: Endpoint, link: Link) -> RedisReplica:
-        replica = RedisReplica(master, address, link, self._monitor.env.now())
-        host = self._monitor.shown(address)
+    def _place(self, master: Master, address: Endpoint, link: InstanceLink) -> RedisReplica:
+        replica = RedisReplica(master, address, link, self._env.now())
+        host = address.announced_host(self._config)
         replica.name = f"[{host}]:{address.port}" if ":" in host else f"{host}:{address.port}"
         link.users[:] = [replica]
         master.replicas[replica.name] = replica
         return replica
 
     def find_replica(self, master: Master, host: str, port: int) -> RedisReplica | None:
-        same = self._monitor.names.same
+        same = self._resolver.same
         return next((replica for replica in master.replicas.values() if same(replica.address, host, port)), None)
 
     def remove_replica(self, replica: RedisReplica) -> None:
         del replica.master.replicas[replica.name]
         self._release(replica)
-        self._monitor.state.changed(replica.master)
+        self._persistence.changed(replica.master)
 
     def remove_if_duplicate(self, instance: Instance) -> bool:
         """Remove a replica whose name has resolved, for the first time, to a server that has a record already."""
@@ -174,13 +177,12 @@ class Topology:
 
         ``finished``: no failover is under way any more; else this sentinel still points replicas to the new master.
         """
-        monitor = self._monitor
-        now = monitor.env.now()
+        now = self._env.now()
         old_address, old_link, old_replid = master.address, master.link, master.replid
         promoted = self.find_replica(master, address.host, address.port)
         others = [replica for replica in master.replicas.values() if replica is not promoted]
         if promoted is None:
-            master.link = self._link()
+            master.link = self._heartbeat.new_link()
             master.runid = master.info = master.version = master.replid = ""
             master.info_at = master.offset = 0
         else:
@@ -198,9 +200,7 @@ class Topology:
         master.former = old_address
         master.switched_at = now
         master.promoted = None
-        if finished:
-            monitor.failovers.clear(master)
-        else:
+        if not finished:
             master.switched = True
         self._clean(master)
         master.replicas = {replica.name: replica for replica in others}
@@ -214,10 +214,10 @@ class Topology:
         former.in_step = False
         former.led = old_replid
         for replica in master.replicas.values():
-            monitor.events.about(NOTICE, "+slave", replica)
-        monitor.state.changed(master)
+            self._events.about(NOTICE, "+slave", replica)
+        self._persistence.changed(master)
         for instance in (master, *master.replicas.values()):
-            monitor.heartbeat.hurry(instance.link)
+            self._heartbeat.hurry(instance.link)
 
     # ---- sentinels
 
@@ -228,24 +228,24 @@ class Topology:
         link = self._peers.get(runid)
         new = link is None or link.ended
         if link is None or link.ended:
-            link = self._peers[runid] = self._link()
-        sentinel = Sentinel(master, runid, address, link, self._monitor.env.now())
+            link = self._peers[runid] = self._heartbeat.new_link()
+        sentinel = Sentinel(master, runid, address, link, self._env.now())
         link.users.append(sentinel)
         master.sentinels[runid] = sentinel
         if new:
-            self._monitor.heartbeat.watch(link, delay)
+            self._heartbeat.watch(link, delay)
         return sentinel
 
     def records(self, runid: str) -> list[Sentinel]:
         """What the masters know of one sentinel."""
-        masters = self._monitor.masters.values()
+        masters = self.masters.values()
         return [master.sentinels[runid] for master in masters if runid in master.sentinels]
 
     def remove_sentinel(self, sentinel: Sentinel) -> None:
         del sentinel.master.sentinels[sentinel.runid]
-        self._monitor.hellos.forget_seen()
+        self.hello_cache.clear()
         self._release(sentinel)
-        self._monitor.state.changed(sentinel.master)
+        self._persistence.changed(sentinel.master)
 
     def move_sentinel(self, runid: str, address: Endpoint) -> int:
         """A sentinel has another address now; for how many masters that is news."""
@@ -253,10 +253,10 @@ class Topology:
         for sentinel in self.records(runid):
             if sentinel.address != address:
                 sentinel.address = Endpoint(address.host, address.port, address.ip)
-                self._monitor.state.changed(sentinel.master)
+                self._persistence.changed(sentinel.master)
                 moved += 1
         if moved:
-            self._monitor.hellos.forget_seen()
+            self.hello_cache.clear()
             self._peers[runid].drop()
         return moved
 

@@ -8,18 +8,19 @@ subscribers are Redis's defaults (client-output-buffer-limit pubsub 32mb 8mb 60)
 from collections.abc import Callable
 from functools import partial
 from logging import getLogger
-from typing import TYPE_CHECKING
 
-from quorate.common.environment import MILLISECOND, Connection, Timer
-from quorate.sentinel.commands import dispatch
+from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
+from quorate.common.internal_errors import Watchdog
+from quorate.net.time_slicing import Arrivals
+from quorate.sentinel.config.model import SentinelConfig
+from quorate.sentinel.monitor.monitor import Monitor
 from quorate.sentinel.protocol.requests import Requests
 from quorate.sentinel.protocol.resp import ProtocolError, ReplyError, Value, encode
 from quorate.sentinel.server.acl import DEFAULT
+from quorate.sentinel.server.process import Process, Traffic
+from quorate.sentinel.server.pubsub import Channels
 from quorate.sentinel.server.responses import INTERNAL_ERROR, REPLIES_ON, REPLIES_SKIP, Answer, Later, Several
-
-if TYPE_CHECKING:
-    from quorate.sentinel.server.clients import Clients
-    from quorate.sentinel.server.tracking import Tracking
+from quorate.sentinel.server.users import Users
 
 log = getLogger(__name__)
 
@@ -33,6 +34,21 @@ UNREAD_LONG_MAX = 8 << 20
 UNREAD_TIME = 60 * SECOND
 REQUEST_TIME = 60 * SECOND
 """For how long a request may be incomplete."""
+
+
+class Tracking:
+    """What one client asked for."""
+
+    __slots__ = ("caching", "modes", "prefixes", "redirect")
+
+    def __init__(self) -> None:
+        self.modes: set[str] = set()
+        """Of bcast, optin, optout, noloop."""
+        self.prefixes: list[bytes] = []
+        self.redirect = 0
+        """The connection that gets the invalidations; 0 for the client's own."""
+        self.caching = ""
+        """``caching-yes`` or ``caching-no``: what CLIENT CACHING said for the next command."""
 
 
 class Client:
@@ -229,7 +245,7 @@ class Client:
                 self._incomplete_since = 0
                 self.request = request
                 try:
-                    self._answer(dispatch.run(self, request))
+                    self._answer(clients.dispatch(self, request))
                 except Exception:
                     log.exception("command %s of client %d failed", self.last_command, self.id)
                     self._answer(INTERNAL_ERROR)
@@ -336,3 +352,101 @@ class Client:
             self.kill()
         else:
             self._timer = self.clients.env.call_at(min(deadlines), self._watch)
+
+
+Dispatch = Callable[[Client, list[bytes]], Answer]
+"""Runs one request of a client (``commands.dispatch.run``)."""
+
+
+class Clients:
+    """The connections, and everything that their commands reach."""
+
+    def __init__(
+        self,
+        env: Environment,
+        config: SentinelConfig,
+        monitor: Monitor,
+        channels: Channels,
+        process: Process,
+        dispatch: Dispatch,
+    ) -> None:
+        """``channels`` is where the monitor's events are published. Raises ConfigError if the rules of a user are wrong."""
+        self.env = env
+        self.config = config
+        self.monitor = monitor
+        self.channels = channels
+        self.process = process
+        self.dispatch = dispatch
+        self.users = Users(config)
+        self.traffic = Traffic(env.now())
+        self.arrivals = Arrivals(env)
+        self._watchdog = Watchdog(env, lambda: filter(None, [client.failure() for client in self.connected.values()]))
+        self.started = env.now()
+        self.connected: dict[int, Client] = {}
+        """By id, the oldest first."""
+        self._last_id = 0
+        self._paused_until = 0
+        self._pause: Timer | None = None
+
+    def accept(self) -> Client:
+        """The handler of a new connection."""
+        return Client(self)
+
+    def close(self) -> None:
+        """Hang up on everybody."""
+        for client in list(self.connected.values()):
+            client.close()
+
+    # ---- for connections
+
+    def admit(self, client: Client) -> str:
+        """Count a new connection in; the error for the client if it has to go."""
+        config = self.config
+        self.traffic.connections += 1
+        if len(self.connected) >= config.max_clients:
+            self.traffic.rejected += 1
+            return "ERR max number of clients reached"
+        if config.protected_mode and self.users.open and client.address[0] not in ("127.0.0.1", "::1"):
+            self.traffic.rejected += 1
+            return (
+                "DENIED This sentinel runs in protected mode and has no password, so it takes connections from its own machine only. "
+                "Set a password (requirepass, or a rule for the user default), or protected-mode no, in its configuration file."
+            )
+        self._last_id += 1
+        client.id = self._last_id
+        self.connected[client.id] = client
+        return ""
+
+    def left(self, client: Client) -> None:
+        self.connected.pop(client.id, None)
+
+    # ---- CLIENT PAUSE
+
+    @property
+    def paused(self) -> bool:
+        return self._pause is not None
+
+    def pause(self, milliseconds: int) -> None:
+        """Run no commands for so long; a pause that ends later stays."""
+        until = max(self._paused_until, self.env.now() + milliseconds * MILLISECOND)
+        if self._pause is not None:
+            self._pause.cancel()
+        self._paused_until = until
+        self._pause = self.env.call_at(until, self.unpause)
+
+    def unpause(self) -> None:
+        if self._pause is not None:
+            self._pause.cancel()
+            self._pause = None
+        self._paused_until = 0
+        for client in list(self.connected.values()):
+            self.env.call_soon(client.go_on)
+
+    # ---- users
+
+    def users_changed(self) -> None:
+        """Hang up on clients whose user is gone, or may no longer hear what they subscribed to."""
+        for client in list(self.connected.values()):
+            user = self.users.by_name.get(client.username)
+            if user is None or not user.may_hear(list(client.channels), list(client.patterns)):
+                client.kill()

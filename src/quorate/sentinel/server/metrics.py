@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Protocol
 from quorate.common import internal_errors
 from quorate.net.http.message import Request, Response, method_not_allowed, not_found
 from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, Master
-from quorate.sentinel.server.clients import Clients
+from quorate.sentinel.server.connection import Clients
 
 if TYPE_CHECKING:
     from prometheus_client import Metric

@@ -5,17 +5,15 @@ Each write has a key of its own, so that the judge sees at the end which of them
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final, Protocol
 
 from quorate.common.environment import Connection, Timer
 from quorate.sentinel.protocol.resp import Replies, ReplyError, Value, command
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.machine import SimulatedEnvironment
-from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream
+from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
+from quorate.simulation.engine.trace import Trace
 from quorate.simulation.sentinel.replication import Peer
-
-if TYPE_CHECKING:
-    from quorate.simulation.sentinel.world import World
 
 _PATIENCE: Final = 2000 * MILLISECOND
 _CONNECT_MS: Final = 1000
@@ -73,11 +71,25 @@ class Call(Peer):
         self.closed("closed here")
 
 
+class WriterWorld(Protocol):
+    """The parts of ``world.World`` that a writer uses."""
+
+    seed: int
+    options: dict[str, Any]
+    scheduler: Scheduler
+    trace: Trace
+    sentinels: tuple[int, ...]
+    master_name: str
+    misled: bool
+
+    def address(self, sid: int) -> tuple[str, int]: ...
+
+
 class Writer:
     """``promised``: the keys of writes that so many replicas had, as WAIT said, but for those within ``strict``'s limits; ``acknowledged``: of all that the master answered with OK.
     ``home``: the server of a resident, else 0."""
 
-    def __init__(self, world: "World", env: SimulatedEnvironment, number: int, home: int = 0) -> None:
+    def __init__(self, world: WriterWorld, env: SimulatedEnvironment, number: int, home: int = 0) -> None:
         self.home = home
         self.promised: dict[bytes, None] = {}
         self.acknowledged: dict[bytes, None] = {}

@@ -1,14 +1,12 @@
 """What is promised of sentinels, judged at the moment it happens: one leader and one address for each epoch, one vote of each sentinel in it, and that nothing
 a sentinel has told others is forgotten, by a crash or otherwise."""
 
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from quorate.sentinel.config.model import SentinelConfig
+from quorate.sentinel.monitor.instances import Master
 from quorate.sentinel.monitor.monitor import Monitor
 from quorate.simulation.engine.byzantine import ABSURD_64
-
-if TYPE_CHECKING:
-    from quorate.simulation.sentinel.world import World
 
 
 class Told:
@@ -22,8 +20,23 @@ class Told:
         """Its disk has failed. It goes on saying where the master is, and gives no more votes."""
 
 
+class CheckedSentinels(Protocol):
+    """The parts of ``world.World`` that the checker uses."""
+
+    sentinels: tuple[int, ...]
+    master_name: str
+    ids: dict[str, int]
+    named: dict[str, str]
+
+    def address(self, sid: int) -> tuple[str, int]: ...
+
+    def replicas_of(self, master: Master) -> set[str]: ...
+
+    def report_violation(self, text: str, /) -> None: ...
+
+
 class Judge:
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: CheckedSentinels) -> None:
         self.told: dict[int, Told] = {sid: Told() for sid in world.sentinels}
         self.addresses: dict[int, tuple[str, int]] = {}
         """Of the master, by the epoch of the configuration."""

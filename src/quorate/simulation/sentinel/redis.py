@@ -13,9 +13,10 @@ from quorate.sentinel.protocol.requests import Requests
 from quorate.sentinel.protocol.resp import NULL_ARRAY, ReplyError, Value, command, encode
 from quorate.simulation.engine.machine import SimulatedEnvironment
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
-from quorate.simulation.sentinel.replication import History, MasterLink, Peer
+from quorate.simulation.sentinel.replication import History, Peer
 
 PORT: Final = 6379
+_CONNECT_MS: Final = 5000
 _PING_BEATS: Final = 10
 _NOTHING: Final = "\0no reply"
 _WRITES: Final = frozenset((b"SET", b"PUBLISH"))
@@ -81,6 +82,92 @@ class Session(Peer):
 
     def closed(self, reason: str) -> None:
         self.close()
+
+
+class MasterLink(Peer):
+    """A replica's connection to its master. ``up`` once the stream flows; ``takeover``: the master is asked to become one first (FAILOVER)."""
+
+    def __init__(self, server: "Server", takeover: bool) -> None:
+        super().__init__()
+        self.up = self.was_up = self.over = False
+        self._server = server
+        self._takeover = takeover
+        self._buffer = b""
+        self._snapshot = ("", 0)
+        """Id and offset of the one that is awaited."""
+        self._stream = Requests()
+        self._heard_at = server.env.now()
+        assert server.master is not None
+        server.env.connect(*server.master, self, _CONNECT_MS)
+
+    def connected(self, connection: Connection) -> None:
+        if self.over:
+            connection.abort()
+            return
+        super().connected(connection)
+        history = self._server.history
+        known = (history.id, history.offset + 1) if self._server.resumable else ("?", -1)
+        takeover = ("FAILOVER",) if self._takeover else ()
+        self.write(command("REPLCONF", "listening-port", self._server.port) + command("PSYNC", *known, *takeover))
+
+    def tick(self) -> None:
+        """Every second."""
+        if self._server.env.now() - self._heard_at > self._server.options["link_timeout"] + SECOND:
+            self.closed("timed out")
+        elif self.up:
+            self.acknowledge()
+
+    def acknowledge(self) -> None:
+        self.write(command("REPLCONF", "ACK", self._server.history.offset))
+
+    def received(self, data: bytes) -> None:
+        self._heard_at = self._server.env.now()
+        self._buffer += data
+        while not self.over and not self.up:
+            line, found, rest = self._buffer.partition(b"\r\n")
+            size = int(line[1:]) if found and line[:1] == b"$" else 0
+            if not found or len(rest) < size:
+                return
+            self._buffer = rest[size:]
+            self._answered(line.decode().split(), rest[:size])
+        requests, self._buffer = self._stream.feed(self._buffer), b""
+        for request in requests:
+            if not self.over:
+                self._server.replicated(request)
+
+    def _answered(self, words: list[str], snapshot: bytes) -> None:
+        server, history = self._server, self._server.history
+        if words[0] == "+FULLRESYNC":
+            server.resumable = False
+            self._snapshot = (words[1], int(words[2]))
+            server.takeover_over(True)
+        elif words[0] == "+CONTINUE":
+            if words[1] != history.id:
+                history.branch(words[1])
+                server.drop_replicas()
+            server.takeover_over(True)
+            self._begin()
+        elif words[0][0] == "$":
+            server.drop_replicas()
+            server.disk.data = {key.encode(): value.encode() for key, value in json.loads(snapshot).items()}
+            history.replace(*self._snapshot)
+            self._begin()
+        elif words[0] != "+OK":
+            self.closed("refused")
+            server.takeover_over(False)
+
+    def _begin(self) -> None:
+        self.up = self.was_up = self._server.resumable = True
+        self.acknowledge()
+
+    def closed(self, reason: str) -> None:
+        if not self.over:
+            self.close()
+            self._server.link_lost(self)
+
+    def close(self) -> None:
+        self.over, self.up = True, False
+        super().close()
 
 
 class Server:

@@ -6,10 +6,12 @@ from typing import Any, Final
 
 from quorate.common.disk import Operation, Remove, Rename, Sync, Write
 from quorate.errors import StorageError
+from quorate.sentinel.commands import dispatch
 from quorate.sentinel.config.file import ConfigFile
 from quorate.sentinel.monitor.instances import Master
 from quorate.sentinel.monitor.monitor import Monitor
-from quorate.sentinel.server.clients import Clients, Process
+from quorate.sentinel.server.connection import Clients
+from quorate.sentinel.server.process import Process
 from quorate.sentinel.server.pubsub import Channels
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.cluster import Cluster
@@ -77,7 +79,7 @@ class SentinelLife:
             asked(ip, port, epoch, runid, answered)
 
         monitor.is_master_down = is_master_down  # type: ignore[method-assign]
-        clients = Clients(self.env, config, monitor, self._channels, Process())
+        clients = Clients(self.env, config, monitor, self._channels, Process(), dispatch.run)
         self.env.listen(address_of(self.sid), PORT, clients.accept)
         monitor.start()
 

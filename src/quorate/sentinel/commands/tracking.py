@@ -3,35 +3,16 @@
 So the choice is only checked and kept, as Redis does it, for CLIENT TRACKINGINFO, CACHING and GETREDIR.
 """
 
-from typing import TYPE_CHECKING
-
 from quorate.sentinel.protocol.resp import Members, ReplyError, Value, integer
+from quorate.sentinel.server.connection import Client, Tracking
 from quorate.sentinel.server.responses import NOT_AN_INTEGER, SYNTAX_ERROR, Answer
-
-if TYPE_CHECKING:
-    from quorate.sentinel.server.connection import Client
 
 
 def _text(word: bytes) -> str:
     return word.decode("utf-8", "surrogateescape")
 
 
-class Tracking:
-    """What one client asked for."""
-
-    __slots__ = ("caching", "modes", "prefixes", "redirect")
-
-    def __init__(self) -> None:
-        self.modes: set[str] = set()
-        """Of bcast, optin, optout, noloop."""
-        self.prefixes: list[bytes] = []
-        self.redirect = 0
-        """The connection that gets the invalidations; 0 for the client's own."""
-        self.caching = ""
-        """``caching-yes`` or ``caching-no``: what CLIENT CACHING said for the next command."""
-
-
-def track(client: "Client", arguments: list[bytes]) -> Answer:
+def track(client: Client, arguments: list[bytes]) -> Answer:
     """CLIENT TRACKING."""
     asked = Tracking()
     words = iter(arguments[1:])
@@ -93,7 +74,7 @@ def _conflict(asked: Tracking, before: Tracking | None) -> str:
     return ""
 
 
-def caching(client: "Client", arguments: list[bytes]) -> Answer:
+def caching(client: Client, arguments: list[bytes]) -> Answer:
     """CLIENT CACHING."""
     tracking = client.tracking
     if tracking is None:
@@ -112,12 +93,12 @@ def caching(client: "Client", arguments: list[bytes]) -> Answer:
     return "OK"
 
 
-def redirection(client: "Client", arguments: list[bytes]) -> Answer:
+def redirection(client: Client, arguments: list[bytes]) -> Answer:
     """CLIENT GETREDIR."""
     return -1 if client.tracking is None else client.tracking.redirect
 
 
-def describe(client: "Client", arguments: list[bytes]) -> Answer:
+def describe(client: Client, arguments: list[bytes]) -> Answer:
     """CLIENT TRACKINGINFO."""
     tracking = client.tracking
     flags = ["off"]

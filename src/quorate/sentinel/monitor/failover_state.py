@@ -1,0 +1,66 @@
+"""The current step of one master's failover, and the timer of that step."""
+
+from collections.abc import Callable
+
+from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.sentinel.monitor.instances import (
+    FAILOVER_IN_PROGRESS,
+    FORCE_FAILOVER,
+    NO_FAILOVER,
+    PROMOTED,
+    RECONF,
+    Master,
+)
+from quorate.sentinel.monitor.tilt import Tilt
+
+
+class FailoverState:
+    """The only writer of ``Master.failover_state``. Each state has at most one timer, which ends with the state."""
+
+    def __init__(self, master: Master, env: Environment, tilt: Tilt) -> None:
+        self._master = master
+        self._env = env
+        self._tilt = tilt
+        self.timer: Timer | None = None
+
+    def enter(self, state: str) -> None:
+        """Change to ``state``, one of ``instances.FAILOVER_STATES``."""
+        self._master.failover_state = state
+        self._master.failover_state_changed_at = self._env.now()
+        self.cancel_step()
+
+    def step_at(self, when: int, action: Callable[[], None]) -> None:
+        """Call ``action`` at ``when``, unless the failover advances first. TILT mode postpones the call."""
+        self.cancel_step()
+
+        def fire() -> None:
+            self.timer = None
+            if self._tilt.beat():
+                action()
+            else:
+                self.step_at(self._env.now() + 1000 * MILLISECOND, action)
+
+        self.timer = self._env.call_at(when, fire)
+
+    def cancel_step(self) -> None:
+        if self.timer is not None:
+            self.timer.cancel()
+            self.timer = None
+
+    def timed_out(self) -> bool:
+        """Return whether the current state has lasted longer than failover-timeout."""
+        age = self._env.now() - self._master.failover_state_changed_at
+        return age > self._master.config.failover_timeout_ms * MILLISECOND
+
+    def clear(self) -> None:
+        """Return to ``NO_FAILOVER``, and clear the failover flags of the master and its replicas."""
+        master = self._master
+        self.enter(NO_FAILOVER)
+        master.flags &= ~(FAILOVER_IN_PROGRESS | FORCE_FAILOVER)
+        master.asking_votes = master.switched = False
+        master.handover = ""
+        if master.promoted is not None:
+            master.promoted.flags &= ~PROMOTED
+            master.promoted = None
+        for replica in master.replicas.values():
+            replica.flags &= ~RECONF

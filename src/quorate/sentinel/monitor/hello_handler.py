@@ -1,0 +1,148 @@
+"""The processing of received hello messages (``sentinelProcessHelloMessage`` in Redis). ``hello`` has the format.
+
+Any client that can publish on a Redis server, or log in to this sentinel, can send a hello. Its fields end up in the
+configuration file, so they are validated first.
+"""
+
+from collections.abc import Mapping
+
+from quorate.common.address import is_address
+from quorate.common.environment import Environment
+from quorate.sentinel.config.model import SentinelConfig
+from quorate.sentinel.monitor.epochs import Epochs
+from quorate.sentinel.monitor.events import NOTICE, WARNING, Events
+from quorate.sentinel.monitor.hello import HelloPublisher
+from quorate.sentinel.monitor.instances import Master, Sentinel
+from quorate.sentinel.monitor.persistence import Persistence
+from quorate.sentinel.monitor.resolver import HostResolver, is_name
+from quorate.sentinel.monitor.state_machine import MasterStateMachine
+from quorate.sentinel.monitor.topology import Topology
+
+HELLO_CACHE_MAX = 20_000
+
+
+class HelloHandler:
+    """Discovers other sentinels from their hellos, and adopts newer configurations."""
+
+    def __init__(
+        self,
+        env: Environment,
+        config: SentinelConfig,
+        events: Events,
+        persistence: Persistence,
+        resolver: HostResolver,
+        epochs: Epochs,
+        topology: Topology,
+        hellos: HelloPublisher,
+        machines: Mapping[Master, MasterStateMachine],
+    ) -> None:
+        self._env = env
+        self._config = config
+        self._events = events
+        self._persistence = persistence
+        self._resolver = resolver
+        self._epochs = epochs
+        self._topology = topology
+        self._hellos = hellos
+        self._machines = machines
+
+    def heard(self, payload: bytes) -> None:
+        """Take in a hello; what is not a valid one is ignored."""
+        seen = self._topology.hello_cache.get(payload)
+        if seen is not None:
+            seen.hello_at = self._env.now()
+            return
+        if self._config.my_id.encode() in payload:
+            return  # our own comes back from every server
+        fields = payload.decode("utf-8", "surrogateescape").split(",")
+        if len(fields) != 8:
+            return
+        host, port_text, runid, epoch_text, name, master_host, master_port_text, config_epoch_text = fields
+        master = self._topology.masters.get(name)
+        numbers = [_number(text) for text in (port_text, master_port_text, epoch_text, config_epoch_text)]
+        port, master_port, epoch, config_epoch = numbers
+        if (
+            master is None
+            or port > 65535
+            or not 0 < master_port <= 65535
+            or min(port, epoch, config_epoch) < 0
+            or not _is_runid(runid)
+            or not (is_address(host) or is_name(host))
+        ):
+            return
+        confirms = epoch >= config_epoch
+        epoch = max(epoch, config_epoch)  # the next election must outrank this configuration
+        if not self._epochs.check(epoch, "hello", f"{host}:{port}"):
+            return
+        sentinel = self._sender(master, runid, host, port)
+        if epoch > self._config.current_epoch:
+            self._epochs.adopt(epoch, master)
+        if sentinel is None:
+            return
+        sentinel.hello_at = self._env.now()
+        if config_epoch > master.config_epoch:
+            self._newer(master, sentinel, master_host, master_port, config_epoch)
+        if not confirms or not self._resolver.same(master.current, master_host, master_port):
+            return
+        sentinel.config_epoch = max(sentinel.config_epoch, config_epoch)  # hellos overtake one another
+        if config_epoch == master.config_epoch:
+            if len(self._topology.hello_cache) >= HELLO_CACHE_MAX:
+                self._topology.hello_cache.clear()
+            self._topology.hello_cache[payload] = sentinel
+            self._machines[master].configuration_confirmed()
+
+    def _sender(self, master: Master, runid: str, host: str, port: int) -> Sentinel | None:
+        """The record of the sentinel that says hello, new or with its new address."""
+        known = master.sentinels.get(runid)
+        same = self._resolver.same
+        if known is not None and same(known.address, host, port):
+            return known
+        address = self._resolver.known(host, port)
+        if known is not None:
+            tail = f" ip {host} port {port} for {runid}"
+            self._events.about(NOTICE, "+sentinel-address-switch", master, tail)
+            others = self._topology.move_sentinel(runid, address) - 1
+            if others > 0:
+                tail = f" {others} additional matching instances"
+                self._events.about(NOTICE, "+sentinel-address-update", known, tail)
+            return known
+        for other in list(master.sentinels.values()):
+            if same(other.address, host, port):
+                # another process answers there now: the old one is gone, and must not count as a voter
+                self._events.about(NOTICE, "+sentinel-invalid-addr", other)
+                for record in self._topology.records(other.runid):
+                    self._topology.remove_sentinel(record)
+        sentinel = self._topology.add_sentinel(master, runid, address)
+        if sentinel is not None:
+            self._events.about(NOTICE, "+sentinel", sentinel)
+            self._persistence.changed(master)
+        return sentinel
+
+    def _newer(self, master: Master, sentinel: Sentinel, host: str, port: int, epoch: int) -> None:
+        """A later failover than the last one we know of has made ``host`` the master, or confirmed it."""
+        moved = not self._resolver.same(master.address, host, port)
+        if moved and not is_address(host) and self._resolver.known(host, port).ip == host:
+            # resolve the name first; the same hello comes again
+            self._resolver.find(host, port, lambda _found: None)
+            return
+        master.config_epoch = epoch
+        self._persistence.changed(master)
+        if not moved:
+            return
+        old = master.address
+        new = self._resolver.known(host, port)
+        self._events.about(WARNING, "+config-update-from", sentinel)
+        self._events.switched(master, old, new)
+        self._machines[master].switch(new)
+        self._events.reconfigure_clients(master, "observer", old, new)
+        if master.config.strict:
+            self._hellos.send_all(master)  # the leader waits for a majority
+
+
+def _number(text: str) -> int:
+    """-1 for what is no number that the protocol allows."""
+    return int(text) if text.isascii() and text.isdigit() and len(text) <= 20 else -1
+
+
+def _is_runid(text: str) -> bool:
+    return len(text) == 40 and all(char in "0123456789abcdef" for char in text)

@@ -1,0 +1,165 @@
+"""The state machine of one monitored master: failure detection, leader election and failover.
+
+::
+
+    healthy --no PING reply--> SDOWN --quorum agrees--> ODOWN --our turn--> candidate --majority--> leader
+       ^                                                  ^                     |                      |
+       |                                                  +----- not elected ---+                      |
+       +------------------------- +switch-master, by our failover or by a hello -----------------------+
+
+``OdownDetector``, ``Election`` and ``Failover`` each implement one phase. They do not know each other: every
+transition between them is a method of ``MasterStateMachine``. SDOWN is detected per link (``failure_detector``),
+because masters share their links to other sentinels.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from quorate.common.environment import Environment
+from quorate.sentinel.config.debug_parameters import Parameters
+from quorate.sentinel.config.model import SentinelConfig
+from quorate.sentinel.monitor.election import Election
+from quorate.sentinel.monitor.epochs import Epochs
+from quorate.sentinel.monitor.events import Events
+from quorate.sentinel.monitor.failover import Failover, SimulatedFailure
+from quorate.sentinel.monitor.failover_state import FailoverState
+from quorate.sentinel.monitor.heartbeat import Heartbeat
+from quorate.sentinel.monitor.hello import HelloPublisher
+from quorate.sentinel.monitor.instances import FAILOVER_IN_PROGRESS, NO_FAILOVER, S_DOWN, Master, RedisReplica
+from quorate.sentinel.monitor.objective_down import OdownDetector
+from quorate.sentinel.monitor.persistence import Persistence
+from quorate.sentinel.monitor.replica_selection import candidates
+from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
+from quorate.sentinel.monitor.tilt import Tilt
+from quorate.sentinel.monitor.topology import Topology
+
+_NOT_ELECTED = "-failover-abort-not-elected"
+
+
+@dataclass(frozen=True, slots=True)
+class Services:
+    """The objects that the state machines of all masters share. None of them imports a state machine."""
+
+    env: Environment
+    config: SentinelConfig
+    parameters: Parameters
+    events: Events
+    persistence: Persistence
+    resolver: HostResolver
+    tilt: Tilt
+    epochs: Epochs
+    heartbeat: Heartbeat
+    hellos: HelloPublisher
+    topology: Topology
+    simulated_failure: SimulatedFailure
+
+
+class MasterStateMachine:
+    """Owns the ODOWN detection, the election and the failover of one master."""
+
+    def __init__(self, master: Master, services: Services) -> None:
+        env, config, parameters, events = services.env, services.config, services.parameters, services.events
+        tilt, epochs, heartbeat, topology = services.tilt, services.epochs, services.heartbeat, services.topology
+        persistence = services.persistence
+        self._master = master
+        self._services = services
+        self._state = state = FailoverState(master, env, tilt)
+        self._odown = OdownDetector(
+            master, topology.masters, env, config, parameters, events, tilt, epochs, heartbeat, self
+        )
+        self._election = Election(master, state, env, config, parameters, events, persistence, tilt, epochs, self)
+        self._failover = Failover(
+            master,
+            state,
+            env,
+            config,
+            parameters,
+            events,
+            persistence,
+            services.resolver,
+            tilt,
+            heartbeat,
+            services.hellos,
+            topology,
+            services.simulated_failure,
+        )
+
+    # ---- Input from links
+
+    def subjectively_down(self) -> None:
+        """Start querying the other sentinels, because the master has entered SDOWN."""
+        self._odown.suspect()
+
+    def check_odown(self) -> None:
+        """Update the ODOWN flag after an SDOWN check."""
+        self._odown.agree()
+
+    def replica_promoted(self, replica: RedisReplica) -> None:
+        """Continue the failover, because the selected replica reports the master role."""
+        self._failover.promoted(replica)
+
+    def replica_reported(self, replica: RedisReplica) -> None:
+        """Continue the failover after an INFO from a replica that is being reconfigured."""
+        self._failover.followed(replica)
+
+    def configuration_confirmed(self) -> None:
+        """Continue a strict failover, because another sentinel has confirmed the configuration."""
+        self._failover.recount()
+
+    def switch(self, address: Endpoint) -> None:
+        """Adopt the result of another sentinel's failover, and end our own if there is one."""
+        self._failover.switch(address)
+
+    # ---- Input from commands
+
+    def force_failover(self) -> str:
+        """Start a failover for SENTINEL FAILOVER. Return the error reply, or an empty string."""
+        master = self._master
+        if master.failover_state != NO_FAILOVER or master.flags & FAILOVER_IN_PROGRESS:
+            return "INPROG Failover already in progress"
+        if not candidates(master, self._services.parameters, self._services.env.now()):
+            return "NOGOODSLAVE No suitable replica to promote"
+        self._election.start(forced=True)
+        return ""
+
+    def is_master_down(self, epoch: int, runid: str, reply: Callable[[int, str, int], None]) -> None:
+        """Reply to SENTINEL IS-MASTER-DOWN-BY-ADDR. It is a vote request unless ``runid`` is ``*``."""
+        master = self._master
+        down = int(bool(master.flags & S_DOWN) and not self._services.tilt.active)
+        if runid != "*":
+            self._election.request(epoch, runid, lambda leader, voted: reply(down, leader, voted))
+        elif master.failover_state != NO_FAILOVER and master.asking_votes:
+            reply(down, self._services.config.my_id, master.failover_epoch)
+        else:
+            reply(down, "*", 0)
+
+    def reset(self) -> None:
+        """Drop any election or failover in progress, and cancel all timers."""
+        self._state.clear()
+        self._odown.stop()
+        self._election.stop()
+
+    # ---- Transitions after detection (OdownListener)
+
+    def objectively_down(self) -> None:
+        if self._master.switched:
+            self._failover.finish()  # The new master failed before all replicas followed it.
+        self._election.consider()
+
+    def vote_received(self) -> None:
+        self._election.count()
+
+    # ---- Transitions of the election (ElectionListener)
+
+    def request_votes(self) -> None:
+        self._odown.ask()
+
+    def elected(self) -> None:
+        self._failover.lead()
+
+    def not_elected(self, retry_ms: int) -> None:
+        self._failover.abort(_NOT_ELECTED, retry_ms)
+        self._odown.agree()
+
+    def withdrawn(self) -> None:
+        self._failover.abort(_NOT_ELECTED, 0)
