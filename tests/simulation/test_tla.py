@@ -9,14 +9,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from spec import tlc, zab_trace
+from spec.spec_trace import record
+from spec.zab_trace import Step, Verdict
 from tests.bugs.zab import BUGS
 
 from quorate.errors import UsageError
 from quorate.simulation.zookeeper import options as swarm
 from quorate.simulation.zookeeper.run import SIMULATION
-from quorate.simulation.zookeeper.spec_trace import record
-from quorate.verification import tlc, zab_trace
-from quorate.verification.zab_trace import Step, Verdict
 
 SPEC = Path(__file__).parents[2] / "spec"
 STEPS = 250

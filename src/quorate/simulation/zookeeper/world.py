@@ -49,7 +49,7 @@ class Sniper(Protocol):
 
 
 class SpecRecorder(Protocol):
-    """The part of ``spec_trace.SpecTrace`` that a starting member uses."""
+    """The part of ``SpecTrace`` (spec/spec_trace.py) that a starting member uses."""
 
     def watch(self, sid: int, member: ZooKeeperMember) -> None: ...
 

@@ -1,4 +1,4 @@
-"""Records what the members of a simulated ensemble do, in the terms of the specification (see verification.zab_trace).
+"""Records what the members of a simulated ensemble do, in the terms of the specification (see ``zab_trace``).
 
 Like the watchers of ``member``, it wraps the calls by which the production driver reports what it does, and changes nothing:
 a run with a recorder is the same run. Without one there is nothing to pay.
@@ -29,8 +29,8 @@ from quorate.consensus.zab.replica import (
 )
 from quorate.simulation.engine.result import Result
 from quorate.simulation.zookeeper.run import Run
-from quorate.verification.zab_trace import Step
 from quorate.zookeeper.server.member import ZooKeeperMember
+from spec.zab_trace import Step
 
 
 class _Disk:

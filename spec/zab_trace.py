@@ -24,7 +24,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from quorate.errors import UsageError
-from quorate.verification import tlc
+from spec import tlc
 
 EVENTS: Final = (
     "looking",
