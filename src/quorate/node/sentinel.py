@@ -28,10 +28,10 @@ from quorate.sentinel.config.file import ConfigFile
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.events import DEBUG
 from quorate.sentinel.monitor.monitor import Monitor
-from quorate.sentinel.monitor.scripts import Scripts
 from quorate.sentinel.server.connection import Clients
 from quorate.sentinel.server.process import Process
 from quorate.sentinel.server.pubsub import Channels
+from quorate.sentinel.server.scripts import Scripts
 
 log = logging.getLogger(__name__)
 

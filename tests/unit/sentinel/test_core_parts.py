@@ -8,8 +8,8 @@ from quorate.sentinel.commands.sentinel_set import set_options
 from quorate.sentinel.config.debug_parameters import Parameters
 from quorate.sentinel.monitor.replica_selection import candidates
 from quorate.sentinel.monitor.resolver import is_name
-from quorate.sentinel.monitor.versions import can_copy
 from quorate.sentinel.protocol.info_parser import Report
+from quorate.sentinel.protocol.rdb_versions import can_copy
 
 REPLICA = """# Server\r
 redis_version:7.0.15\r

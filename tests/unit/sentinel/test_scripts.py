@@ -12,7 +12,7 @@ import uvloop
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.programs import Programs
 from quorate.sentinel.config.debug_parameters import Parameters
-from quorate.sentinel.monitor.scripts import QUEUED_MOST, RUNNING_MOST, Scripts
+from quorate.sentinel.server.scripts import QUEUED_MOST, RUNNING_MOST, Scripts
 
 
 class Bench:

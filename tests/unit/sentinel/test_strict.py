@@ -174,7 +174,7 @@ def test_sentinels_that_restart_while_the_master_is_dead_replace_it() -> None:
 def test_of_two_branches_the_one_with_a_follower_wins(seed: int) -> None:
     """A promotion that its leader never heard of makes one branch. The old master makes the other when it is taken back."""
     scenario = Scenario(seed, strict=True, residents=True)
-    following = min((1, 2, 3), key=lambda sid: scenario.monitor(sid).elections._rank(scenario.master(sid)))
+    following = min((1, 2, 3), key=lambda sid: scenario.monitor(sid)._machines[scenario.master(sid)]._election._rank())
     leader = 2 if following == 1 else 1
     replica = chosen(scenario, leader)
     scenario.until(lambda: scenario.server(replica).master is None)

@@ -5,7 +5,7 @@ import re
 import pytest
 from tests.unit.sentinel.scenario import FIRST, Scenario
 
-from quorate.sentinel.monitor.versions import can_copy
+from quorate.sentinel.protocol.rdb_versions import can_copy
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 
 REPLICAS = (FIRST + 1, FIRST + 2)

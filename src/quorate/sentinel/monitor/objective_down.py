@@ -19,7 +19,8 @@ from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.epochs import Epochs
 from quorate.sentinel.monitor.events import WARNING, Events
 from quorate.sentinel.monitor.heartbeat import Heartbeat
-from quorate.sentinel.monitor.instances import MASTER_DOWN, O_DOWN, S_DOWN, WAIT_START, Endpoint, Master, Sentinel
+from quorate.sentinel.monitor.instances import MASTER_DOWN, O_DOWN, S_DOWN, WAIT_START, Master, Sentinel
+from quorate.sentinel.monitor.resolver import Endpoint
 from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.protocol.resp import Value
 

@@ -22,8 +22,8 @@ from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor import replicaof, replication_ids
 from quorate.sentinel.monitor.failover_state import FailoverState
 from quorate.sentinel.monitor.heartbeat import Heartbeat
-from quorate.sentinel.monitor.instances import NO_FAILOVER, S_DOWN, SELECT_SLAVE, SLAVE, Endpoint, Master, RedisReplica
-from quorate.sentinel.monitor.resolver import HostResolver
+from quorate.sentinel.monitor.instances import NO_FAILOVER, S_DOWN, SELECT_SLAVE, SLAVE, Master, RedisReplica
+from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
 
 log = getLogger(__name__)
 

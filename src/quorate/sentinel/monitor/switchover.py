@@ -36,7 +36,7 @@ from quorate.sentinel.monitor.links import LOST
 from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.resolver import HostResolver
 from quorate.sentinel.monitor.strict import NOWHERE
-from quorate.sentinel.monitor.versions import can_copy, drops_replicas
+from quorate.sentinel.protocol.rdb_versions import can_copy, drops_replicas
 from quorate.sentinel.protocol.resp import ReplyError, Value
 
 log = getLogger(__name__)

@@ -21,7 +21,6 @@ from quorate.sentinel.monitor.instances import (
     RedisReplica,
     Sentinel,
 )
-from quorate.sentinel.monitor.links import Link
 from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
 
@@ -260,6 +259,6 @@ class Topology:
             self._peers[runid].drop()
         return moved
 
-    def peer_links(self) -> list[Link]:
+    def peer_links(self) -> list[InstanceLink]:
         """To all other sentinels."""
         return [link for link in self._peers.values() if not link.ended]

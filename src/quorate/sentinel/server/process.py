@@ -7,7 +7,7 @@ need of the process around them; as it is here it has nothing, which is enough f
 from collections.abc import Callable
 
 from quorate.common.environment import MILLISECOND
-from quorate.sentinel.monitor.scripts import Scripts
+from quorate.sentinel.server.scripts import Scripts
 
 SECOND = 1000 * MILLISECOND
 

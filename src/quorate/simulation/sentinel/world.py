@@ -131,12 +131,14 @@ class World(Cluster[SentinelLife | ServerLife, Volumes]):
         self.servers = tuple(range(FIRST_SERVER, FIRST_SERVER + options["replicas"] + 1))
         random = Random(f"{seed}/ids")
         self.ids = {f"{random.getrandbits(160):040x}": sid for sid in self.sentinels}
-        self.judge = Judge(self)
+        self.judge: Judge = Judge(self)
         self.named = {name_of(sid): address_of(sid) for sid in self.servers}
         """The true address of each host name."""
         self.dns = Dns({name: [address] for name, address in self.named.items()}, options["delay"])
         first = (address_of(FIRST_SERVER), redis.PORT)
-        self.kept = {sid: redis.Disk(None if sid == FIRST_SERVER else first) for sid in self.servers}
+        self.kept: dict[int, redis.Disk] = {
+            sid: redis.Disk(None if sid == FIRST_SERVER else first) for sid in self.servers
+        }
         self.writers: list[Writer] = []
         self.master_name = MASTER
         self.overlooked = False
