@@ -21,10 +21,10 @@ from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import Batch
 from quorate.kafka.replication import replica_fetcher
 from quorate.kafka.replication.contract import Alive, Diverging, HighWatermark
-from quorate.kafka.replication.leader import Leadership
+from quorate.kafka.replication.follower_state import Progress
+from quorate.kafka.replication.isr import Leadership
 from quorate.kafka.replication.log_dirs import Directories
 from quorate.kafka.replication.partition import Partition
-from quorate.kafka.replication.progress import Progress
 from quorate.kafka.replication.replica import PartitionReplica
 from quorate.kafka.replication.unclean_recovery import Recovery
 from quorate.simulation.engine.scheduler import SECOND

@@ -25,7 +25,7 @@ from quorate.kafka.apis.produce import ProduceApi
 from quorate.kafka.config.topic_configs import TopicConfigs
 from quorate.kafka.controller.bootstrap import SUPPORTED
 from quorate.kafka.controller.result_builder import MIN_ISR
-from quorate.kafka.coordinators import Coordinators
+from quorate.kafka.coordinator.service import Coordinators
 from quorate.kafka.log import LogDirectory
 from quorate.kafka.log.schedule import schedule_of
 from quorate.kafka.log_dir_checks import Disks, Folder, Folders

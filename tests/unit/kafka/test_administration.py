@@ -20,7 +20,7 @@ from tests.unit.kafka.test_deletion_evidence import (
 from tests.unit.kafka.test_transactions import Producer
 
 from quorate.kafka.controller import metadata_fetch
-from quorate.kafka.controller.configs import SAFE_DOWNGRADE, UPGRADE
+from quorate.kafka.controller.features import SAFE_DOWNGRADE, UPGRADE
 from quorate.kafka.controller.result_builder import ELR_FEATURE, MIN_ISR
 from quorate.kafka.metadata.image import BROKER, TOPIC
 from quorate.kafka.protocol import Api, ErrorCode, Message

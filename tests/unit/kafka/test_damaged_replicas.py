@@ -5,7 +5,7 @@ from tests.unit.kafka.controller.metadata import Metadata
 from tests.unit.kafka.test_replication import Bench, refused
 
 from quorate.kafka.config.replication import ReplicationSettings
-from quorate.kafka.controller import partitions
+from quorate.kafka.controller import alter_partition
 from quorate.kafka.metadata.partition_state import DAMAGED, PartitionState
 from quorate.kafka.protocol import ErrorCode, Message
 from quorate.kafka.replication.contract import Action
@@ -26,7 +26,7 @@ def report(metadata: Metadata, broker: int, *successor: int, late: int = 0) -> E
     }
     topics = [{"topic_id": image.topics["t"].id, "partitions": [row]}]
     request = {"broker_id": broker, "broker_epoch": image.brokers[broker].epoch, "topics": topics}
-    return ErrorCode(metadata.do(partitions.alter, request)["topics"][0]["partitions"][0]["error_code"])
+    return ErrorCode(metadata.do(alter_partition.alter, request)["topics"][0]["partitions"][0]["error_code"])
 
 
 def test_damaged_replicas_leave_until_one_is_left() -> None:

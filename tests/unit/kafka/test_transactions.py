@@ -7,7 +7,7 @@ from tests.support.kafkanodes import Client, Nodes
 from tests.unit.kafka.groups.test_coordinator import committed, coordinator, create
 
 from quorate.common.environment import MILLISECOND
-from quorate.kafka.coordinator.find_coordinator import partition_of
+from quorate.kafka.coordinator.internal_topics import partition_of
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, batches, build, records
 

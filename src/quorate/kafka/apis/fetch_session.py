@@ -6,7 +6,7 @@ A session also remembers which of its partitions are *ready*, that is, may have 
 much as there is to tell, however many idle partitions there are.
 """
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.controller.topics import NAME_MAX
@@ -15,7 +15,6 @@ from quorate.kafka.protocol.fetch import FetchPartition, FetchRequest
 from quorate.kafka.protocol.fetch.request import PARTITIONS_MAX
 
 if TYPE_CHECKING:
-    from quorate.kafka.apis.fetch import Fetching
     from quorate.kafka.network.request import RequestChannel
     from quorate.kafka.replication.replica import PartitionReplica
 
@@ -29,6 +28,14 @@ _PER_CONNECTION = 4
 
 Key = tuple[str | bytes, int]
 """A topic's name or id as the client names it, and a partition's number."""
+
+
+class PendingFetch(Protocol):
+    """The Fetch request that is in progress in a session."""
+
+    def woken(self) -> None: ...
+
+    def cancel(self) -> None: ...
 
 
 class Interest:
@@ -98,7 +105,7 @@ class Session:
         """Topics are named by their ids (Fetch 13 and later)."""
         self.interests: dict[Key, Interest] = {}
         self.ready: dict[Interest, None] = {}
-        self.fetching: Fetching | None = None
+        self.fetching: PendingFetch | None = None
         """The request that is under way."""
         self.noted_at = 0
         """When all partitions were last made ready, for a follower."""

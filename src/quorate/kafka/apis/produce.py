@@ -1,13 +1,13 @@
 """Produce: batches are validated and appended, and the response leaves when every partition has a result."""
 
 from collections import deque
-from collections.abc import Callable
 from functools import partial
 from struct import Struct
-from typing import Final, Protocol
+from typing import Final
 
 from quorate.common.environment import MILLISECOND
 from quorate.kafka.apis.metadata import INTERNAL, endpoint
+from quorate.kafka.coordinator.transaction_verification import Admission
 from quorate.kafka.log import Appended, ClientBatch
 from quorate.kafka.metadata.acls import TOPIC, TRANSACTIONAL_ID, WRITE
 from quorate.kafka.network.quotas import PRODUCER, Quotas
@@ -22,7 +22,7 @@ from quorate.kafka.protocol.produce import (
     read_produce,
     write_produced,
 )
-from quorate.kafka.replication.replica import PartitionReplica, Unreplicated
+from quorate.kafka.replication.replica import Unreplicated
 from quorate.kafka.replication.replica_manager import Replicas
 
 SLICE: Final = 10 * MILLISECOND
@@ -40,23 +40,6 @@ _ATTRIBUTES_AT: Final = 22
 """The low byte of a batch's attributes."""
 _PRODUCER: Final = Struct(">qh")
 _PRODUCER_AT: Final = 43
-
-
-class Admission(Protocol):
-    """Says whether a transactional batch may be appended; ``coordination.admission`` has it."""
-
-    def admit(
-        self,
-        replica: PartitionReplica,
-        transactional_id: str | None,
-        producer_id: int,
-        epoch: int,
-        add: bool,
-        decided: Callable[[ErrorCode], None],
-    ) -> None: ...
-
-    def refusal(self, code: ErrorCode, version: int) -> KafkaError:
-        """What a client of that version of Produce is told."""
 
 
 class ProduceApi:

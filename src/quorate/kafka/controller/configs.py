@@ -8,7 +8,6 @@ from logging import getLogger
 
 from quorate.kafka.config import definitions, groups
 from quorate.kafka.config.supported import SERVED
-from quorate.kafka.controller.bootstrap import METADATA_VERSION, SUPPORTED
 from quorate.kafka.controller.result_builder import ELR_FEATURE, MIN_ISR, Draft, duplicates, result
 from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
@@ -18,10 +17,6 @@ log = getLogger(__name__)
 
 SET, DELETE, APPEND, SUBTRACT = range(4)
 """Operations of IncrementalAlterConfigs."""
-UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE = 1, 2, 3
-ID_BLOCK = 1000
-"""Producer ids that a broker gets at once."""
-
 _Changes = dict[str, str | None]
 """New values by name; None takes the setting away."""
 
@@ -149,10 +144,10 @@ def _alter_one(draft: Draft, type_: int, name: str, changes: _Changes) -> None:
         if value != now.get(key):
             draft.add("ConfigRecord", {"resource_type": type_, "resource_name": name, "name": key, "value": value})
             if key == MIN_ISR and (type_ == TOPIC or (type_, name) == (BROKER, "")):
-                _end_eligibility(draft, name, value)
+                clear_elr(draft, name, value)
 
 
-def _end_eligibility(draft: Draft, topic_name: str, min_isr: str | None) -> None:
+def clear_elr(draft: Draft, topic_name: str, min_isr: str | None) -> None:
     """Empty the ELR wherever a new ``min.insync.replicas`` may let the leader commit records without those replicas.
 
     Every replicated partition gets a new partition epoch, so its leader cannot shrink the ISR before it knows the value.
@@ -188,85 +183,3 @@ def _check_broker(draft: Draft, name: str, changes: _Changes) -> None:
         else:
             return
         raise KafkaError(ErrorCode.INVALID_CONFIG, why)
-
-
-def update_features(draft: Draft, request: Message) -> Message:
-    """UpdateFeatures: all of them or none."""
-    kept = len(draft.records)
-    try:
-        for row in request["feature_updates"]:
-            _update_feature(draft, row["feature"], row["max_version_level"], row["upgrade_type"])
-    except KafkaError as error:
-        del draft.records[kept:]
-        text = f"The update failed for all features since the following feature had an error: {error.message}"
-        return {"error_code": error.code, "error_message": text, "results": []}
-    done = [
-        {"feature": row["feature"], "error_code": ErrorCode.NONE, "error_message": "NONE"}
-        for row in request["feature_updates"]
-    ]
-    return {**result(), "results": done}
-
-
-def _update_feature(draft: Draft, name: str, level: int, how: int) -> None:
-    why = ""
-    now = draft.image.features.get(name, 0)
-    least, most = SUPPORTED.get(name, (0, 0))
-    if how not in (UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE):
-        why = "The controller does not support the given upgrade type."
-    elif level < 0:
-        why = "A feature version cannot be less than 0."
-    elif name not in SUPPORTED:
-        why = f"Local controller {draft.get('node.id')} does not support this feature."
-    elif not least <= level <= most:
-        why = f"Local controller {draft.get('node.id')} only supports versions {least}-{most}"
-    elif level < now and how == UPGRADE:
-        why = (
-            "Can't downgrade the version of this feature without setting the upgrade type to either safe or unsafe "
-            "downgrade."
-        )
-    elif level > now and how != UPGRADE:
-        why = "Can't downgrade to a newer version."
-    elif level < now and name == METADATA_VERSION:
-        raise KafkaError(
-            ErrorCode.INVALID_UPDATE_VERSION,
-            f"Unsupported metadata.version downgrade from {now} to {level}. "
-            "Refusing to perform the requested downgrade because it might delete metadata information.",
-        )
-    for broker in draft.image.brokers.values():
-        least, most = broker.features.get(name, (0, 0))
-        if not why and not least <= level <= most:
-            why = f"Broker {broker.id} only supports versions {least}-{most}"
-    if why:
-        raise KafkaError(ErrorCode.INVALID_UPDATE_VERSION, f"Invalid update version {level} for feature {name}. {why}")
-    if level != now:
-        draft.add("FeatureLevelRecord", {"name": name, "feature_level": level})
-        if name == ELR_FEATURE and level:
-            _unify_min_isr(draft)
-
-
-def _unify_min_isr(draft: Draft) -> None:
-    """Give the cluster one default, as Kafka does: leaders and controllers must agree on which replicas are eligible."""
-    image = draft.image
-    record = {"resource_type": BROKER, "name": MIN_ISR}
-    if MIN_ISR not in image.config(BROKER, ""):
-        draft.add("ConfigRecord", {**record, "resource_name": "", "value": str(draft.get(MIN_ISR))})
-    for (type_, name), values in image.configs.items():
-        if type_ == BROKER and name and MIN_ISR in values:
-            draft.add("ConfigRecord", {**record, "resource_name": name, "value": None})
-    _end_eligibility(draft, "", None)
-
-
-def allocate_producer_ids(draft: Draft, request: Message) -> Message:
-    """AllocateProducerIds: a block that no other broker ever gets. Raises KafkaError."""
-    broker = draft.broker(request["broker_id"], request["broker_epoch"])
-    start = draft.image.next_producer_id
-    if start > (1 << 63) - 1 - ID_BLOCK:
-        raise KafkaError(
-            ErrorCode.UNKNOWN_SERVER_ERROR,
-            "Exhausted all producerIds as the next block's end producerId has exceeded long type limit",
-        )
-    draft.add(
-        "ProducerIdsRecord",
-        {"broker_id": broker.id, "broker_epoch": broker.epoch, "next_producer_id": start + ID_BLOCK},
-    )
-    return {"error_code": ErrorCode.NONE, "producer_id_start": start, "producer_id_len": ID_BLOCK}

@@ -2,7 +2,18 @@
 
 from collections.abc import Callable
 
-from quorate.kafka.controller import acls, brokers, configs, partitions, quotas_and_credentials, reassignment, topics
+from quorate.kafka.controller import (
+    acls,
+    alter_partition,
+    brokers,
+    configs,
+    features,
+    leader_election,
+    producer_ids,
+    quotas_and_credentials,
+    reassignment,
+    topics,
+)
 from quorate.kafka.controller.result_builder import Draft
 from quorate.kafka.protocol import Api, Message
 
@@ -12,14 +23,14 @@ HANDLERS: dict[Api, Callable[[Draft, Message], Message]] = {
     Api.CREATE_TOPICS: topics.create,
     Api.DELETE_TOPICS: topics.delete,
     Api.CREATE_PARTITIONS: topics.create_partitions,
-    Api.ALTER_PARTITION: partitions.alter,
-    Api.ELECT_LEADERS: partitions.elect,
+    Api.ALTER_PARTITION: alter_partition.alter,
+    Api.ELECT_LEADERS: leader_election.elect,
     Api.ALTER_PARTITION_REASSIGNMENTS: reassignment.alter,
     Api.LIST_PARTITION_REASSIGNMENTS: reassignment.list_,
     Api.ALTER_CONFIGS: configs.alter,
     Api.INCREMENTAL_ALTER_CONFIGS: configs.alter_incrementally,
-    Api.UPDATE_FEATURES: configs.update_features,
-    Api.ALLOCATE_PRODUCER_IDS: configs.allocate_producer_ids,
+    Api.UPDATE_FEATURES: features.update_features,
+    Api.ALLOCATE_PRODUCER_IDS: producer_ids.allocate_producer_ids,
     Api.ALTER_CLIENT_QUOTAS: quotas_and_credentials.alter_quotas,
     Api.ALTER_USER_SCRAM_CREDENTIALS: quotas_and_credentials.alter_scram,
     Api.CREATE_ACLS: acls.create,

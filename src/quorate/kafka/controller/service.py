@@ -14,7 +14,7 @@ from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.consensus.state_machine import LogReplica
 from quorate.consensus.state_machine import Restorer as AnyRestorer
 from quorate.errors import CorruptionError, RemoteProtocolError
-from quorate.kafka.controller import brokers, partitions
+from quorate.kafka.controller import brokers, leader_election
 from quorate.kafka.controller.bootstrap import first_records
 from quorate.kafka.controller.broker_heartbeats import NEVER, Sessions
 from quorate.kafka.controller.dispatch import carry_out
@@ -257,8 +257,8 @@ class ControllerService:
             self._take(draft, _nobody)
         if self._balance_at != NEVER and now >= self._balance_at:
             draft = self._draft()
-            partitions.rescue(draft)
-            more = self._get("auto.leader.rebalance.enable") and partitions.balance(draft)
+            leader_election.rescue(draft)
+            more = self._get("auto.leader.rebalance.enable") and leader_election.balance(draft)
             self._take(draft, _nobody)
             self._balance_at = now + (SECOND if more else self._balance_interval)
         self._arm()

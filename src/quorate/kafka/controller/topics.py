@@ -4,7 +4,7 @@ import re
 from collections.abc import Collection, Iterable, Sequence
 
 from quorate.kafka.controller.configs import creation_settings, effective_settings
-from quorate.kafka.controller.placement import Placer
+from quorate.kafka.controller.replica_placement import Placer
 from quorate.kafka.controller.result_builder import Draft, duplicates, result
 from quorate.kafka.metadata.image import TOPIC, Topic
 from quorate.kafka.metadata.partition_state import PartitionState

@@ -9,7 +9,7 @@ module                what it does
 ``shards``           the partitions that this broker leads, each with its state
 ``loader``           reads such a partition when this broker begins to lead it
 ``writer``           writes into it
-``peers``             connections to the other brokers
+``broker_client``             connections to the other brokers
 ====================  ==========================================================================================
 
 State changes when the record that says so is committed: what a coordinator tells its clients, its successor reads in the log.

@@ -3,9 +3,10 @@
 The first one who asks has their topic made. Kafka answers COORDINATOR_NOT_AVAILABLE until it is there, and the client asks again; ours answers when it is there.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from typing import Protocol
 
-from quorate.kafka.apis.auto_topic_creation import Creator
+from quorate.kafka.coordinator.internal_topics import InternalTopic, partition_of
 from quorate.kafka.metadata.image import Image
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, Message
@@ -24,54 +25,20 @@ _TEXTS = {
 """Kafka's."""
 
 
-def java_hash(text: str) -> int:
-    """``String.hashCode``: over UTF-16, as a signed 32-bit number."""
-    value = 0
-    if text.isascii():
-        for unit in text.encode():
-            value = (31 * value + unit) & 0xFFFFFFFF
-    else:
-        units = text.encode("utf-16-be", "surrogatepass")
-        for at in range(0, len(units), 2):
-            value = (31 * value + (units[at] << 8 | units[at + 1])) & 0xFFFFFFFF
-    return value - (value >> 31 << 32)
+class TopicCreator(Protocol):
+    """The part of ``apis.auto_topic_creation`` that the coordinators use."""
 
+    special: dict[str, Message]
+    """CreateTopics entries, by name, for topics that do not get the default settings."""
 
-def partition_of(key: str, partitions: int) -> int:
-    """The partition of a coordinator's topic that ``key`` belongs to."""
-    value = java_hash(key)
-    # Java's least integer has no positive counterpart; Kafka takes 0 for it.
-    return (0 if value == -(1 << 31) else abs(value)) % partitions
-
-
-class InternalTopic:
-    """A topic in which coordinators keep their state; it is made at its first use."""
-
-    __slots__ = ("configs", "name", "partitions", "replication_factor")
-
-    def __init__(self, name: str, partitions: int, replication_factor: int, segment_bytes: int, **configs: str) -> None:
-        """``configs``: further ones, with ``_`` for ``.``."""
-        self.name = name
-        self.partitions = partitions
-        self.replication_factor = replication_factor
-        self.configs = {"cleanup.policy": "compact", "segment.bytes": str(segment_bytes)}
-        self.configs.update((key.replace("_", "."), value) for key, value in configs.items())
-
-    def creation(self) -> Message:
-        """A row of CreateTopics."""
-        return {
-            "name": self.name,
-            "num_partitions": self.partitions,
-            "replication_factor": self.replication_factor,
-            "assignments": [],
-            "configs": [{"name": name, "value": value} for name, value in self.configs.items()],
-        }
+    def create(self, names: Iterable[str], then: Callable[[], None]) -> None:
+        """Create the topics. Call ``then`` when they exist, or when the attempt has failed or timed out."""
 
 
 class Finder:
     """``topics``: by the type of the keys that they are for; each coordinator adds its own."""
 
-    def __init__(self, image: Image, creator: Creator) -> None:
+    def __init__(self, image: Image, creator: TopicCreator) -> None:
         self.topics: dict[int, InternalTopic] = {}
         self._image = image
         self._creator = creator

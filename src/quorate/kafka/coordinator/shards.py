@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Generic, Protocol, TypeVar
 
-from quorate.kafka.coordinator.find_coordinator import InternalTopic, partition_of
+from quorate.kafka.coordinator.internal_topics import InternalTopic, partition_of
 from quorate.kafka.metadata.image import Delta, Image
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.replication.replica import PartitionReplica

@@ -9,15 +9,14 @@ from collections.abc import Callable
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka import replication
-from quorate.kafka.coordinator.find_coordinator import partition_of
-from quorate.kafka.coordinator.peers import Peers, Turns
+from quorate.kafka.coordinator.broker_client import Peers, Turns
+from quorate.kafka.coordinator.internal_topics import STATE_TOPIC, partition_of
 from quorate.kafka.metadata.image import Image
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.replication.replica import PartitionReplica
 
 VERSION = 5
 """Of AddPartitionsToTxn."""
-STATE_TOPIC = "__transaction_state"
 AGAIN = 20 * MILLISECOND
 PATIENCE = 2_000 * MILLISECOND
 """For so long the leader asks again while the producer's last transaction is still ending."""

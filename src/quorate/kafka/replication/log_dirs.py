@@ -10,22 +10,20 @@ and the other one is set aside.
 
 from collections.abc import Callable, Sequence
 from logging import getLogger
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.errors import StorageError
 from quorate.kafka.log import LogDirectory, PartitionLog, Slice
 from quorate.kafka.log.file_names import METADATA
 from quorate.kafka.log.meta_properties import id_text
 from quorate.kafka.log.volume import Steps
+from quorate.kafka.metadata.image import Image
 from quorate.kafka.metadata.interfaces import Controllers
 from quorate.kafka.metadata.partition_state import LOST, MIGRATING, UNASSIGNED, PartitionState
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.schema import ZERO_UUID
 from quorate.kafka.replication.replica import PartitionReplica
-
-if TYPE_CHECKING:
-    from quorate.kafka.replication.replica_manager import Replicas
 
 log = getLogger(__name__)
 
@@ -39,6 +37,19 @@ _LOOK: Final = MILLISECOND
 """How often a copy that has everything looks for more, until the last writes are in the file."""
 
 
+class ReplicaOwner(Protocol):
+    """The part of the replica manager that the log directories use."""
+
+    env: Environment
+    broker: int
+    image: Image
+    broker_epoch: Callable[[], int]
+
+    def detach(self, replica: PartitionReplica) -> None: ...
+
+    def attach(self, name: str, number: int) -> None: ...
+
+
 def _sort_copies(directories: list[LogDirectory], key: Key) -> None:
     """Put the directory with the most recent log last. A longer log may end with records that the other one truncated."""
     logs = {each: each.logs[key] for each in directories}
@@ -48,7 +59,7 @@ def _sort_copies(directories: list[LogDirectory], key: Key) -> None:
 
 
 class Directories:
-    def __init__(self, replicas: "Replicas", all: Sequence[LogDirectory], controllers: Controllers) -> None:
+    def __init__(self, replicas: ReplicaOwner, all: Sequence[LogDirectory], controllers: Controllers) -> None:
         self._replicas = replicas
         self._controllers = controllers
         self.all = all
@@ -241,7 +252,7 @@ class Move:
     """``source``: the replica's log; ``copy``: the one in the other directory."""
 
     def __init__(
-        self, places: Directories, replica: PartitionReplica, target: LogDirectory, replicas: "Replicas"
+        self, places: Directories, replica: PartitionReplica, target: LogDirectory, replicas: ReplicaOwner
     ) -> None:
         """Raises KafkaError."""
         self.target = target

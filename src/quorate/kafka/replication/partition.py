@@ -29,7 +29,7 @@ from quorate.kafka.replication.contract import (
     ProposeIsr,
     Recovered,
 )
-from quorate.kafka.replication.leader import Leadership, parted
+from quorate.kafka.replication.isr import Leadership, parted
 from quorate.kafka.replication.unclean_recovery import Recovery
 
 

@@ -7,19 +7,18 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 from logging import getLogger
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
-from quorate.common.environment import MILLISECOND
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.log import Appended, ClientBatch, PartitionLog
+from quorate.kafka.metadata.image import Image
 from quorate.kafka.metadata.partition_state import PartitionState
-from quorate.kafka.network.counters import EXPECTED
+from quorate.kafka.network.counters import EXPECTED, TrafficByTopic
+from quorate.kafka.network.purgatory import Deadlines
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.varints import Data
 from quorate.kafka.replication import Partition
 from quorate.kafka.replication.contract import HighWatermark, Poll, ProposeIsr
-
-if TYPE_CHECKING:
-    from quorate.kafka.replication.replica_manager import Replicas
 
 log = getLogger(__name__)
 
@@ -54,6 +53,20 @@ class Deletion(Protocol):
 
     def end(self, outcome: int | KafkaError) -> None:
         """``outcome``: where the live replica begins that has most."""
+
+
+class ReplicaHost(Protocol):
+    """The part of the replica manager that a replica uses."""
+
+    env: Environment
+    image: Image
+    traffic: TrafficByTopic
+    deadlines: Deadlines
+    stopped: bool
+    stored: Callable[["PartitionReplica"], None]
+    recovered: Callable[[], None]
+
+    def propose(self, replica: "PartitionReplica", proposal: ProposeIsr) -> None: ...
 
 
 class _Write:
@@ -107,7 +120,7 @@ class PartitionReplica:
         "traffic",
     )
 
-    def __init__(self, hub: "Replicas", log: PartitionLog, partition: Partition) -> None:
+    def __init__(self, hub: ReplicaHost, log: PartitionLog, partition: Partition) -> None:
         self._hub = hub
         self.log = log
         self.partition = partition

@@ -15,8 +15,7 @@ from functools import partial
 from typing import Any, Final
 
 from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.coordinator.find_coordinator import partition_of
-from quorate.kafka.coordinator.group.coordinator import OFFSETS_TOPIC
+from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC, partition_of
 from quorate.kafka.metadata.image import Image
 from quorate.kafka.node import KafkaNode
 from quorate.kafka.quorum import kraft_import

@@ -2,7 +2,7 @@
 
 from tests.unit.kafka.controller.metadata import Metadata
 
-from quorate.kafka.controller import brokers, partitions, reassignment
+from quorate.kafka.controller import alter_partition, brokers, leader_election, reassignment
 from quorate.kafka.controller.result_builder import ELR_FEATURE, Draft
 from quorate.kafka.metadata.partition_state import DAMAGED
 from quorate.kafka.protocol import ErrorCode
@@ -131,7 +131,7 @@ def test_leaders_return_to_the_first_replica() -> None:
     metadata.fence(1)
 
     def codes() -> list[int]:
-        (topic,) = metadata.do(partitions.elect, request)["replica_election_results"]
+        (topic,) = metadata.do(leader_election.elect, request)["replica_election_results"]
         return [row["error_code"] for row in topic["partition_result"]]
 
     assert codes() == [ErrorCode.PREFERRED_LEADER_NOT_AVAILABLE, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION]
@@ -141,7 +141,7 @@ def test_leaders_return_to_the_first_replica() -> None:
     assert codes()[0] == ErrorCode.NONE
     assert metadata.partition().leader == 1
     assert codes()[0] == ErrorCode.ELECTION_NOT_NEEDED
-    everything = metadata.do(partitions.elect, {"election_type": 0, "topic_partitions": None})
+    everything = metadata.do(leader_election.elect, {"election_type": 0, "topic_partitions": None})
     assert everything["replica_election_results"][0]["partition_result"] == []
 
 
@@ -165,7 +165,7 @@ def alter(metadata: Metadata, leader: int, isr: list[int], **others: int) -> Err
         "broker_epoch": metadata.image.brokers[leader].epoch,
         "topics": [{"topic_id": metadata.image.topics["t"].id, "partitions": [partition]}],
     }
-    answer = metadata.do(partitions.alter, request)
+    answer = metadata.do(alter_partition.alter, request)
     return ErrorCode(answer["topics"][0]["partitions"][0]["error_code"])
 
 
@@ -205,6 +205,8 @@ def test_a_damaged_leader_stays_if_eligible_replicas_were_disabled() -> None:
         "leader_recovery_state": DAMAGED,
     }
     topics = [{"topic_id": metadata.image.topics["t"].id, "partitions": [report]}]
-    metadata.do(partitions.alter, {"broker_id": 1, "broker_epoch": metadata.image.brokers[1].epoch, "topics": topics})
+    metadata.do(
+        alter_partition.alter, {"broker_id": 1, "broker_epoch": metadata.image.brokers[1].epoch, "topics": topics}
+    )
     state = metadata.partition()
     assert (state.leader, state.isr, state.elr) == (1, (1,), ())

@@ -4,8 +4,8 @@ from random import Random
 from typing import Any
 
 from quorate.common.environment import MILLISECOND
-from quorate.kafka.coordinator.group.classic import ClassicGroup
-from quorate.kafka.coordinator.group.events import Answer, Join, Store
+from quorate.kafka.coordinator.group.classic.events import Answer, Join, Store
+from quorate.kafka.coordinator.group.classic.group import ClassicGroup
 from quorate.kafka.coordinator.group.settings import GroupSettings
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 

@@ -7,7 +7,7 @@ import pytest
 from tests.support.kafkanodes import Client, Nodes
 from tests.unit.kafka.groups.group_bench import subscription
 
-from quorate.kafka.coordinator.find_coordinator import partition_of
+from quorate.kafka.coordinator.internal_topics import partition_of
 from quorate.kafka.protocol import Api, ErrorCode, Message
 
 

@@ -3,10 +3,10 @@
 import pytest
 
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.coordinator.find_coordinator import java_hash, partition_of
 from quorate.kafka.coordinator.group import records
 from quorate.kafka.coordinator.group.offsets import CommittedOffset, Offsets
 from quorate.kafka.coordinator.group.subscription import subscribed_topics
+from quorate.kafka.coordinator.internal_topics import java_hash, partition_of
 from quorate.kafka.protocol import pack
 
 

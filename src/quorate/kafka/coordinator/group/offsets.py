@@ -6,6 +6,8 @@ without a transaction in the meantime, the record that is later in the log wins,
 
 from collections.abc import Iterator
 
+from quorate.kafka.metadata.image import Image
+
 NO_OFFSET = -1
 
 
@@ -117,3 +119,9 @@ class Offsets:
             for key in self._pending[producer_id]
             if key[0] == group
         }
+
+
+def topic_deleted(image: Image, topic: str, offset: CommittedOffset) -> bool:
+    """Return whether the topic that the offset was committed for is deleted. A newer topic may have its name."""
+    found = image.topics.get(topic)
+    return found is None or (bool(offset.topic_id) and offset.topic_id != found.id)

@@ -10,14 +10,14 @@ from logging import DEBUG, INFO, getLogger
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.coordinator.group import records
-from quorate.kafka.coordinator.group.classic import ClassicGroup
+from quorate.kafka.coordinator.group.classic.events import Answer, Store
+from quorate.kafka.coordinator.group.classic.group import ClassicGroup
+from quorate.kafka.coordinator.group.classic.members import NEVER
+from quorate.kafka.coordinator.group.classic.rebalance import DEAD, EMPTY
 from quorate.kafka.coordinator.group.consumer import records as consumer_records
 from quorate.kafka.coordinator.group.consumer.group import Changes, ConsumerGroup
 from quorate.kafka.coordinator.group.consumer.migration import downgrade, upgrade
 from quorate.kafka.coordinator.group.consumer.topics import Topics
-from quorate.kafka.coordinator.group.events import Answer, Store
-from quorate.kafka.coordinator.group.generations import DEAD, EMPTY
-from quorate.kafka.coordinator.group.members import NEVER
 from quorate.kafka.coordinator.group.offsets import CommittedOffset, Key, Offsets
 from quorate.kafka.coordinator.group.settings import GroupSettings
 from quorate.kafka.coordinator.group.subscription import CONSUMER

@@ -7,7 +7,7 @@ module                what it does
 ``metadata`` ``transitions``  what a transactional id is, and what may become of it, without I/O
 ``shard``             one partition of ``__transaction_state``: its transactional ids
 ``coordinator``       InitProducerId, AddPartitionsToTxn, AddOffsetsToTxn, EndTxn, DescribeTransactions, ListTransactions
-``markers``           brings the end of a transaction to the leaders of its partitions
+``marker_channel``           brings the end of a transaction to the leaders of its partitions
 ``write_txn_markers``           there: WriteTxnMarkers
 ``settings``          what a broker's configuration says of transactions
 ====================  ==========================================================================================

@@ -3,17 +3,16 @@
 from collections.abc import Callable
 
 from quorate.common.environment import Environment
-from quorate.kafka.coordinator.find_coordinator import TRANSACTION, Finder, InternalTopic, partition_of
+from quorate.kafka.coordinator.find_coordinator import TRANSACTION, Finder
 from quorate.kafka.coordinator.group.consumer.topics import matcher
-from quorate.kafka.coordinator.group.coordinator import OFFSETS_TOPIC
+from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC, STATE_TOPIC, InternalTopic, partition_of
 from quorate.kafka.coordinator.shards import Shards
 from quorate.kafka.coordinator.transaction import transitions
-from quorate.kafka.coordinator.transaction.markers import Markers
+from quorate.kafka.coordinator.transaction.marker_channel import Markers
 from quorate.kafka.coordinator.transaction.metadata import NAMES, NONE, ONGOING, Partition, State
 from quorate.kafka.coordinator.transaction.producer_ids import ProducerIds
 from quorate.kafka.coordinator.transaction.settings import TransactionSettings
 from quorate.kafka.coordinator.transaction.shard import Transaction, TransactionShard
-from quorate.kafka.coordinator.transaction_verification import STATE_TOPIC
 from quorate.kafka.metadata.image import Delta, Image
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message

@@ -5,9 +5,9 @@ from logging import DEBUG, INFO, getLogger
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.kafka.coordinator.loader import Loader
-from quorate.kafka.coordinator.transaction import transitions
-from quorate.kafka.coordinator.transaction.markers import Ending, Markers
-from quorate.kafka.coordinator.transaction.metadata import ONGOING, PREPARE_COMMIT, State, transaction_key, unpack_state
+from quorate.kafka.coordinator.transaction import timeouts, transitions
+from quorate.kafka.coordinator.transaction.marker_channel import Ending, Markers
+from quorate.kafka.coordinator.transaction.metadata import PREPARE_COMMIT, State, transaction_key, unpack_state
 from quorate.kafka.coordinator.transaction.settings import TransactionSettings
 from quorate.kafka.coordinator.writer import Answered, Writer
 from quorate.kafka.protocol import ErrorCode, KafkaError, unpack
@@ -162,16 +162,14 @@ class TransactionShard:
         now = self._env.wall_ms()
         for transaction in list(self.transactions.values()):
             state = transaction.state
-            if state.status == ONGOING and not transaction.busy and state.started + state.timeout < now:
+            if not transaction.busy and timeouts.has_timed_out(state, now):
                 log.info("transaction of %s took longer than %d ms", transaction.id, state.timeout)
                 self.change(transaction, transitions.fence(state, now), lambda code: None)
 
     def _expire(self) -> None:
         now = self._env.wall_ms()
         for transaction in list(self.transactions.values()):
-            state = transaction.state
-            idle = state.status != ONGOING and state.status not in transitions.ENDING
-            if idle and not transaction.busy and state.updated + self._settings.expiration <= now:
+            if not transaction.busy and timeouts.has_expired(transaction.state, now, self._settings.expiration):
                 self._forget(transaction)
 
     def _forget(self, transaction: Transaction) -> None:

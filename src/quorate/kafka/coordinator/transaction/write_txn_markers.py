@@ -8,7 +8,9 @@ from functools import partial
 from struct import Struct
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.kafka.coordinator.group.coordinator import OFFSETS_TOPIC, GroupCoordinator
+from quorate.kafka.coordinator.group.shard import Shard
+from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC
+from quorate.kafka.coordinator.shards import Shards
 from quorate.kafka.log import Appended
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
@@ -21,11 +23,11 @@ _VALUE = Struct(">hi")
 
 
 class Marking:
-    def __init__(self, env: Environment, replicas: Replicas, groups: GroupCoordinator, timeout: int) -> None:
+    def __init__(self, env: Environment, replicas: Replicas, group_shards: Shards[Shard], timeout: int) -> None:
         """``timeout``: milliseconds for which the coordinator waits for the replicas."""
         self._env = env
         self._replicas = replicas
-        self._groups = groups
+        self._group_shards = group_shards
         self._timeout = timeout * MILLISECOND
 
     def handlers(self) -> dict[Api, Handler]:
@@ -66,7 +68,10 @@ class Marking:
             replica = self._replicas.get(topic, number)
             _check(replica, marker)
             if topic == OFFSETS_TOPIC:
-                self._groups.end_transaction(number, marker["producer_id"], commit, record, header, written)
+                shard = self._group_shards.led.get(number)
+                if shard is None or not shard.loaded:
+                    raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
+                shard.end_transaction(marker["producer_id"], commit, record, header, written)
                 return
         except KafkaError as error:
             written(error.code)

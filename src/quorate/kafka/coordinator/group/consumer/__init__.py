@@ -3,6 +3,6 @@
 * ``group`` is the state machine of a group, ``members`` of a member; ``assignors`` decide who gets what
 * ``topics`` are what groups see of the cluster
 * ``records`` are those of ``__consumer_offsets``
-* ``requests`` answers ConsumerGroupHeartbeat and ConsumerGroupDescribe
+* ``kafka.coordinator.group.handlers.consumer_group`` answers ConsumerGroupHeartbeat and ConsumerGroupDescribe
 * ``migration`` lets members of the classic protocol in, and turns classic groups into these and back
 """

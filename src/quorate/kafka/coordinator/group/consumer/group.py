@@ -10,6 +10,8 @@ from random import Random
 from uuid import UUID
 
 from quorate.common.environment import MILLISECOND
+from quorate.kafka.coordinator.group.classic.members import NEVER
+from quorate.kafka.coordinator.group.classic.rebalance import DEAD, EMPTY, STABLE
 from quorate.kafka.coordinator.group.consumer.assignors import ASSIGNORS, Place, Places
 from quorate.kafka.coordinator.group.consumer.members import (
     ASSIGNMENT,
@@ -24,8 +26,6 @@ from quorate.kafka.coordinator.group.consumer.members import (
     reconcile,
 )
 from quorate.kafka.coordinator.group.consumer.topics import Rights, Topics
-from quorate.kafka.coordinator.group.generations import DEAD, EMPTY, STABLE
-from quorate.kafka.coordinator.group.members import NEVER
 from quorate.kafka.coordinator.group.subscription import CONSUMER
 from quorate.kafka.protocol import ErrorCode, KafkaError
 

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from logging import getLogger
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.kafka.coordinator.peers import Peers, Turns
+from quorate.kafka.coordinator.broker_client import Peers, Turns
 from quorate.kafka.coordinator.transaction.metadata import Partition
 from quorate.kafka.metadata.image import Image
 from quorate.kafka.protocol import Api, ErrorCode, Message

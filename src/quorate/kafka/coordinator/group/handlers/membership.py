@@ -1,17 +1,17 @@
 """JoinGroup, SyncGroup, Heartbeat and LeaveGroup: from their messages to the group and back."""
 
 from functools import partial
-from typing import TYPE_CHECKING
 
+from quorate.common.environment import Environment
+from quorate.kafka.coordinator.group.classic.events import Join
 from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup
-from quorate.kafka.coordinator.group.consumer.migration import SEVERAL_LEAVE, Mixing, answer_leave
-from quorate.kafka.coordinator.group.events import Join
+from quorate.kafka.coordinator.group.consumer.topics import Topics
+from quorate.kafka.coordinator.group.handlers.mixed_membership import SEVERAL_LEAVE, Mixing, answer_leave
+from quorate.kafka.coordinator.group.settings import GroupSettings
 from quorate.kafka.coordinator.group.shard import Group, Shard
+from quorate.kafka.coordinator.shards import Shards
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
-
-if TYPE_CHECKING:
-    from quorate.kafka.coordinator.group.coordinator import GroupCoordinator
 
 NAME_MAX = 249
 """Characters of a ``group.instance.id``, as Kafka's clients have it, and of a protocol's name and type."""
@@ -22,11 +22,11 @@ _NAMED = 5
 
 
 class Membership:
-    def __init__(self, coordinator: "GroupCoordinator") -> None:
-        self._coordinator = coordinator
-        self._env = coordinator.env
-        self._settings = coordinator.settings
-        self._mixing = Mixing(coordinator)
+    def __init__(self, env: Environment, settings: GroupSettings, topics: Topics, shards: Shards[Shard]) -> None:
+        self._env = env
+        self._settings = settings
+        self._shards = shards
+        self._mixing = Mixing(env, settings, topics)
 
     def handlers(self) -> dict[Api, Handler]:
         return {
@@ -40,7 +40,7 @@ class Membership:
         """Raises KafkaError."""
         if not group_id:
             raise KafkaError(ErrorCode.INVALID_GROUP_ID)
-        return self._coordinator.shards.of(group_id)
+        return self._shards.of(group_id)
 
     def _group(self, group_id: str) -> tuple[Shard, Group]:
         """A group that exists. Raises KafkaError."""

@@ -1,16 +1,13 @@
 """DescribeGroups, ListGroups and DeleteGroups."""
 
 from functools import partial
-from typing import TYPE_CHECKING
 
-from quorate.kafka.coordinator.group.classic import ClassicGroup
-from quorate.kafka.coordinator.group.generations import DEAD
-from quorate.kafka.coordinator.group.shard import Group
+from quorate.kafka.coordinator.group.classic.group import ClassicGroup
+from quorate.kafka.coordinator.group.classic.rebalance import DEAD
+from quorate.kafka.coordinator.group.shard import Group, Shard
+from quorate.kafka.coordinator.shards import Shards
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-
-if TYPE_CHECKING:
-    from quorate.kafka.coordinator.group.coordinator import GroupCoordinator
 
 GROUP_OPERATIONS = 3400
 """Bits of all operations on a group: without an authorizer everybody may do everything."""
@@ -19,8 +16,8 @@ _MISSING_IS_ERROR = 6
 
 
 class Administration:
-    def __init__(self, coordinator: "GroupCoordinator") -> None:
-        self._coordinator = coordinator
+    def __init__(self, shards: Shards[Shard]) -> None:
+        self._shards = shards
 
     def handlers(self) -> dict[Api, Handler]:
         return {Api.DESCRIBE_GROUPS: self.describe, Api.LIST_GROUPS: self.list, Api.DELETE_GROUPS: self.delete}
@@ -38,7 +35,7 @@ class Administration:
         try:
             if not group_id:
                 raise KafkaError(ErrorCode.INVALID_GROUP_ID)
-            group = self._coordinator.shards.of(group_id).groups.get(group_id)
+            group = self._shards.of(group_id).groups.get(group_id)
         except KafkaError as error:
             return {"group_id": group_id, "error_code": error.code}
         if isinstance(group, ClassicGroup):
@@ -53,7 +50,7 @@ class Administration:
         message = request.message
         states = {state.strip().lower() for state in message["states_filter"]}
         types = {kind.strip().lower() for kind in message["types_filter"]}
-        shards = self._coordinator.shards.led.values()
+        shards = self._shards.led.values()
         if not all(shard.loaded for shard in shards):
             request.answer({"error_code": ErrorCode.COORDINATOR_LOAD_IN_PROGRESS})
             return
@@ -87,7 +84,7 @@ class Administration:
             request.answer({"results": []})
         for group_id in results:
             try:
-                self._coordinator.shards.of(group_id).delete_group(group_id, partial(deleted, group_id))
+                self._shards.of(group_id).delete_group(group_id, partial(deleted, group_id))
             except KafkaError as error:
                 deleted(group_id, error.code)
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from quorate.kafka.coordinator.group.members import Protocols
+from quorate.kafka.coordinator.group.classic.members import Protocols
 from quorate.kafka.protocol import ErrorCode, Message
 
 

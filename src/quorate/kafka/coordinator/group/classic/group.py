@@ -11,9 +11,9 @@ Kafka's (``GroupMetadataManager``). Ours differ in this:
 
 from uuid import UUID
 
-from quorate.kafka.coordinator.group.events import Answer, Join, Store
-from quorate.kafka.coordinator.group.generations import COMPLETING, DEAD, EMPTY, PREPARING, STABLE, Generations
-from quorate.kafka.coordinator.group.members import NEVER, ClassicMember
+from quorate.kafka.coordinator.group.classic.events import Answer, Join, Store
+from quorate.kafka.coordinator.group.classic.members import NEVER, ClassicMember
+from quorate.kafka.coordinator.group.classic.rebalance import COMPLETING, DEAD, EMPTY, PREPARING, STABLE, Generations
 from quorate.kafka.coordinator.group.subscription import CONSUMER
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 

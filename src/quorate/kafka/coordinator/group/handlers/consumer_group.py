@@ -1,20 +1,20 @@
 """ConsumerGroupHeartbeat and ConsumerGroupDescribe: from their messages to the group and back."""
 
 from functools import partial
-from typing import TYPE_CHECKING
 
-from quorate.kafka.coordinator.group.classic import ClassicGroup
+from quorate.common.environment import Environment
+from quorate.kafka.coordinator.group.classic.group import ClassicGroup
 from quorate.kafka.coordinator.group.consumer.assignors import ASSIGNORS, Places
 from quorate.kafka.coordinator.group.consumer.group import Beat, ConsumerGroup
 from quorate.kafka.coordinator.group.consumer.members import LEFT, PAUSED, ConsumerMember
 from quorate.kafka.coordinator.group.consumer.records import pack_places, unpack_places
-from quorate.kafka.coordinator.group.consumer.topics import Rights, matcher
+from quorate.kafka.coordinator.group.consumer.topics import Rights, Topics, matcher
+from quorate.kafka.coordinator.group.settings import GroupSettings
 from quorate.kafka.coordinator.group.shard import Shard
+from quorate.kafka.coordinator.shards import Shards
+from quorate.kafka.metadata.image import Image
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-
-if TYPE_CHECKING:
-    from quorate.kafka.coordinator.group.coordinator import GroupCoordinator
 
 FEATURE = "group.version"
 """From level 1 on, the cluster has such groups."""
@@ -24,10 +24,14 @@ _OWN_ID = 1
 
 
 class ConsumerRequests:
-    def __init__(self, coordinator: "GroupCoordinator") -> None:
-        self._coordinator = coordinator
-        self._env = coordinator.env
-        self._image = coordinator.image
+    def __init__(
+        self, env: Environment, settings: GroupSettings, image: Image, topics: Topics, shards: Shards[Shard]
+    ) -> None:
+        self._env = env
+        self._settings = settings
+        self._image = image
+        self._topics = topics
+        self._shards = shards
 
     def handlers(self) -> dict[Api, Handler]:
         return {Api.CONSUMER_GROUP_HEARTBEAT: self.heartbeat, Api.CONSUMER_GROUP_DESCRIBE: self.describe}
@@ -39,7 +43,7 @@ class ConsumerRequests:
             if self._image.features.get(FEATURE, 0) < 1:
                 raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
             beat = _read(request)
-            shard = self._coordinator.shards.of(request.message["group_id"])
+            shard = self._shards.of(request.message["group_id"])
             name = request.message["group_id"]
             if beat.epoch == 0:
                 group = shard.consumer_group(name)
@@ -64,12 +68,10 @@ class ConsumerRequests:
                 changes = group.leave(beat)
                 answer = {"member_id": beat.member_id, "member_epoch": beat.epoch}
             else:
-                settings = self._coordinator.settings
+                settings = self._settings
                 session = settings.of_group(self._image, group.id, "consumer.session.timeout.ms")
                 before = group.members.get(beat.member_id)
-                changes, member = group.heartbeat(
-                    self._env.now(), beat, self._coordinator.topics, session, settings.max_consumers
-                )
+                changes, member = group.heartbeat(self._env.now(), beat, self._topics, session, settings.max_consumers)
                 answer = {
                     "member_id": member.id,
                     "member_epoch": member.epoch,
@@ -107,7 +109,7 @@ class ConsumerRequests:
                 raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
             if not name:
                 raise KafkaError(ErrorCode.INVALID_GROUP_ID)
-            group = _known(self._coordinator.shards.of(name), name)
+            group = _known(self._shards.of(name), name)
         except KafkaError as error:
             return {"group_id": name, "error_code": error.code, "error_message": error.message}
         return {
@@ -140,7 +142,7 @@ class ConsumerRequests:
         return {
             "topic_partitions": [
                 {"topic_id": topics[name].id, "topic_name": name, "partitions": numbers}
-                for name, numbers in self._coordinator.topics.names(places).items()
+                for name, numbers in self._topics.names(places).items()
             ]
         }
 

@@ -3,14 +3,13 @@
 from collections.abc import Callable
 
 from quorate.common.environment import Environment
-from quorate.kafka.apis.auto_topic_creation import Creator
 from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.coordinator.find_coordinator import Finder
+from quorate.kafka.coordinator.broker_client import Peers
+from quorate.kafka.coordinator.find_coordinator import Finder, TopicCreator
 from quorate.kafka.coordinator.group.coordinator import GroupCoordinator
 from quorate.kafka.coordinator.group.settings import GroupSettings
-from quorate.kafka.coordinator.peers import Peers
 from quorate.kafka.coordinator.transaction.coordinator import TransactionCoordinator
-from quorate.kafka.coordinator.transaction.markers import Markers
+from quorate.kafka.coordinator.transaction.marker_channel import Markers
 from quorate.kafka.coordinator.transaction.producer_ids import ProducerIds
 from quorate.kafka.coordinator.transaction.settings import TransactionSettings
 from quorate.kafka.coordinator.transaction.write_txn_markers import Marking
@@ -32,7 +31,7 @@ class Coordinators:
         metadata: Metadata,
         replicas: Replicas,
         broker_epoch: Callable[[], int],
-        creator: Creator,
+        creator: TopicCreator,
     ) -> None:
         image = metadata.image
         settings = TransactionSettings(config.get)
@@ -49,7 +48,7 @@ class Coordinators:
             ProducerIds(config.node_id, broker_epoch, metadata.controllers),
             Markers(env, image, self._peers),
         )
-        self._marking = Marking(env, replicas, self.groups, settings.commit_timeout)
+        self._marking = Marking(env, replicas, self.groups.shards, settings.commit_timeout)
         replicas.recovered = self._recovered
 
     def handlers(self) -> dict[Api, Handler]:

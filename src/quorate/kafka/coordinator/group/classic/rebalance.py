@@ -13,8 +13,8 @@ from random import Random
 
 from quorate.common.environment import MILLISECOND
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.coordinator.group.events import Answer, Event, Store
-from quorate.kafka.coordinator.group.members import NEVER, ClassicMember, Members
+from quorate.kafka.coordinator.group.classic.events import Answer, Event, Store
+from quorate.kafka.coordinator.group.classic.members import NEVER, ClassicMember, Members
 from quorate.kafka.coordinator.group.settings import GroupSettings
 from quorate.kafka.coordinator.group.subscription import CONSUMER, subscribed_topics
 from quorate.kafka.protocol import ErrorCode, Message
@@ -30,7 +30,7 @@ _AGAIN = 1_000
 
 
 class Generations:
-    """What ``classic.ClassicGroup`` is built on. Times come in as nanoseconds of the monotonic clock."""
+    """What ``group.ClassicGroup`` is built on. Times come in as nanoseconds of the monotonic clock."""
 
     __slots__ = (
         "_before",

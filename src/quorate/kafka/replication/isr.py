@@ -19,7 +19,7 @@ from quorate.kafka.replication.contract import (
     Log,
     ProposeIsr,
 )
-from quorate.kafka.replication.progress import NEVER, Progress
+from quorate.kafka.replication.follower_state import NEVER, Progress
 
 REJECTED = frozenset((ErrorCode.OPERATION_NOT_ATTEMPTED, ErrorCode.INELIGIBLE_REPLICA))
 """The proposal was not carried out, and never will be."""

@@ -1,16 +1,12 @@
 """Who is in sync, and who leads: AlterPartition, ElectLeaders, and the periodic return of preferred leaders."""
 
 from quorate.kafka.controller.partition_change import Election
-from quorate.kafka.controller.result_builder import Draft, result
+from quorate.kafka.controller.result_builder import Draft
 from quorate.kafka.metadata.image import Topic
 from quorate.kafka.metadata.partition_state import DAMAGED, PartitionState
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 ANY_EPOCH = -1
-PREFERRED, UNCLEAN = 0, 1
-"""Types of elections that a client may ask for."""
-ELECTIONS_MAX = 1000
-"""Leaders that one turn of the periodic balance moves."""
 
 
 def alter(draft: Draft, request: Message) -> Message:
@@ -116,58 +112,3 @@ def _check(
     else:
         return
     raise KafkaError(error)
-
-
-def elect(draft: Draft, request: Message) -> Message:
-    """ElectLeaders. Without a list all partitions are meant, and those that need no election are left out of the answer."""
-    kind = request["election_type"]
-    if kind not in (PREFERRED, UNCLEAN):
-        raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown election type {kind}")
-    wanted = request["topic_partitions"]
-    everywhere = wanted is None
-    if wanted is None:
-        wanted = [
-            {"topic": topic.name, "partitions": range(len(topic.partitions))} for topic in draft.image.topics.values()
-        ]
-    answers = []
-    for topic in wanted:
-        partitions = []
-        for number in topic["partitions"]:
-            error = _elect(draft, topic["topic"], number, kind)
-            if not (everywhere and error is not None and error.code is ErrorCode.ELECTION_NOT_NEEDED):
-                partitions.append({"partition_id": number, **result(error)})
-        answers.append({"topic": topic["topic"], "partition_result": partitions})
-    return {"error_code": ErrorCode.NONE, "replica_election_results": answers}
-
-
-def _elect(draft: Draft, name: str, number: int, kind: int) -> KafkaError | None:
-    topic = draft.image.topics.get(name)
-    if topic is None:
-        return KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"No such topic as {name}")
-    if not 0 <= number < len(topic.partitions):
-        return KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"No such partition as {name}-{number}")
-    state = topic.partitions[number]
-    if state.leader == state.replicas[0] if kind == PREFERRED else state.leader >= 0:
-        return KafkaError(ErrorCode.ELECTION_NOT_NEEDED, "Leader election not needed for topic partition.")
-    rules = draft.rules(topic, state, Election.PREFERRED if kind == PREFERRED else Election.UNCLEAN)
-    if draft.change(topic, number, state, rules) is not None:
-        return None
-    if kind == PREFERRED:
-        return KafkaError(ErrorCode.PREFERRED_LEADER_NOT_AVAILABLE, "The preferred leader was not available.")
-    return KafkaError(ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE, "Eligible topic partition leaders are not available.")
-
-
-def balance(draft: Draft) -> bool:
-    """Give partitions back to their preferred leaders. True if there may be more to do."""
-    for topic, number, state in draft.partitions(lambda state: state.leader != state.replicas[0]):
-        draft.change(topic, number, state, draft.rules(topic, state, Election.PREFERRED))
-        if len(draft.records) >= ELECTIONS_MAX:
-            return True
-    return False
-
-
-def rescue(draft: Draft) -> None:
-    """Elect leaders for partitions that have none, where settings have changed to allow it."""
-    for topic, number, state in draft.partitions(lambda state: state.leader < 0):
-        if draft.unclean(topic):
-            draft.change(topic, number, state, draft.rules(topic, state, Election.UNCLEAN))

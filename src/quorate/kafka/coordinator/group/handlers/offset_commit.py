@@ -2,16 +2,16 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
+from quorate.common.environment import Environment
 from quorate.kafka.coordinator.group.offsets import CommittedOffset, Key
+from quorate.kafka.coordinator.group.settings import GroupSettings
 from quorate.kafka.coordinator.group.shard import Shard
-from quorate.kafka.metadata.image import Topic
+from quorate.kafka.coordinator.shards import Shards
+from quorate.kafka.coordinator.transaction_verification import Admission
+from quorate.kafka.metadata.image import Image, Topic
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-
-if TYPE_CHECKING:
-    from quorate.kafka.coordinator.group.coordinator import GroupCoordinator
 
 _UNKNOWN_GROUP = 9
 """From this version of OffsetCommit on, clients understand GROUP_ID_NOT_FOUND."""
@@ -28,11 +28,14 @@ _FOR_EVER = (1 << 63) - 1
 
 
 class Commits:
-    def __init__(self, coordinator: "GroupCoordinator") -> None:
-        self._coordinator = coordinator
-        self._env = coordinator.env
-        self._settings = coordinator.settings
-        self._image = coordinator.image
+    def __init__(
+        self, env: Environment, settings: GroupSettings, image: Image, shards: Shards[Shard], admission: Admission
+    ) -> None:
+        self._env = env
+        self._settings = settings
+        self._image = image
+        self._shards = shards
+        self._admission = admission
 
     def handlers(self) -> dict[Api, Handler]:
         return {Api.OFFSET_COMMIT: self.commit, Api.TXN_OFFSET_COMMIT: self.commit_in_transaction}
@@ -45,7 +48,7 @@ class Commits:
             answered(ErrorCode.NONE)
             return
         try:
-            shard = self._coordinator.shards.of(message["group_id"])
+            shard = self._shards.of(message["group_id"])
             unknown = ErrorCode.GROUP_ID_NOT_FOUND if request.header.version >= _UNKNOWN_GROUP else None
             self._check(shard, message, unknown or ErrorCode.ILLEGAL_GENERATION, transactional=False)
         except KafkaError as error:
@@ -83,11 +86,11 @@ class Commits:
         try:
             if not message["group_id"]:
                 raise KafkaError(ErrorCode.INVALID_GROUP_ID)
-            shard = self._coordinator.shards.of(message["group_id"])
+            shard = self._shards.of(message["group_id"])
         except KafkaError as error:
             answered(error.code)
         else:
-            self._coordinator.admission.admit(
+            self._admission.admit(
                 shard.replica,
                 message["transactional_id"],
                 producer_id,

@@ -1,17 +1,14 @@
 """OffsetFetch and OffsetDelete: what groups have committed."""
 
-from typing import TYPE_CHECKING
-
+from quorate.kafka.coordinator.group.classic.rebalance import DEAD, EMPTY
 from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup
-from quorate.kafka.coordinator.group.generations import DEAD, EMPTY
-from quorate.kafka.coordinator.group.offsets import NO_OFFSET, CommittedOffset, Key
+from quorate.kafka.coordinator.group.offsets import NO_OFFSET, CommittedOffset, Key, topic_deleted
 from quorate.kafka.coordinator.group.shard import Shard
 from quorate.kafka.coordinator.group.subscription import CONSUMER
+from quorate.kafka.coordinator.shards import Shards
+from quorate.kafka.metadata.image import Image
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-
-if TYPE_CHECKING:
-    from quorate.kafka.coordinator.group.coordinator import GroupCoordinator
 
 BY_ID = 10
 """From this version of OffsetFetch on, topics go by their ids."""
@@ -24,9 +21,9 @@ _GROUP_ERRORS = 2
 
 
 class Lookups:
-    def __init__(self, coordinator: "GroupCoordinator") -> None:
-        self._coordinator = coordinator
-        self._image = coordinator.image
+    def __init__(self, image: Image, shards: Shards[Shard]) -> None:
+        self._image = image
+        self._shards = shards
 
     def handlers(self) -> dict[Api, Handler]:
         return {Api.OFFSET_FETCH: self.fetch, Api.OFFSET_DELETE: self.delete}
@@ -56,7 +53,7 @@ class Lookups:
         """The offsets of one group; ``topics`` None: all of them."""
         group_id = message["group_id"]
         try:
-            shard = self._coordinator.shards.of(group_id)
+            shard = self._shards.of(group_id)
             group = shard.groups.get(group_id)
             if version >= _MEMBERS and isinstance(group, ConsumerGroup):
                 group.check_fetch(message["member_id"], message["member_epoch"])
@@ -100,7 +97,7 @@ class Lookups:
         if stable and shard.offsets.unstable(key):
             return _row(key[2], None, ErrorCode.UNSTABLE_OFFSET_COMMIT)
         offset = shard.offsets.get(key)
-        if offset is not None and self._coordinator.gone(key[1], offset):
+        if offset is not None and topic_deleted(self._image, key[1], offset):
             offset = None
         return _row(key[2], offset, ErrorCode.NONE)
 
@@ -112,7 +109,7 @@ class Lookups:
         try:
             if not group_id:
                 raise KafkaError(ErrorCode.INVALID_GROUP_ID)
-            shard = self._coordinator.shards.of(group_id)
+            shard = self._shards.of(group_id)
             group = shard.groups.get(group_id)
             if group is None or group.state == DEAD:
                 raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND)

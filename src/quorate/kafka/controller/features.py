@@ -1,0 +1,75 @@
+"""UpdateFeatures (KIP-584): changes of finalized feature levels. Mirrors Kafka's ``FeatureControlManager``."""
+
+from quorate.kafka.controller.bootstrap import METADATA_VERSION, SUPPORTED
+from quorate.kafka.controller.configs import clear_elr
+from quorate.kafka.controller.result_builder import ELR_FEATURE, MIN_ISR, Draft, result
+from quorate.kafka.metadata.image import BROKER
+from quorate.kafka.protocol import ErrorCode, KafkaError, Message
+
+UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE = 1, 2, 3
+
+
+def update_features(draft: Draft, request: Message) -> Message:
+    """UpdateFeatures: all of them or none."""
+    kept = len(draft.records)
+    try:
+        for row in request["feature_updates"]:
+            _update_feature(draft, row["feature"], row["max_version_level"], row["upgrade_type"])
+    except KafkaError as error:
+        del draft.records[kept:]
+        text = f"The update failed for all features since the following feature had an error: {error.message}"
+        return {"error_code": error.code, "error_message": text, "results": []}
+    done = [
+        {"feature": row["feature"], "error_code": ErrorCode.NONE, "error_message": "NONE"}
+        for row in request["feature_updates"]
+    ]
+    return {**result(), "results": done}
+
+
+def _update_feature(draft: Draft, name: str, level: int, how: int) -> None:
+    why = ""
+    now = draft.image.features.get(name, 0)
+    least, most = SUPPORTED.get(name, (0, 0))
+    if how not in (UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE):
+        why = "The controller does not support the given upgrade type."
+    elif level < 0:
+        why = "A feature version cannot be less than 0."
+    elif name not in SUPPORTED:
+        why = f"Local controller {draft.get('node.id')} does not support this feature."
+    elif not least <= level <= most:
+        why = f"Local controller {draft.get('node.id')} only supports versions {least}-{most}"
+    elif level < now and how == UPGRADE:
+        why = (
+            "Can't downgrade the version of this feature without setting the upgrade type to either safe or unsafe "
+            "downgrade."
+        )
+    elif level > now and how != UPGRADE:
+        why = "Can't downgrade to a newer version."
+    elif level < now and name == METADATA_VERSION:
+        raise KafkaError(
+            ErrorCode.INVALID_UPDATE_VERSION,
+            f"Unsupported metadata.version downgrade from {now} to {level}. "
+            "Refusing to perform the requested downgrade because it might delete metadata information.",
+        )
+    for broker in draft.image.brokers.values():
+        least, most = broker.features.get(name, (0, 0))
+        if not why and not least <= level <= most:
+            why = f"Broker {broker.id} only supports versions {least}-{most}"
+    if why:
+        raise KafkaError(ErrorCode.INVALID_UPDATE_VERSION, f"Invalid update version {level} for feature {name}. {why}")
+    if level != now:
+        draft.add("FeatureLevelRecord", {"name": name, "feature_level": level})
+        if name == ELR_FEATURE and level:
+            _unify_min_isr(draft)
+
+
+def _unify_min_isr(draft: Draft) -> None:
+    """Give the cluster one default, as Kafka does: leaders and controllers must agree on which replicas are eligible."""
+    image = draft.image
+    record = {"resource_type": BROKER, "name": MIN_ISR}
+    if MIN_ISR not in image.config(BROKER, ""):
+        draft.add("ConfigRecord", {**record, "resource_name": "", "value": str(draft.get(MIN_ISR))})
+    for (type_, name), values in image.configs.items():
+        if type_ == BROKER and name and MIN_ISR in values:
+            draft.add("ConfigRecord", {**record, "resource_name": name, "value": None})
+    clear_elr(draft, "", None)

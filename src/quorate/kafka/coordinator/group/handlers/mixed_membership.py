@@ -1,0 +1,164 @@
+"""JoinGroup, SyncGroup, Heartbeat and LeaveGroup from classic members of a consumer group (KIP-848).
+
+``consumer.migration`` describes how a group comes to have members of both protocols.
+"""
+
+from uuid import UUID
+
+from quorate.common.environment import Environment
+from quorate.errors import RemoteProtocolError
+from quorate.kafka.coordinator.group.classic.events import Join
+from quorate.kafka.coordinator.group.classic.group import MEMBER_ID_REQUIRED
+from quorate.kafka.coordinator.group.consumer.group import Beat, ConsumerGroup
+from quorate.kafka.coordinator.group.consumer.members import UNREVOKED, Classic
+from quorate.kafka.coordinator.group.consumer.migration import SUBSCRIPTION_SCHEMA, classic_assignment
+from quorate.kafka.coordinator.group.consumer.topics import Topics
+from quorate.kafka.coordinator.group.settings import GroupSettings
+from quorate.kafka.coordinator.group.shard import Shard
+from quorate.kafka.coordinator.group.subscription import CONSUMER
+from quorate.kafka.network.request import Request
+from quorate.kafka.protocol import ErrorCode, KafkaError, unpack
+
+SEVERAL_LEAVE = 3
+"""From this version of LeaveGroup on, several members may leave at once."""
+
+Leaving = list[tuple[str, str | None]]
+"""Member id and ``group.instance.id`` of each."""
+
+
+def answer_leave(request: Request, leaving: Leaving, codes: list[ErrorCode]) -> None:
+    if request.header.version < SEVERAL_LEAVE:
+        request.answer({"error_code": codes[0]})
+        return
+    rows = [
+        {"member_id": member_id, "group_instance_id": instance_id, "error_code": code}
+        for (member_id, instance_id), code in zip(leaving, codes, strict=True)
+    ]
+    request.answer({"members": rows})
+
+
+class Mixing:
+    """JoinGroup, SyncGroup, Heartbeat and LeaveGroup of a group whose coordinator assigns; each is called when the group is free."""
+
+    def __init__(self, env: Environment, settings: GroupSettings, topics: Topics) -> None:
+        self._env = env
+        self._settings = settings
+        self._topics = topics
+
+    def join(self, request: Request, join: Join, shard: Shard, group: ConsumerGroup, code: ErrorCode) -> None:
+        member_id = join.member_id
+        try:
+            _check(code)
+            if not group.supports(join.protocol_type, [name for name, _ in join.protocols]):
+                raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+            new = not member_id
+            if new:
+                prefix = join.client_id if join.instance_id is None else join.instance_id
+                member_id = f"{prefix}-{UUID(int=self._env.random.getrandbits(128), version=4)}"
+                if join.instance_id is None and join.version >= MEMBER_ID_REQUIRED:
+                    raise KafkaError(ErrorCode.MEMBER_ID_REQUIRED)
+            beat = self._beat(join, member_id, new=new)
+            settings = self._settings
+            changes, member = group.heartbeat(
+                self._env.now(), beat, self._topics, join.session_timeout, settings.max_consumers
+            )
+        except KafkaError as error:
+            request.answer({"error_code": error.code, "member_id": member_id})
+            return
+        answer = {
+            "member_id": member.id,
+            "generation_id": member.epoch,
+            "protocol_type": CONSUMER,
+            "protocol_name": join.protocols[0][0],
+        }
+
+        def answered(code: ErrorCode) -> None:
+            request.answer({"error_code": code, "member_id": member_id} if code else answer)
+
+        if changes:
+            shard.change(group, changes, answered)
+        else:
+            answered(ErrorCode.NONE)
+            shard.settle(group)
+
+    def _beat(self, join: Join, member_id: str, *, new: bool) -> Beat:
+        """Raises KafkaError."""
+        try:
+            subscription = unpack(SUBSCRIPTION_SCHEMA, join.protocols[0][1])[2]
+        except RemoteProtocolError:
+            raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL) from None
+        return Beat(
+            member_id,
+            0 if new else 1,
+            join.instance_id,
+            join.client_id,
+            join.host,
+            subscription["rack_id"],
+            join.rebalance_timeout,
+            tuple(sorted(set(subscription["topics"]))),
+            None,
+            None,
+            self._topics.places(subscription["owned_partitions"]),
+            Classic(join.session_timeout, join.protocols),
+        )
+
+    def sync(self, request: Request, shard: Shard, group: ConsumerGroup, code: ErrorCode) -> None:
+        message = request.message
+        protocol_type, protocol = message["protocol_type"], message["protocol_name"]
+        try:
+            _check(code)
+            member = group.classic_member(message["member_id"], message["group_instance_id"], message["generation_id"])
+            assert member.classic is not None
+            chosen = member.classic.protocols[0][0]
+            if protocol_type not in (None, CONSUMER) or protocol not in (None, chosen):
+                raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+            if group.epoch > member.epoch and member.state != UNREVOKED:
+                raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
+        except KafkaError as error:
+            request.answer({"error_code": error.code})
+            return
+        assignment = classic_assignment(member, member.classic, self._topics)
+        request.answer({"protocol_type": CONSUMER, "protocol_name": chosen, "assignment": assignment})
+
+    def heartbeat(self, request: Request, shard: Shard, group: ConsumerGroup, code: ErrorCode) -> None:
+        message = request.message
+        try:
+            _check(code)
+            member = group.classic_member(message["member_id"], message["group_instance_id"], message["generation_id"])
+            group.classic_heartbeat(self._env.now(), member)
+        except KafkaError as error:
+            code = error.code
+        shard.settle(group)
+        request.answer({"error_code": code})
+
+    def leave(self, request: Request, leaving: Leaving, shard: Shard, group: ConsumerGroup, code: ErrorCode) -> None:
+        if code:
+            request.answer({"error_code": code})
+            return
+        codes: list[ErrorCode] = []
+        gone: dict[str, None] = {}
+        for member_id, instance_id in leaving:
+            try:
+                if not member_id and instance_id is not None:
+                    member_id = group.static.get(instance_id, "")
+                gone[group.classic_member(member_id, instance_id, None).id] = None
+                codes.append(ErrorCode.NONE)
+            except KafkaError as error:
+                codes.append(error.code)
+
+        def answered(code: ErrorCode) -> None:
+            if code:
+                request.answer({"error_code": code})
+            else:
+                answer_leave(request, leaving, codes)
+
+        if gone:
+            shard.change(group, group.without(list(gone)), answered)
+        else:
+            answered(ErrorCode.NONE)
+
+
+def _check(code: ErrorCode) -> None:
+    """Raises KafkaError."""
+    if code:
+        raise KafkaError(code)

@@ -1,0 +1,25 @@
+"""The time limits of a transactional id: the transaction timeout, and the expiration of an unused id.
+
+``TransactionShard`` applies both rules periodically to the ids that have no write in flight. All times are in
+milliseconds, and ``now`` is the wall clock.
+"""
+
+from quorate.kafka.coordinator.transaction.metadata import ONGOING, State
+from quorate.kafka.coordinator.transaction.transitions import ENDING
+
+
+def has_timed_out(state: State, now: int) -> bool:
+    """Return whether the transaction has been open for longer than its producer's ``transaction.timeout.ms``.
+
+    The coordinator then aborts it and bumps the producer epoch (``transitions.fence``).
+    """
+    return state.status == ONGOING and state.started + state.timeout < now
+
+
+def has_expired(state: State, now: int, expiration: int) -> bool:
+    """Return whether the id has no transaction and was unused for ``transactional.id.expiration.ms``.
+
+    The coordinator then deletes it with a tombstone.
+    """
+    idle = state.status != ONGOING and state.status not in ENDING
+    return idle and state.updated + expiration <= now
