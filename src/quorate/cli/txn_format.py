@@ -4,7 +4,7 @@ import datetime
 from collections.abc import Mapping
 from typing import Any
 
-from quorate.cli.table import table
+from quorate.common.text_table import table
 from quorate.transactions.admin.operator import Carried, Examined, Found
 from quorate.transactions.admin.survey import Foreign, Survey, TransactionStatus
 from quorate.transactions.gtid import Gtid

@@ -21,10 +21,10 @@ from contextlib import nullcontext
 from types import MappingProxyType
 from typing import NamedTuple
 
-from quorate.cli.table import table
 from quorate.cluster.control import Control
 from quorate.cluster.services import Question
 from quorate.cluster.status import Asker
+from quorate.common.text_table import table
 from quorate.errors import QuorateError
 from quorate.runtime.process import pdeathsig
 from quorate.runtime.process.sd_notify import ELECTING, FAULTS, SOCKET, WATCHDOG

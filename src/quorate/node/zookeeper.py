@@ -23,6 +23,7 @@ from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk, SyncStatistics
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.sd_notify import ELECTING
+from quorate.runtime.process.usage import host_environment, usage
 from quorate.runtime.tls.context import NONE, REQUIRED, Tls, accepting, connecting
 from quorate.runtime.tls.keystore import Stores, restricted
 from quorate.zookeeper.admin.commands import AdminCommands
@@ -76,7 +77,7 @@ class MemberProcess:
         file = Watermark(env, data_disk, 0 if config.standalone else config.my_id, settings.data_folder)
         store = Store(log_disk, data_disk, env, settings, HistoryWatermark(file, config.voter))
         initial = _initial(config.file)
-        report = MemberReport(config, initial, _properties(initial, config.file))
+        report = MemberReport(config, initial, _properties(initial, config.file), usage, host_environment)
         self.member = ZooKeeperMember(
             env,
             config,

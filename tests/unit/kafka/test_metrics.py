@@ -5,11 +5,11 @@ from collections.abc import Callable, Iterator
 from tests.support.kafkanodes import Client, Nodes
 from tests.unit.kafka.asking import batch, create, leader_of, produce
 
+from quorate.common.process_usage import ProcessUsage
 from quorate.kafka.metrics.endpoint import Endpoint
 from quorate.kafka.network.counters import TrafficByTopic
 from quorate.kafka.protocol import Api
 from quorate.net.http.message import Pending, Request, Response
-from quorate.runtime.process.usage import ProcessUsage
 
 USAGE = ProcessUsage(1, 1, 1.0, 1.0, 1, 1)
 UNCLEAN = "kafka_controller_controllerstats_uncleanleaderelections_total"

@@ -17,11 +17,12 @@ import uvloop
 
 from quorate.common.environment import MILLISECOND, Connection, Environment, Handler
 from quorate.errors import RemoteProtocolError, UnavailableError, UsageError
-from quorate.net.limits import Admission, Shares
+from quorate.net.limits import Shares
 from quorate.runtime.loop import Stopper, run
+from quorate.runtime.net import tls_stream
+from quorate.runtime.net.admission import Admission
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.net.stream import WRITE_HIGH_WATER
-from quorate.runtime.tls import tls_stream
 
 
 class Bench:

@@ -7,7 +7,8 @@ import sys
 import time
 from ast import literal_eval
 
-from quorate.runtime.process.usage import ProcessUsage, host_environment
+from quorate.common.process_usage import ProcessUsage
+from quorate.runtime.process.usage import host_environment
 
 GROWING = """
 from quorate.runtime.process.usage import usage

@@ -15,8 +15,8 @@ from tests.unit.runtime.test_network import Bench, Recorder, bench
 from tests.unit.runtime.test_sending import CONTENT, contexts
 
 from quorate.common.environment import Connection
-from quorate.runtime.net import stream
-from quorate.runtime.tls import context, tls_stream
+from quorate.runtime.net import stream, tls_stream
+from quorate.runtime.tls import context
 
 __all__ = ["bench"]
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Mapping, Sequence
 
-from quorate.runtime.process.usage import ProcessUsage
+from quorate.common.process_usage import ProcessUsage
 from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.server.stats import ConnectionStats, ServerStats
 from quorate.zookeeper.server.status import (

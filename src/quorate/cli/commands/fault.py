@@ -8,7 +8,7 @@ import re
 import sys
 from contextlib import closing
 
-from quorate.cli.table import table
+from quorate.common.text_table import table
 from quorate.errors import UsageError
 from quorate.testing.parts import PARTS, Parts
 from quorate.testing.zookeeper import ZooKeeper

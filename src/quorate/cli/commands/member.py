@@ -16,8 +16,8 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from quorate.cli.table import table
 from quorate.common import toml
+from quorate.common.text_table import table
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.protocol.coordinator_auth import coordinators_key
 from quorate.runtime.disk.secret_files import make_key, read_keys

@@ -13,7 +13,7 @@ from dataclasses import asdict
 from typing import Any
 
 from quorate.cli import duration, tls
-from quorate.cli.table import table
+from quorate.common.text_table import table
 from quorate.errors import QuorateError, UsageError
 from quorate.registry.client import aio
 from quorate.registry.client.records import ServiceInstance

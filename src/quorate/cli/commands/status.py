@@ -12,10 +12,10 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from quorate.cli import tls
-from quorate.cli.table import table
 from quorate.cluster.data_dir import recorded_ports
 from quorate.cluster.services import HOST, SERVICES, Service
 from quorate.cluster.status import Asker
+from quorate.common.text_table import table
 from quorate.errors import UsageError
 from quorate.zookeeper.config.parser import parse_address
 

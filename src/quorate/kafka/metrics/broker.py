@@ -5,8 +5,8 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorate.common.environment import MILLISECOND, Environment
+from quorate.common.metrics import Family, Number, counter, gauge, labels
 from quorate.kafka.coordinator.group.classic.rebalance import COMPLETING, DEAD, EMPTY, PREPARING, STABLE
-from quorate.kafka.metrics.family import Family, Number, counter, gauge, labels
 from quorate.kafka.network.counters import FETCH_CONSUMER, FETCH_FOLLOWER, RequestTimes, Traffic
 from quorate.kafka.protocol import Api
 

@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from quorate.common.metrics import Family, counter, gauge, labels
 from quorate.kafka.metadata.image import Delta, Image
-from quorate.kafka.metrics.family import Family, counter, gauge, labels
 from quorate.kafka.quorum.member import ControllerMember
 
 if TYPE_CHECKING:

@@ -9,13 +9,13 @@ from logging import getLogger
 from typing import TYPE_CHECKING, Final
 
 from quorate.common import internal_errors
+from quorate.common.metrics import CONTENT_TYPE, Family, counter, gauge, lines
 from quorate.kafka.metrics import broker, controller
-from quorate.kafka.metrics.family import CONTENT_TYPE, Family, counter, gauge, lines
 from quorate.net.http.message import Pending, Request, Response, error_response, method_not_allowed, not_found
 
 if TYPE_CHECKING:
+    from quorate.common.process_usage import ProcessUsage
     from quorate.kafka.node import KafkaNode
-    from quorate.runtime.process.usage import ProcessUsage
 
 log = getLogger(__name__)
 

@@ -13,7 +13,6 @@ Source: RFC 6454, the Fetch standard (forbidden request headers), the Fetch Meta
 
 import logging
 import os
-import socket
 from collections.abc import Callable, Iterable
 from ipaddress import ip_address
 from typing import Final
@@ -43,7 +42,7 @@ class Browsers:
     def __init__(self, names: Iterable[str] = (), setting: str = f"{HOSTS} in the server's environment") -> None:
         """``setting``: where a refusal says that a name is to be added."""
         self._listed = os.environ.get(HOSTS, "").replace(",", " ").split()
-        self._names = {_name(name) for name in (_LOCAL, f"*.{_LOCAL}", socket.gethostname(), *names, *self._listed)}
+        self._names = {_name(name) for name in (_LOCAL, f"*.{_LOCAL}", os.uname().nodename, *names, *self._listed)}
         self._domains = tuple(name[1:] for name in self._names if name.startswith("*."))
         self._setting = setting
         self._known: dict[str, bool] = {}

@@ -1,6 +1,6 @@
 """The real world behind :class:`quorate.common.environment.Environment`: an asyncio loop, TCP, the system's clocks.
 
-A connection is a ``stream.Stream``, or with TLS a ``runtime.tls.tls_stream.SecureStream``.
+A connection is a ``stream.Stream``, or with TLS a ``runtime.net.tls_stream.SecureStream``.
 """
 
 import asyncio
@@ -16,11 +16,10 @@ from random import Random
 
 from quorate.common.environment import MILLISECOND, Handler
 from quorate.errors import UnavailableError, UsageError
-from quorate.net import limits as admission
-from quorate.runtime.net import resolver, unix_socket
+from quorate.runtime.net import admission, resolver, unix_socket
 from quorate.runtime.net.stream import Stream, address_of, explain
+from quorate.runtime.net.tls_stream import SecureStream
 from quorate.runtime.process.sd_notify import ServiceManager
-from quorate.runtime.tls.tls_stream import SecureStream
 
 _log = logging.getLogger(__name__)
 

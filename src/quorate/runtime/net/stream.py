@@ -16,7 +16,7 @@ from typing import Protocol, cast
 from quorate.common.disk import File
 from quorate.common.environment import Handler
 from quorate.errors import RemoteProtocolError
-from quorate.net.limits import Admission
+from quorate.runtime.net.admission import Admission
 from quorate.runtime.net.sendfile import Sending
 from quorate.runtime.tls.context import phrase
 

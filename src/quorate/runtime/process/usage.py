@@ -9,24 +9,10 @@ import os
 import platform
 import resource
 import socket
-from typing import NamedTuple
+
+from quorate.common.process_usage import ProcessUsage
 
 _MIB = 1 << 20
-
-
-class ProcessUsage(NamedTuple):
-    """-1 where the system does not say. Bytes and seconds."""
-
-    resident_bytes: int
-    virtual_bytes: int
-    cpu_seconds: float
-    started: float
-    """Seconds since the epoch."""
-    open_files: int
-    max_files: int
-    read_bytes: int = -1
-    """From disks, since the process began; ``written_bytes``: to them."""
-    written_bytes: int = -1
 
 
 def usage() -> ProcessUsage:

@@ -12,6 +12,7 @@ from quorate.consensus.zab.peer import Drained, Peer
 from quorate.consensus.zab.replica import Append, InstallSnapshot, RoleChange, Truncate, WriteRequest
 from quorate.consensus.zab.standalone import Standalone
 from quorate.errors import QuorateError
+from quorate.runtime.process.usage import host_environment, usage
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.cluster import Cluster
 from quorate.simulation.engine.machine import SimulatedEnvironment
@@ -75,7 +76,7 @@ class Life:
         )
         file = Watermark(env, world.disks[self.sid].watermark, self.sid, "")
         store = Store(log_disk, data_disk, env, settings, HistoryWatermark(file, config.voter))
-        report = MemberReport(config, "", {})
+        report = MemberReport(config, "", {}, usage, host_environment)
         member = ZooKeeperMember(
             env,
             config,

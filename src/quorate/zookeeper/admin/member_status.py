@@ -1,12 +1,12 @@
 """A member as reports see it: the :class:`quorate.zookeeper.server.status.MemberView` of a running :class:`ZooKeeperMember`."""
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 from quorate.common.environment import MILLISECOND
+from quorate.common.process_usage import ProcessUsage
 from quorate.consensus.zab.leader import SyncPhase
 from quorate.consensus.zab.learner import LearnerPhase
 from quorate.consensus.zab.messages import State, first_zxid
-from quorate.runtime.process.usage import ProcessUsage, host_environment, usage
 from quorate.zookeeper.config.member_config import MemberConfig, PeerType
 from quorate.zookeeper.server import status
 from quorate.zookeeper.server.member import ZooKeeperMember
@@ -26,13 +26,22 @@ from quorate.zookeeper.tree.digest import DIGEST_VERSION
 class MemberReport:
     """Implements MemberView."""
 
-    def __init__(self, config: MemberConfig, initial: str, properties: Mapping[str, str]) -> None:
+    def __init__(
+        self,
+        config: MemberConfig,
+        initial: str,
+        properties: Mapping[str, str],
+        usage: Callable[[], ProcessUsage],
+        host_environment: Callable[[], list[tuple[str, str]]],
+    ) -> None:
         """``initial``: the text of the configuration file; ``properties``: its keys as Java properties."""
         self.trace_mask = 306
         self._member: ZooKeeperMember | None = None
         self._file = config
         self._initial = initial
         self._properties = properties
+        self._usage = usage
+        self._host_environment = host_environment
 
     def attach(self, member: ZooKeeperMember) -> None:
         """The member exists now; nothing may be asked before."""
@@ -107,13 +116,13 @@ class MemberReport:
         return (self.member.env.now() - self.member.started) // MILLISECOND
 
     def environment(self) -> Sequence[tuple[str, str]]:
-        return host_environment()
+        return self._host_environment()
 
     def system_properties(self) -> Mapping[str, str]:
         return self._properties
 
     def process(self) -> ProcessUsage:
-        return usage()
+        return self._usage()
 
     # ---- the tree
 

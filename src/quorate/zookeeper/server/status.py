@@ -12,7 +12,7 @@ from enum import StrEnum
 from typing import NamedTuple, Protocol
 
 from quorate import __version__
-from quorate.runtime.process.usage import ProcessUsage
+from quorate.common.process_usage import ProcessUsage
 from quorate.zookeeper.server.stats import ConnectionStats, ServerStats
 
 # Clients read this: kazoo the digits, go-zookeeper the whole line, with a date in the order of ZooKeeper 3.4 to 3.6.

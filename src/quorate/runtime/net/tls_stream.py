@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.common.environment import Handler
-from quorate.net.limits import Admission
+from quorate.runtime.net.admission import Admission
 from quorate.runtime.net.stream import Stream, explain
 
 HANDSHAKE_SECONDS = 10.0
