@@ -1,6 +1,5 @@
 """TLS for a Kafka node, from Kafka's own settings (``ssl.keystore.location`` and the rest)."""
 
-import ssl
 from functools import partial
 
 from quorate.common.environment import Environment
@@ -8,8 +7,8 @@ from quorate.errors import ConfigError
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.network.transports import Worlds
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.runtime.tls.context import NONE, OPTIONAL, REQUIRED, Tls, accepting, connecting
-from quorate.runtime.tls.keystore import JKS, PEM, PKCS12, PROTOCOLS, StoreFile, Stores, restricted
+from quorate.runtime.tls.builder import ContextBuilder
+from quorate.security.tls_settings import JKS, NONE, OPTIONAL, PEM, PKCS12, PROTOCOLS, REQUIRED, StoreFile, TlsSettings
 
 _CLIENTS = {"none": NONE, "requested": OPTIONAL, "required": REQUIRED}
 _SECURE = ("SSL", "SASL_SSL")
@@ -22,7 +21,7 @@ class SecureWorlds(Worlds):
         super().__init__(env)
         self._config = config
         self._process = env
-        self._tls: list[Tls] = []
+        self._tls: list[ContextBuilder] = []
         self._listeners: dict[str, Environment] = {}
         for listener in config.listeners:
             if listener.protocol in _SECURE:
@@ -38,9 +37,7 @@ class SecureWorlds(Worlds):
             raise ConfigError(
                 f"ssl.keystore.location is missing, and the listener {listener} needs a certificate", self._config.file
             )
-        tls = Tls(Stores(keys, self._store(listener, "ssl.truststore")))
-        self._tls.append(tls)
-        tls.follow(self._process)
+        trusted = self._store(listener, "ssl.truststore")
         get = partial(self._config.security.get, listener)
         clients = get("ssl.client.auth", "none")
         if clients not in _CLIENTS:
@@ -49,16 +46,13 @@ class SecureWorlds(Worlds):
         if not protocols or not set(protocols) <= set(PROTOCOLS):
             raise self._wrong("ssl.enabled.protocols", ",".join(protocols), ", ".join(PROTOCOLS))
         suites = _list(get("ssl.cipher.suites"))
-
-        def calling() -> ssl.SSLContext:
-            context = restricted(connecting(), protocols, suites)
-            context.check_hostname = self._config.security.verifies_host_names(listener)
-            return context
-
-        return self._process.secured(
-            tls.context(lambda: restricted(accepting(_CLIENTS[clients]), protocols, suites)),
-            tls.context(calling),
+        server_names = self._config.security.verifies_host_names(listener)
+        tls = ContextBuilder(
+            TlsSettings(keys, trusted, _CLIENTS[clients], tuple(protocols), tuple(suites), server_names)
         )
+        self._tls.append(tls)
+        tls.follow(self._process)
+        return self._process.secured(tls.server(), tls.client())
 
     def _store(self, listener: str, name: str) -> StoreFile | None:
         get = partial(self._config.security.get, listener)

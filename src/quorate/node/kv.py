@@ -40,7 +40,7 @@ from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import KeyFile, unusable
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.sd_notify import ELECTING
-from quorate.runtime.tls.context import REQUIRED
+from quorate.security.tls_settings import REQUIRED
 
 log = logging.getLogger(__name__)
 

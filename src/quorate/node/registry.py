@@ -32,7 +32,7 @@ from quorate.registry.registry import Registry
 from quorate.runtime import loop
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.scripts import Script
-from quorate.runtime.tls.context import REQUIRED
+from quorate.security.tls_settings import REQUIRED
 
 log = logging.getLogger(__name__)
 

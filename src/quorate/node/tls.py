@@ -7,20 +7,26 @@ from typing import Any
 
 from quorate.node.config import TlsConfig
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.runtime.tls.context import REQUIRED, Files, Tls, accepting, connecting
+from quorate.runtime.tls.builder import ContextBuilder
+from quorate.security.tls_settings import (
+    REQUIRED,
+    PemFiles,
+    TlsSettings,
+)
 
 
 class NodeTls:
     """``clients`` listens to clients, ``members`` to other members, to which it also connects. Both are the plain environment without a table."""
 
     def __init__(self, env: AsyncioEnvironment, config: TlsConfig | None) -> None:
-        self._tls: Tls | None = None
+        self._tls: ContextBuilder | None = None
         self.clients = self.members = env
         if config is not None:
-            client_certificates = config.client_certificates
-            tls = self._tls = Tls(Files(config.certificate, config.key, config.authority))
-            self.clients = env.secured(tls.context(lambda: accepting(client_certificates)), None)
-            self.members = env.secured(tls.context(lambda: accepting(REQUIRED)), tls.context(connecting))
+            files = PemFiles(config.certificate, config.key, config.authority)
+            settings = TlsSettings(files, client_certificates=config.client_certificates, server_names=True)
+            tls = self._tls = ContextBuilder(settings)
+            self.clients = env.secured(tls.server(), None)
+            self.members = env.secured(tls.server(REQUIRED), tls.client())
             tls.follow(env)
 
     def close(self) -> None:

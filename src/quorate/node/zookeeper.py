@@ -4,10 +4,8 @@ import contextlib
 import logging
 import os
 import re
-import ssl
 import stat
 from collections.abc import Callable, Iterator
-from functools import partial
 
 from quorate.common import properties
 from quorate.common.environment import MILLISECOND, Listener
@@ -24,14 +22,17 @@ from quorate.runtime.disk.file_disk import FileDisk, SyncStatistics
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.sd_notify import ELECTING
 from quorate.runtime.process.usage import host_environment, usage
-from quorate.runtime.tls.context import NONE, REQUIRED, Tls, accepting, connecting
-from quorate.runtime.tls.keystore import Stores, restricted
+from quorate.runtime.tls.builder import ContextBuilder
+from quorate.security.tls_settings import (
+    NONE,
+    REQUIRED,
+    TlsSettings,
+)
 from quorate.zookeeper.admin.commands import AdminCommands
 from quorate.zookeeper.admin.four_letter_words import answer
 from quorate.zookeeper.admin.member_status import MemberReport
 from quorate.zookeeper.admin.metrics import MetricsEndpoint
 from quorate.zookeeper.config.member_config import WILDCARD, MemberConfig
-from quorate.zookeeper.config.tls import SecurePort
 from quorate.zookeeper.persistence.purge import Purger
 from quorate.zookeeper.persistence.store import Store, StoreSettings
 from quorate.zookeeper.persistence.watermark import HistoryWatermark
@@ -58,7 +59,7 @@ class MemberProcess:
         self._env = env
         self._config = config
         self._listeners: list[Listener] = []
-        self._tls: list[Tls] = []
+        self._tls: list[ContextBuilder] = []
         self._admin = env
         exposure.tell(open_ports(config))
         _warn_of_passwords(config)
@@ -117,24 +118,23 @@ class MemberProcess:
         secured = None
         how = config.secure
         if how is not None:
-            context = self._follow(Tls(Stores(how.keys, how.trusted), self._refused)).context(partial(_accepting, how))
+            context = self._follow(ContextBuilder(how, self._refused)).server()
             secured = env.secured(context, None)
             clients = env.secured(context, None, plain_too=True) if config.port_unification else env
         how = config.members_tls
         if how is not None:
-            tls = self._follow(Tls(Stores(how.keys, how.trusted)))
+            tls = self._follow(ContextBuilder(how))
             if config.ssl_quorum or config.quorum_port_unification:
                 hosts = frozenset([server.quorum.host for server in config.servers] if how.client_names else [])
-                calling = tls.context(partial(_calling, how)) if config.ssl_quorum else None
-                accepted = tls.context(partial(_accepting, how), hosts)
+                calling = tls.client() if config.ssl_quorum else None
+                accepted = tls.server(hosts=hosts)
                 members = env.secured(accepted, calling, config.quorum_port_unification)
             if config.admin_https or config.admin_port_unification:
-                how = how._replace(client_certificates=REQUIRED if config.admin_client_auth else NONE)
-                context = tls.context(partial(_accepting, how))
+                context = tls.server(REQUIRED if config.admin_client_auth else NONE)
                 self._admin = env.secured(context, None, plain_too=not config.admin_https)
         return Ports(clients, secured, members)
 
-    def _follow(self, tls: Tls) -> Tls:
+    def _follow(self, tls: ContextBuilder) -> ContextBuilder:
         self._tls.append(tls)
         tls.follow(self._env)
         return tls
@@ -209,7 +209,7 @@ def open_ports(config: MemberConfig) -> Iterator[OpenPort]:
         yield OpenPort(host, port, "read metrics", "metricsProvider.httpHost=127.0.0.1")
 
 
-def _needs_certificate(how: SecurePort | None) -> bool:
+def _needs_certificate(how: TlsSettings | None) -> bool:
     return how is not None and how.client_certificates == REQUIRED
 
 
@@ -223,16 +223,6 @@ def _warn_of_passwords(config: MemberConfig) -> None:
         with contextlib.suppress(OSError):
             if os.stat(path).st_mode & stat.S_IROTH:
                 log.warning("%s holds passwords and can be read by everybody on this machine; expected chmod 600", path)
-
-
-def _accepting(how: SecurePort) -> ssl.SSLContext:
-    return restricted(accepting(how.client_certificates), how.protocols, how.suites)
-
-
-def _calling(how: SecurePort) -> ssl.SSLContext:
-    context = restricted(connecting(), how.protocols, how.suites)
-    context.check_hostname = how.server_names
-    return context
 
 
 class _SyncTimes(SyncStatistics):

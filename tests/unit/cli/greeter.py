@@ -13,7 +13,8 @@ from quorate.common.environment import Connection
 from quorate.runtime import loop
 from quorate.runtime.loop import Stopper
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.runtime.tls.context import Files, Tls, accepting
+from quorate.runtime.tls.context import PemSource, Tls, accepting
+from quorate.security.tls_settings import PemFiles
 
 
 class Greeting:
@@ -32,7 +33,7 @@ class Greeting:
 def member(file: str) -> int:
     def start(env: AsyncioEnvironment) -> Stopper:
         pems = os.environ.get("GREETER_TLS")
-        ports = env.secured(Tls(Files(*pems.split(os.pathsep))).context(accepting), None) if pems else env
+        ports = env.secured(Tls(PemSource(PemFiles(*pems.split(os.pathsep)))).context(accepting), None) if pems else env
         listener = ports.listen(HOST, int(Path(file).read_text()), Greeting)
         env.tell_role("greeting")
 

@@ -13,8 +13,10 @@ from tests.support.processes import ROOT
 from tests.support.stores import PASSWORD, Holder, trust_store
 
 from quorate.errors import UsageError
+from quorate.runtime.tls.builder import restricted
 from quorate.runtime.tls.context import accepting
-from quorate.runtime.tls.keystore import PROTOCOLS, StoreFile, Stores, openssl_suite, restricted
+from quorate.runtime.tls.keystore import Stores
+from quorate.security.tls_settings import PROTOCOLS, StoreFile, openssl_suite
 
 WITHOUT = "keytool is not installed (make test-deps)"
 pytestmark = pytest.mark.skipif(shutil.which("keytool") is None and not os.environ.get("CI"), reason=WITHOUT)
@@ -34,7 +36,7 @@ class Files:
 
 @pytest.fixture(scope="module")
 def files(tmp_path_factory: pytest.TempPathFactory) -> Files:
-    return Files(tmp_path_factory.mktemp("stores"))
+    return PemSource(PemFiles(tmp_path_factory.mktemp("stores")))
 
 
 def shakes_hands(stores: Stores, authority: Path, holder: Holder) -> bool:
@@ -98,7 +100,8 @@ def test_mistakes_name_the_file(files: Files, tmp_path: Path, monkeypatch: pytes
 
 WATCHED = """
 import os, sys
-from quorate.runtime.tls.keystore import StoreFile, Stores
+from quorate.security.tls_settings import StoreFile
+from quorate.runtime.tls.keystore import Stores
 from quorate.runtime.tls.context import accepting
 context = accepting()
 Stores(StoreFile(sys.argv[1], "PKCS12", sys.argv[2]), None).load(context)

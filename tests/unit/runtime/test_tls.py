@@ -11,7 +11,8 @@ import pytest
 import trustme
 from tests.support.processes import wait_until
 
-from quorate.runtime.tls.context import REQUIRED, Files, Tls, accepting, connecting
+from quorate.runtime.tls.context import PemSource, Tls, accepting, connecting
+from quorate.security.tls_settings import REQUIRED, PemFiles
 
 AUTHORITY = trustme.CA()
 
@@ -21,7 +22,7 @@ def tls(tmp_path: Path) -> Tls:
     own, trusted = str(tmp_path / "own.pem"), str(tmp_path / "trusted.pem")
     AUTHORITY.issue_cert("called.example").private_key_and_cert_chain_pem.write_to_path(own)
     AUTHORITY.cert_pem.write_to_path(trusted)
-    return Tls(Files(own, own, trusted))
+    return Tls(PemSource(PemFiles(own, own, trusted)))
 
 
 def admits(port: ssl.SSLContext, certificate: trustme.LeafCert) -> bool:

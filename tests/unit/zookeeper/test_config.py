@@ -12,10 +12,9 @@ from hypothesis import strategies as st
 from quorate.common import properties
 from quorate.errors import ConfigError
 from quorate.node.zookeeper import open_ports
-from quorate.runtime.tls.keystore import StoreFile
+from quorate.security.tls_settings import StoreFile, TlsSettings
 from quorate.zookeeper.config import parser, sasl, tls
 from quorate.zookeeper.config.member_config import Address, MemberConfig, PeerType, ServerSpec
-from quorate.zookeeper.config.tls import SecurePort
 from quorate.zookeeper.config.unsupported_keys import (
     CLIENT_TLS_UNDONE,
     MEMBER_TLS_UNDONE,
@@ -529,7 +528,7 @@ def test_the_secure_port_and_its_stores() -> None:
         "X509AuthenticationProvider.superUser=CN=root"
     )
     assert config.secure_address == Address("::1", 2281)
-    assert config.secure == SecurePort(
+    assert config.secure == TlsSettings(
         StoreFile("/k.jks", "JKS", "x"),
         StoreFile("/t.p12", "PKCS12", "", "/p"),
         "optional",
@@ -542,10 +541,10 @@ def test_the_secure_port_and_its_stores() -> None:
 
 def test_without_more_words_clients_need_a_certificate() -> None:
     config = read(SECURE)
-    assert config.secure == SecurePort(StoreFile("/k.jks", "JKS"), StoreFile("/t.p12", "PKCS12"))
+    assert config.secure == TlsSettings(StoreFile("/k.jks", "JKS"), StoreFile("/t.p12", "PKCS12"))
     assert config.secure.client_certificates == "required"
     config = read("secureClientPort=2281\nssl.keyStore.location=/k.pem\nssl.clientAuth=none")
-    assert config.secure == SecurePort(StoreFile("/k.pem", "PEM"), None, "none")
+    assert config.secure == TlsSettings(StoreFile("/k.pem", "PEM"), None, "none")
 
 
 def test_tls_at_the_plain_port() -> None:
@@ -601,17 +600,20 @@ def test_a_port_with_tls_is_open_unless_it_needs_a_certificate(asked: str) -> No
 def test_tls_between_members() -> None:
     config = read(MEMBERS, "1")
     stores = StoreFile("/k.jks", "JKS"), StoreFile("/t.pem", "PEM")
-    assert config.members_tls == SecurePort(*stores, server_names=True, client_names=True)
+    assert config.members_tls == TlsSettings(*stores, server_names=True, client_names=True)
     assert (config.ssl_quorum, config.quorum_port_unification, config.secure) == (True, False, None)
     config = read(f"{MEMBERS}\nssl.quorum.hostnameVerification=false\nssl.quorum.clientAuth=none", "1")
-    assert config.members_tls == SecurePort(*stores, "none")
+    assert config.members_tls == TlsSettings(*stores, "none")
     config = read(f"{MEMBERS}\nssl.quorum.clientHostnameVerification=false", "1")
-    assert config.members_tls == SecurePort(*stores, server_names=True)
+    assert config.members_tls == TlsSettings(*stores, server_names=True)
     config = read(MEMBERS.replace("sslQuorum", "portUnification"), "1")
     assert (config.ssl_quorum, config.quorum_port_unification) == (False, True)
     assert config.members_tls is not None
     config = read(MEMBERS.removeprefix(THREE).replace("sslQuorum", "admin.forceHttps"))
-    assert (config.admin_https, config.members_tls) == (True, SecurePort(*stores, server_names=True, client_names=True))
+    assert (config.admin_https, config.members_tls) == (
+        True,
+        TlsSettings(*stores, server_names=True, client_names=True),
+    )
     assert refusal(f"{THREE}sslQuorum=true", "1").startswith("zoo.cfg:9: a port with TLS needs ssl.quorum.keyStore")
 
 

@@ -13,14 +13,13 @@ from typing import Any, Protocol
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.errors import UsageError
+from quorate.security.tls_settings import NONE, OPTIONAL, REQUIRED, PemFiles
 
 _log = logging.getLogger(__name__)
 
 _LOOK = 1000 * MILLISECOND
 _HOSTS = ("DNS", "IP Address")
 """Names in a certificate that are hosts'."""
-NONE, OPTIONAL, REQUIRED = "none", "optional", "required"
-"""Whether clients show a certificate."""
 _MODES = {NONE: ssl.CERT_NONE, OPTIONAL: ssl.CERT_OPTIONAL, REQUIRED: ssl.CERT_REQUIRED}
 
 
@@ -34,19 +33,28 @@ class Source(Protocol):
         """Raises UsageError, which names the file."""
 
 
-class Files:
-    """PEM files. ``certificate``: the member's own and those between it and the authority; ``authority``: those that sign members and clients."""
+class PemSource:
+    """A :class:`Source` that reads PEM files."""
 
-    def __init__(self, certificate: str, key: str, authority: str) -> None:
-        self.paths = (certificate, key, authority)
+    def __init__(self, files: PemFiles) -> None:
+        self._files = files
+        self.paths = [self._path(path) for path in (files.certificate, files.key, files.authority) if path]
+
+    def _path(self, path: str) -> str:
+        return os.path.join(self._files.folder, path)
 
     def load(self, context: ssl.SSLContext) -> None:
-        certificate, key, authority = self.paths
-        path = authority
+        files = self._files
+        path = files.authority or files.authority_dir
         try:
-            context.load_verify_locations(authority)
-            path = certificate
-            context.load_cert_chain(certificate, key, _no_password)
+            if path:
+                context.load_verify_locations(
+                    self._path(files.authority) if files.authority else None,
+                    self._path(files.authority_dir) if files.authority_dir else None,
+                )
+            path = files.certificate
+            if path:
+                context.load_cert_chain(self._path(path), self._path(files.key), lambda: files.password)
         except OSError as error:
             raise mistake(error, path) from None
 

@@ -10,32 +10,17 @@ import hmac
 import re
 import ssl
 from base64 import b64encode
-from collections.abc import Sequence
 from hashlib import sha1
 from typing import NamedTuple
 
 from quorate.errors import UsageError
 from quorate.runtime.tls.context import mistake
 from quorate.security.der import elements
+from quorate.security.tls_settings import PEM, StoreFile
 
-JKS, PKCS12, PEM = "JKS", "PKCS12", "PEM"
 _JKS_MAGIC = b"\xfe\xed\xfe\xed"
 _MAX_BYTES = 16 << 20
 _SHA1_BYTES = 20
-
-TLS_1_2, TLS_1_3 = "TLSv1.2", "TLSv1.3"
-PROTOCOLS = (TLS_1_2, TLS_1_3)
-SUITES_1_3 = frozenset(("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"))
-_SUITE = re.compile(r"TLS_(?:(?P<exchange>\w+?)_)?WITH_(?P<cipher>\w+)_(?P<hash>SHA\d*)")
-
-
-class StoreFile(NamedTuple):
-    """``password_file`` holds the password if it is not empty; ``kind`` is JKS, PKCS12 or PEM."""
-
-    path: str
-    kind: str
-    password: str = ""
-    password_file: str = ""
 
 
 class _Content(NamedTuple):
@@ -220,46 +205,3 @@ def _unprotected(protected: bytes, secret: bytes) -> bytes:
     if not hmac.compare_digest(sha1(secret + key).digest(), check):
         raise ValueError("the private key has another password than the store")
     return key
-
-
-# ---- protocols and cipher suites
-
-
-def restricted(context: ssl.SSLContext, protocols: Sequence[str], suites: Sequence[str]) -> ssl.SSLContext:
-    """``context``, which from now on offers no more than these. ``protocols``: of PROTOCOLS. ``suites``: Java's names; OpenSSL's choice if there are none.
-
-    Raises UsageError if no suite is left.
-    """
-    allowed = list(protocols)
-    if suites:
-        others = [openssl_suite(suite) for suite in suites if suite not in SUITES_1_3]
-        # Python cannot choose among the suites of TLS 1.3: it is offered if all of them are wanted
-        if not SUITES_1_3.issubset(suites) and TLS_1_3 in allowed:
-            allowed.remove(TLS_1_3)
-        try:
-            context.set_ciphers(":".join(others) or "!ALL")
-        except ssl.SSLError:
-            if TLS_1_2 in allowed:
-                allowed.remove(TLS_1_2)
-    if not allowed:
-        raise UsageError(
-            f"the cipher suites (ssl.ciphersuites) leave none for {' and '.join(protocols)}; TLS 1.3 needs all of {', '.join(sorted(SUITES_1_3))}"
-        )
-    context.minimum_version = ssl.TLSVersion.TLSv1_2 if TLS_1_2 in allowed else ssl.TLSVersion.TLSv1_3
-    context.maximum_version = ssl.TLSVersion.TLSv1_3 if TLS_1_3 in allowed else ssl.TLSVersion.TLSv1_2
-    return context
-
-
-def openssl_suite(name: str) -> str:
-    """OpenSSL's name of a suite: ECDHE-RSA-AES128-GCM-SHA256 for TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256. Empty if ``name`` is none."""
-    if name in SUITES_1_3:
-        return name
-    match = _SUITE.fullmatch(name)
-    if match is None:
-        return ""
-    exchange = (match["exchange"] or "").replace("_", "-")
-    cipher = re.sub(r"AES_(\d+)", r"AES\1", match["cipher"]).replace("_CBC", "").replace("_", "-")
-    parts = ["" if exchange == "RSA" else exchange, cipher]
-    if not cipher.endswith("POLY1305"):
-        parts.append(match["hash"])
-    return "-".join([part for part in parts if part])

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple
 
+from quorate.security.tls_settings import TlsSettings
 from quorate.zookeeper.config.sasl import NO_LOGINS, Logins
-from quorate.zookeeper.config.tls import SecurePort
 from quorate.zookeeper.persistence.compression import PLAIN
 
 WILDCARD = "0.0.0.0"
@@ -96,14 +96,14 @@ class MemberConfig:
     client_address: Address | None = None
     secure_address: Address | None = None
     """The clients' port with TLS; ``secure`` says how."""
-    secure: SecurePort | None = None
+    secure: TlsSettings | None = None
     port_unification: bool = False
     """Whether ``client_address`` takes clients with TLS, too."""
     ssl_quorum: bool = False
     """Whether members call each other with TLS; ``members_tls`` says how."""
     quorum_port_unification: bool = False
     """Whether the members' ports take calls with and without TLS."""
-    members_tls: SecurePort | None = None
+    members_tls: TlsSettings | None = None
     logins: Logins = NO_LOGINS
     """How clients and members prove who they are."""
     x509_super_user: str | None = None

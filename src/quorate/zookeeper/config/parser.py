@@ -20,9 +20,9 @@ from typing import NamedTuple, NoReturn
 from quorate.common import properties
 from quorate.common.properties import Property
 from quorate.errors import ConfigError
+from quorate.security.tls_settings import TlsSettings
 from quorate.zookeeper.config import sasl, tls
 from quorate.zookeeper.config.member_config import WILDCARD, Address, MemberConfig, PeerType, ServerSpec, Warned
-from quorate.zookeeper.config.tls import SecurePort
 from quorate.zookeeper.config.unsupported_keys import (
     CLIENT_TLS_UNDONE,
     MEMBER_TLS_UNDONE,
@@ -555,7 +555,7 @@ class _Parser:
 
         config.logins = sasl.read(self.of_logins, schemes, config.standalone, self.read, self.fail_at, warn)
 
-    def port_with_tls(self, kind: "_TlsKeys", wanted: bool) -> SecurePort | None:
+    def port_with_tls(self, kind: "_TlsKeys", wanted: bool) -> TlsSettings | None:
         settings = [setting for setting in self.of_tls if setting.key in kind.done or setting.key in kind.undone]
         for setting in settings:
             self.at = setting

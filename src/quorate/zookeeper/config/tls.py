@@ -6,10 +6,20 @@ Apache ZooKeeper 3.8 (ClientX509Util, QuorumX509Util, X509Util, KeyStoreFileType
 
 import os
 from collections.abc import Callable, Mapping
-from typing import NamedTuple, NoReturn
+from typing import NoReturn
 
-from quorate.runtime.tls.context import NONE, OPTIONAL, REQUIRED
-from quorate.runtime.tls.keystore import JKS, PEM, PKCS12, PROTOCOLS, StoreFile, openssl_suite
+from quorate.security.tls_settings import (
+    JKS,
+    NONE,
+    OPTIONAL,
+    PEM,
+    PKCS12,
+    PROTOCOLS,
+    REQUIRED,
+    StoreFile,
+    TlsSettings,
+    openssl_suite,
+)
 
 _NAMES = (
     "keyStore.location", "keyStore.password", "keyStore.passwordPath", "keyStore.type",
@@ -29,22 +39,7 @@ Fail = Callable[[str, str], NoReturn]
 """Raises ConfigError for a key and a reason; without a key, for the line that asks for TLS."""
 
 
-class SecurePort(NamedTuple):
-    """``trusted`` None: no client's certificate is asked for. ``suites`` have Java's names; empty: the usual ones.
-
-    ``server_names`` and ``client_names``: whether the certificate of a member that is called, or calls, must name a member's host.
-    """
-
-    keys: StoreFile
-    trusted: StoreFile | None
-    client_certificates: str = REQUIRED
-    protocols: tuple[str, ...] = PROTOCOLS
-    suites: tuple[str, ...] = ()
-    server_names: bool = False
-    client_names: bool = False
-
-
-def read(values: Mapping[str, str], fail: Fail, prefix: str = CLIENTS) -> SecurePort:
+def read(values: Mapping[str, str], fail: Fail, prefix: str = CLIENTS) -> TlsSettings:
     """What the keys that begin with ``prefix`` say about its ports."""
     keys = _store(values, f"{prefix}keyStore", fail)
     if keys is None:
@@ -58,7 +53,7 @@ def read(values: Mapping[str, str], fail: Fail, prefix: str = CLIENTS) -> Secure
         instead = " (or ssl.clientAuth=none: clients show none)" if prefix == CLIENTS else ""
         fail("", f"a port with TLS needs {prefix}trustStore.location, the authorities that sign certificates{instead}")
     names = prefix == MEMBERS and values.get(f"{prefix}hostnameVerification", "").lower() != "false"
-    return SecurePort(
+    return TlsSettings(
         keys,
         None if client_certificates == NONE and prefix == CLIENTS else trusted,
         client_certificates,
