@@ -10,13 +10,11 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from weakref import WeakSet
 
 from quorate.common.environment import MILLISECOND, Environment
-
-if TYPE_CHECKING:
-    from prometheus_client import Metric
+from quorate.common.metrics import Family, counter, lines
 
 METRIC: Final = "quorate_internal_errors"
 DESCRIPTION: Final = "Unexpected exceptions; the log has their tracebacks"
@@ -46,16 +44,14 @@ def repeated() -> int:
     return count if count >= REPEATED else 0
 
 
-def metric() -> "Metric":
-    """``total`` as a counter for prometheus_client."""
-    from prometheus_client.core import CounterMetricFamily
-
-    return CounterMetricFamily(METRIC, DESCRIPTION, _total)
+def metric() -> Family:
+    """Return ``total`` as a counter."""
+    return counter(f"{METRIC}_total", DESCRIPTION, _total)
 
 
 def exposition() -> bytes:
-    """The same in Prometheus' text format."""
-    return f"# HELP {METRIC}_total {DESCRIPTION}\n# TYPE {METRIC}_total counter\n{METRIC}_total {_total}\n".encode()
+    """Return ``metric`` in Prometheus' text format."""
+    return "".join(lines([metric()])).encode()
 
 
 class Watchdog:
@@ -122,9 +118,9 @@ def _alert_watchdogs() -> None:
 @contextmanager
 def counted(post: Callable[[Callable[[], None]], object]) -> Iterator[None]:
     """Count internal errors meanwhile. ``post`` schedules a call on the event loop, from any thread."""
-    logger, counter = logging.getLogger("quorate"), _Counter(post)
-    logger.addHandler(counter)
+    logger, handler = logging.getLogger("quorate"), _Counter(post)
+    logger.addHandler(handler)
     try:
         yield
     finally:
-        logger.removeHandler(counter)
+        logger.removeHandler(handler)

@@ -40,6 +40,7 @@ from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import KeyFile, unusable
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.sd_notify import ELECTING
+from quorate.runtime.process.usage import usage
 from quorate.security.tls_settings import REQUIRED
 
 log = logging.getLogger(__name__)
@@ -115,7 +116,7 @@ class KvProcess:
         self.host.start()
         env.advanced += [self._service_of(group).age for group in self.host.groups]
         administration = Administration(self.host)
-        metrics = Metrics(self.host, self.front, self._disks[0].syncs)
+        metrics = Metrics(self.host, self.front, self._disks[0].syncs, usage)
         registry = self._registry
         agent = OWN_NODE if registry is not None else ""
         backend = Backend(env, self.front, self.forwarder, f"node-{config.sid}", agent)

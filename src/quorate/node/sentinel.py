@@ -117,9 +117,10 @@ class SentinelProcess:
         # imported here because most sentinels do without, and start sooner then
         from quorate.net.http.origin_check import Browsers
         from quorate.net.http.server import HttpServer
+        from quorate.runtime.process.usage import usage
         from quorate.sentinel.server.metrics import Metrics
 
-        metrics = Metrics(self._clients, self._state, self._events)
+        metrics = Metrics(self._clients, self._state, self._events, usage)
 
         def listen(host: str) -> Listener:
             return self._env.listen(host, port, HttpServer(self._env, Browsers([host]).monitored(host, metrics)).accept)

@@ -14,6 +14,7 @@ from contextlib import suppress
 
 from quorate.common import internal_errors
 from quorate.common.environment import Listener
+from quorate.common.metrics import CONTENT_TYPE
 from quorate.errors import QuorateError
 from quorate.net.http.message import Request, Response, json_response, method_not_allowed, not_found
 from quorate.net.http.origin_check import Browsers
@@ -26,7 +27,6 @@ from quorate.transactions.config import Config
 
 log = logging.getLogger(__name__)
 METRICS, HEALTH = "/metrics", "/health"
-CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 LATE_ROUNDS = 3
 """So many rounds without a success, and this process is not healthy."""
 

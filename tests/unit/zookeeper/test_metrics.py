@@ -7,8 +7,9 @@ import sys
 from prometheus_client.parser import text_string_to_metric_families
 from tests.unit.zookeeper.member import Member
 
+from quorate.common.metrics import CONTENT_TYPE
 from quorate.net.http.message import Request
-from quorate.zookeeper.admin.metrics import CONTENT_TYPE, MetricsEndpoint, exposition
+from quorate.zookeeper.admin.metrics import MetricsEndpoint, exposition
 from quorate.zookeeper.server.stats import COUNTERS
 from quorate.zookeeper.server.status import Phase, Role
 

@@ -75,7 +75,7 @@ class Endpoint:
         if node.broker is not None:
             yield from broker.families(node.broker, self._idle)
         yield from controller.families(node, self._elections)
-        yield counter(f"{internal_errors.METRIC}_total", internal_errors.DESCRIPTION, internal_errors.total())
+        yield internal_errors.metric()
         process = self._usage()
         yield counter("process_cpu_seconds_total", "CPU time of this process", process.cpu_seconds)
         yield gauge("process_resident_memory_bytes", "Memory that it has in RAM", process.resident_bytes)

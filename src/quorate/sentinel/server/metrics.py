@@ -1,18 +1,16 @@
 """What a sentinel shows to Prometheus under ``/metrics``: each master as this sentinel sees it, its events, its clients, its state on disk, and its process."""
 
-from collections.abc import Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Protocol
 
 from quorate.common import internal_errors
+from quorate.common.metrics import CONTENT_TYPE, Family, encode, labelled, process_families
+from quorate.common.process_usage import ProcessUsage
 from quorate.net.http.message import Request, Response, method_not_allowed, not_found
 from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, Master
 from quorate.sentinel.server.connection import Clients
 
-if TYPE_CHECKING:
-    from prometheus_client import Metric
-
 PATH = "/metrics"
-CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
 _Sample = tuple[dict[str, str], float]
 
@@ -26,31 +24,28 @@ class Writes(Protocol):
 
 
 class Metrics:
-    """A router for PATH; a collector of prometheus_client's."""
+    """A router for PATH."""
 
-    def __init__(self, clients: Clients, writes: Writes, events: Mapping[str, int]) -> None:
+    def __init__(
+        self, clients: Clients, writes: Writes, events: Mapping[str, int], usage: Callable[[], ProcessUsage]
+    ) -> None:
         """``events``: how often each was published."""
         self._clients = clients
         self._writes = writes
         self._events = events
+        self._usage = usage
 
     def __call__(self, request: Request) -> Response:
         if request.path != PATH:
             return not_found()
         if request.method != "GET":
             return method_not_allowed("GET, HEAD")
-        # imported here because it takes longer than a sentinel has to start, and not every one is scraped
-        from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
+        return Response(200, encode([*self.collect(), *process_families(self._usage())]), CONTENT_TYPE)
 
-        registry = CollectorRegistry(auto_describe=False)
-        registry.register(self)
-        ProcessCollector(registry=registry)
-        return Response(200, generate_latest(registry), CONTENT_TYPE)
-
-    def collect(self) -> "Iterator[Metric]":
+    def collect(self) -> Iterator[Family]:
         masters = self._clients.monitor.masters.values()
 
-        def each(name: str, text: str, values: Iterable[float]) -> "Metric":
+        def each(name: str, text: str, values: Iterable[float]) -> Family:
             labels = [{"master": master.name} for master in masters]
             return _family(f"master_{name}", text, "gauge", zip(labels, values, strict=True))
 
@@ -94,15 +89,9 @@ def _usable_sentinels(master: Master) -> int:
     return 1 + sum(not sentinel.flags & S_DOWN for sentinel in master.sentinels.values())
 
 
-def _one(name: str, text: str, kind: str, value: float) -> "Metric":
+def _one(name: str, text: str, kind: str, value: float) -> Family:
     return _family(name, text, kind, [({}, float(value))])
 
 
-def _family(name: str, text: str, kind: str, samples: Iterable[_Sample]) -> "Metric":
-    from prometheus_client import Metric
-
-    name = f"quorate_sentinel_{name}"
-    family = Metric(name, text, kind)
-    for labels, value in samples:
-        family.add_sample(f"{name}_total" if kind == "counter" else name, labels, float(value))
-    return family
+def _family(name: str, text: str, kind: str, samples: Iterable[_Sample]) -> Family:
+    return labelled(f"quorate_sentinel_{name}", text, kind, samples)

@@ -6,9 +6,10 @@ at the same port. Commands that change something take GET, as in 3.8.
 
 from collections.abc import Callable
 
+from quorate.common.metrics import CONTENT_TYPE
 from quorate.net.http.message import Request, Response, json_response, method_not_allowed, not_found
 from quorate.zookeeper.admin.four_letter_words import NOT_SERVING, environment
-from quorate.zookeeper.admin.metrics import CONTENT_TYPE, exposition, monitor
+from quorate.zookeeper.admin.metrics import exposition, monitor
 from quorate.zookeeper.server.stats import MILLISECONDS, OPERATIONS, ServerStats, Sizes
 from quorate.zookeeper.server.status import VERSION, ConnectionInfo, EnsembleMember, MemberView, Role
 

@@ -7,17 +7,12 @@ we, and call it untyped, because the text format wants that ending of a counter.
 """
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from quorate.common import internal_errors
+from quorate.common.metrics import CONTENT_TYPE, Family, encode, labelled, labels
 from quorate.net.http.message import Request, Response, method_not_allowed, not_found
 from quorate.zookeeper.server.stats import MILLISECONDS, QUANTILES, Summary
 from quorate.zookeeper.server.status import VERSION, MemberView, Role
-
-if TYPE_CHECKING:
-    from prometheus_client import Metric
-
-CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
 PEER_STATES = {
     Role.LEADER: "leading",
@@ -121,12 +116,12 @@ def _monitor_summary(summary: Summary) -> list[tuple[str, Number]]:
 
 
 class _MemberCollector:
-    """Makes the metric families of one scrape (prometheus_client's collector interface)."""
+    """Makes the metric families of one scrape."""
 
     def __init__(self, view: MemberView) -> None:
         self._view = view
 
-    def collect(self) -> "Iterator[Metric]":
+    def collect(self) -> Iterator[Family]:
         view = self._view
         stats = view.stats
         if view.serving:
@@ -136,24 +131,20 @@ class _MemberCollector:
             yield _family("quorate_zab_epoch", "gauge", zxid >> 32)
             yield _family("quorate_zab_counter", "gauge", zxid & 0xFFFFFFFF)
         for name, value in stats.counters():
-            yield _family(name, "unknown", value)
+            yield _family(name, "untyped", value)
         for name, value in stats.op_counts():
-            yield _family(name, "unknown", value)
+            yield _family(name, "untyped", value)
         for summary in stats.summaries():
             yield _summary_family(summary)
         yield self._role()
         yield internal_errors.metric()
         yield from self._process()
 
-    def _role(self) -> "Metric":
-        from prometheus_client import Metric
+    def _role(self) -> Family:
+        samples = [({"role": role.value}, role == self._view.role) for role in Role]
+        return labelled("quorate_role", "1 for the role the member has, 0 for the others", "gauge", samples)
 
-        family = Metric("quorate_role", "1 for the role the member has, 0 for the others", "gauge")
-        for role in Role:
-            family.add_sample(family.name, {"role": role.value}, float(role == self._view.role))
-        return family
-
-    def _process(self) -> "Iterator[Metric]":
+    def _process(self) -> Iterator[Family]:
         process = self._view.process()
         yield _family("process_resident_memory_bytes", "gauge", process.resident_bytes)
         yield _family("process_virtual_memory_bytes", "gauge", process.virtual_bytes)
@@ -163,36 +154,24 @@ class _MemberCollector:
         yield _family("process_cpu_seconds", "counter", process.cpu_seconds)
 
 
-def _family(name: str, kind: str, value: Number) -> "Metric":
-    from prometheus_client import Metric
-
-    family = Metric(name, name, kind)
-    family.add_sample(f"{name}_total" if kind == "counter" else name, {}, float(value))
-    return family
+def _family(name: str, kind: str, value: Number) -> Family:
+    return labelled(name, name, kind, [({}, value)])
 
 
-def _summary_family(summary: Summary) -> "Metric":
-    from prometheus_client import Metric
-
+def _summary_family(summary: Summary) -> Family:
     name, histogram, scale = summary
-    family = Metric(name, name, "summary")
+    samples: list[tuple[str, Number]] = []
     for quantile in _SCRAPED_QUANTILES:
         # Prometheus says NaN of a quantile of nothing
         value = histogram.quantile(quantile) * scale if histogram.count else float("nan")
-        family.add_sample(name, {"quantile": str(quantile)}, value)
-    family.add_sample(f"{name}_count", {}, float(histogram.count))
-    family.add_sample(f"{name}_sum", {}, histogram.total * scale)
-    return family
+        samples.append((labels(quantile=quantile), value))
+    samples += [("_count", histogram.count), ("_sum", histogram.total * scale)]
+    return Family(name, "summary", name, samples)
 
 
 def exposition(view: MemberView) -> bytes:
     """The scrape in Prometheus' text format, of CONTENT_TYPE. A member that is not serving shows what it counts."""
-    # imported here because it takes longer than a server has to start, and not every server is scraped
-    from prometheus_client import CollectorRegistry, generate_latest
-
-    registry = CollectorRegistry(auto_describe=False)
-    registry.register(_MemberCollector(view))
-    return generate_latest(registry)
+    return encode(_MemberCollector(view).collect())
 
 
 class MetricsEndpoint:
