@@ -1,6 +1,20 @@
-"""What an address says about who can reach it."""
+"""Parsing and classification of network addresses."""
 
 from ipaddress import ip_address
+
+
+def split_host_port(address: str) -> tuple[str, int]:
+    """Split ``host:port`` or ``[host]:port``. Raises ValueError if the port is not a number."""
+    host, _, port = address.rpartition(":")
+    return host.strip("[]"), int(port)
+
+
+def is_host_port(value: object) -> bool:
+    """Return whether ``value`` is a string ``host:port`` with a non-empty host and a port from 1 to 65535."""
+    if not isinstance(value, str):
+        return False
+    host, _, port = value.rpartition(":")
+    return host != "" and port.isascii() and port.isdigit() and 1 <= int(port) <= 65535
 
 
 def is_loopback(host: str) -> bool:

@@ -82,6 +82,18 @@ class Handler(Protocol):
         """The connection is gone; ``reason`` is one phrase for the log."""
 
 
+class BaseHandler:
+    """A base class for a :class:`Handler` that ignores write backpressure, because it bounds its output itself."""
+
+    __slots__ = ()
+
+    def writing_paused(self) -> None:
+        """Do nothing."""
+
+    def writing_resumed(self) -> None:
+        """Do nothing."""
+
+
 class Listener(Protocol):
     @property
     def address(self) -> tuple[str, int]: ...

@@ -4,6 +4,7 @@ import tomllib
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from quorate.common.address import is_host_port
 from quorate.errors import ConfigError
 
 _SECRETS = ("password", "secret", "tokens", "credentials", "conninfo")
@@ -97,7 +98,7 @@ class Table:
         )
 
     def address(self, key: str) -> str:
-        return str(self._get(key, None, '"host:port"', is_address))
+        return str(self._get(key, None, '"host:port"', is_host_port))
 
     def nothing_else(self) -> None:
         unknown = sorted(set(self._values) - self._asked)
@@ -105,10 +106,3 @@ class Table:
             raise ConfigError(
                 f"{self.key(unknown[0])} is not known; the keys here are: {', '.join(sorted(self._asked))}", self.file
             )
-
-
-def is_address(value: object) -> bool:
-    if not isinstance(value, str):
-        return False
-    host, _, port = value.rpartition(":")
-    return host != "" and port.isascii() and port.isdigit() and 1 <= int(port) <= 65535

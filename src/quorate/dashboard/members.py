@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from quorate.cluster.services import SERVICES, Question, Service
 from quorate.cluster.services.table import Address
-from quorate.common.environment import MILLISECOND, Connection, Environment
+from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment
 from quorate.dashboard.progress import epoch, lag, progress_of
 from quorate.net.http.message import Pending, Response
 
@@ -21,7 +21,7 @@ ANSWER_MAX: Final = 1 << 20
 JSON: Final = "application/json"
 
 
-class _Asked:
+class _Asked(BaseHandler):
     """One question on a connection of its own; a runtime.environment.Handler."""
 
     def __init__(self, env: Environment, question: Question, answered: "partial[None]") -> None:
@@ -42,12 +42,6 @@ class _Asked:
             self._finish()
         elif self._question.whole(self._received):
             self._finish()
-
-    def writing_paused(self) -> None:
-        """A question is short."""
-
-    def writing_resumed(self) -> None:
-        """See ``writing_paused``."""
 
     def closed(self, reason: str) -> None:
         self._connection = None

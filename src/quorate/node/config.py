@@ -57,8 +57,8 @@ from typing import Final, NamedTuple
 
 from quorate.cluster.services import SERVICES
 from quorate.common import toml
-from quorate.common.address import split_address
-from quorate.common.toml import Table, is_address
+from quorate.common.address import is_host_port, split_address
+from quorate.common.toml import Table
 from quorate.consensus.paxos.members import Members, PaxosMember
 from quorate.consul.acl.access import OPEN, Access
 from quorate.consul.acl.access import load as load_access
@@ -321,6 +321,6 @@ def _address_list(table: Table, key: str) -> Sequence[tuple[str, int]]:
     """Parse a comma-separated list of "host:port"."""
     text = table.text(key)
     addresses = [address.strip() for address in text.split(",")]
-    if not all(is_address(address) for address in addresses):
+    if not all(is_host_port(address) for address in addresses):
         raise ConfigError(f'{table.key(key)}: expected "host:port,host:port", found {text!r}', table.file)
     return [split_address(address) for address in addresses]

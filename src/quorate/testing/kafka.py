@@ -4,6 +4,7 @@ import asyncio
 from typing import Any, Final
 
 from quorate.cluster.control_client import ClusterError
+from quorate.common.address import split_host_port
 from quorate.common.environment import MILLISECOND
 from quorate.kafka.network.network_client import ServerConnection
 from quorate.kafka.protocol import Api, ErrorCode, Message
@@ -23,8 +24,7 @@ class Kafka(Service):
 
     async def _ask(self, env: AsyncioEnvironment, address: str, api: Api, version: int, message: Message) -> Message:
         answered: asyncio.Future[Message | None] = asyncio.get_running_loop().create_future()
-        host, _, port = address.rpartition(":")
-        connection = ServerConnection(env, (host, int(port)), "quorate-testing", lambda _: None, _TIMEOUT)
+        connection = ServerConnection(env, split_host_port(address), "quorate-testing", lambda _: None, _TIMEOUT)
         try:
             connection.ask(api, version, message, answered.set_result)
             answer = await answered

@@ -4,6 +4,7 @@ import socket
 from typing import Final
 
 from quorate.cluster.control_client import ClusterError
+from quorate.common.address import split_host_port
 from quorate.testing.members import Service
 
 _PATIENCE: Final = 20.0
@@ -15,8 +16,8 @@ class Redis(Service):
 
     def reset(self) -> None:
         """FLUSHALL at the master."""
-        host, _, port = self.leader.address.rpartition(":")
-        with socket.create_connection((host, int(port)), _PATIENCE) as connection:
+        host, port = split_host_port(self.leader.address)
+        with socket.create_connection((host, port), _PATIENCE) as connection:
             connection.sendall(b"FLUSHALL\r\n")
             answer = connection.recv(1024)
         if answer != b"+OK\r\n":

@@ -43,7 +43,8 @@ from pathlib import Path
 from typing import Any
 
 from quorate.common import toml
-from quorate.common.toml import Table, is_address
+from quorate.common.address import is_host_port
+from quorate.common.toml import Table
 from quorate.errors import ConfigError, UsageError
 from quorate.transactions.drivers.zookeeper import SCHEME
 from quorate.transactions.gtid import TIMEOUT_MAX, check_name, check_space
@@ -149,7 +150,7 @@ def _key(table: Table) -> str | Path:
 
 def _decisions(table: Table) -> str | Path:
     text = table.text("decisions")
-    if text.startswith(SCHEME) or ("@" not in text and all(is_address(part) for part in text.split(","))):
+    if text.startswith(SCHEME) or ("@" not in text and all(is_host_port(part) for part in text.split(","))):
         return text
     # a forgotten port must not make a file
     if text.startswith(("/", "./", "../")):
@@ -231,7 +232,7 @@ def _password(table: Table) -> str:
 
 def _kv(name: str, table: Table) -> Callable[[], Any]:
     addresses = table.text("addresses")
-    if not all(is_address(part) for part in addresses.split(",")):
+    if not all(is_host_port(part) for part in addresses.split(",")):
         raise ConfigError(
             f'{table.key("addresses")}: expected "host:port" or several of them with commas between, found {addresses!r}',
             table.file,

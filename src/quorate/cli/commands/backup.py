@@ -17,6 +17,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from quorate.cli.commands.member import Cluster, Connection, sockets
+from quorate.common.address import split_host_port
 from quorate.common.disk import Done, Operation
 from quorate.consensus.paxos import snapshots
 from quorate.consensus.paxos.snapshot_transfer import CHUNK
@@ -158,11 +159,10 @@ def _credentials(config: MemberConfig) -> list[tuple[str, bytes]]:
 async def _reached(address: str, credentials: list[tuple[str, bytes]]) -> int:
     """A zxid with everything acknowledged by now, which the member has reached: a session begins there after all writes before it."""
     nobody = UsageError(f"no member serves at {address}; the folder of one that is stopped can be copied as it is")
-    host, _, port = address.rpartition(":")
     try:
         # a session would be tried for again and again, until the time is up
         async with asyncio.timeout(_PATIENCE):
-            _, writer = await asyncio.open_connection(host.strip("[]"), int(port))
+            _, writer = await asyncio.open_connection(*split_host_port(address))
         writer.close()
     except OSError:
         raise nobody from None

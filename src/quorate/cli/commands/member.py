@@ -17,6 +17,7 @@ from collections.abc import Callable
 from typing import Any
 
 from quorate.common import toml
+from quorate.common.address import is_host_port
 from quorate.common.text_table import table
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.protocol.coordinator_auth import coordinators_key
@@ -99,7 +100,7 @@ def run(arguments: argparse.Namespace) -> int:
         if arguments.action in ("add", "replace"):
             given = {name: getattr(arguments, name) for name in ("peer", "client", "http")}
             for text in given.values():
-                if not toml.is_address(text):
+                if not is_host_port(text):
                     raise UsageError(f"{text!r} is no address, expected host:port")
             cluster.change(group, "PUT", f"groups/{group}/members/{arguments.id}{query}", given)
         if arguments.action in ("remove", "replace"):

@@ -18,8 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from quorate.cli import logs, txn_format
-from quorate.common.address import split_address
-from quorate.common.toml import is_address
+from quorate.common.address import is_host_port, split_address
 from quorate.errors import ConfigError, QuorateError, UsageError
 from quorate.kv.protocol.decisions import GRACE_SECONDS
 from quorate.runtime.disk.secret_files import warn_of_passwords
@@ -170,7 +169,7 @@ def needs_somebody(report: SweepReport, now: float) -> bool:
 
 
 def _serve(config: Config, arguments: argparse.Namespace) -> int:
-    if arguments.http is not None and not is_address(arguments.http):
+    if arguments.http is not None and not is_host_port(arguments.http):
         raise UsageError(f"--http {arguments.http!r} is not an address, expected HOST:PORT")
     logs.configure(arguments.log_level, None)
     warn_of_passwords(config.file)

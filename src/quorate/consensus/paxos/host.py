@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterable, Sequence
 from hashlib import blake2b
 from random import Random
 
+from quorate.common.address import is_host_port, split_host_port
 from quorate.common.disk import Disk
 from quorate.common.environment import Environment
-from quorate.common.toml import is_address
 from quorate.consensus.driver import Driver
 from quorate.consensus.paxos import snapshots, validation, wire
 from quorate.consensus.paxos.group import Group, Limits
@@ -389,9 +389,8 @@ class Host(Driver):
         addresses: dict[int, tuple[str, int]] = {}
         for sid, member in known.items():
             address = member.addresses.get(PEER, "")
-            if is_address(address):
-                host, _, port = address.rpartition(":")
-                addresses[sid] = (host.strip("[]"), int(port))
+            if is_host_port(address):
+                addresses[sid] = split_host_port(address)
         if addresses != self._addresses:
             self._addresses = addresses
             self.links.set_addresses(addresses)

@@ -10,7 +10,7 @@ import struct
 from collections.abc import Iterable
 from struct import Struct
 
-from quorate.common.toml import is_address
+from quorate.common.address import is_host_port
 from quorate.errors import RemoteProtocolError, UsageError
 
 _COUNT = Struct(">H")
@@ -65,7 +65,7 @@ def check(payload: bytes) -> None:
     if not found:
         raise RemoteProtocolError("a group without members")
     for member in found:
-        if not is_address(member.addresses.get(PEER)):
+        if not is_host_port(member.addresses.get(PEER)):
             raise RemoteProtocolError(f"{member}: expected a {PEER} address, host:port")
 
 

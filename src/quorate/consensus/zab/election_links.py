@@ -10,7 +10,7 @@ With quorum SASL the caller logs in after its greeting, before any of this.
 from collections.abc import Callable
 from logging import getLogger
 
-from quorate.common.environment import MILLISECOND, Connection, Environment, Listener, Timer
+from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment, Listener, Timer
 from quorate.common.jute import INT
 from quorate.consensus.zab.limits import NAMED_MAX, UNNAMED_MAX, Lobby
 from quorate.consensus.zab.messages import Message, Notification
@@ -158,7 +158,7 @@ class ElectionLinks:
         self.dial(sid)
 
 
-class _ElectionLink:
+class _ElectionLink(BaseHandler):
     """One connection: greeting, login, then notifications both ways. A runtime.environment.Handler."""
 
     __slots__ = (
@@ -319,12 +319,6 @@ class _ElectionLink:
         if self._lobby is not None and self._connection is not None:
             self._lobby.leave(self, self._connection.peer[0])
             self._lobby = None
-
-    def writing_paused(self) -> None:
-        """Queues are bounded in ``send``."""
-
-    def writing_resumed(self) -> None:
-        """Queues are bounded in ``send``."""
 
     def closed(self, reason: str) -> None:
         if self._timer is not None:

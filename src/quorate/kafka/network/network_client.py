@@ -8,7 +8,7 @@ from collections.abc import Callable
 from logging import getLogger
 from typing import Final
 
-from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
+from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment, Timer
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.protocol import Api, Message, decode_response, encode_request
 from quorate.kafka.protocol.frames import Frames
@@ -23,7 +23,7 @@ Told = Callable[[Message | None], None]
 """Called once with the answer; None if the connection ended first, so that the request may have been carried out or not."""
 
 
-class ServerConnection:
+class ServerConnection(BaseHandler):
     """Implements runtime.environment.Handler. Connects at once; what is asked before that is sent when the connection is there.
 
     ``ended`` is called once, when the connection is over or could not be made, before the requests that still wait are told. ``timeout``: nanoseconds.
@@ -145,12 +145,6 @@ class ServerConnection:
             if answered is None:
                 raise RemoteProtocolError("an answer to a question that was not asked")
             answered(frame)
-
-    def writing_paused(self) -> None:
-        """Who asks waits for answers, so little is queued."""
-
-    def writing_resumed(self) -> None:
-        """As above."""
 
     def closed(self, reason: str) -> None:
         if not self._over:

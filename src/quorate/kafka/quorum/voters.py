@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+from quorate.common.address import split_host_port
 from quorate.common.environment import MILLISECOND
 from quorate.consensus.paxos.host import Host
 from quorate.consensus.paxos.members import PEER, PaxosMember
@@ -26,8 +27,7 @@ def addresses(host: Host) -> dict[int, tuple[str, int]]:
     """Of all controllers, by node."""
     found = {}
     for member in host.groups[GROUP].peer.members:
-        name, _, port = member.addresses[PEER].rpartition(":")
-        found[node_of(member.sid)] = (name.strip("[]"), int(port))
+        found[node_of(member.sid)] = split_host_port(member.addresses[PEER])
     return found
 
 

@@ -15,7 +15,7 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from functools import partial
 
-from quorate.common.address import is_loopback
+from quorate.common.address import is_host_port, is_loopback, split_host_port
 from quorate.errors import UsageError
 from quorate.kv.client.connection import GREETING, Channel, ConnectionLost
 from quorate.kv.client.credentials import proof_from
@@ -48,10 +48,10 @@ def parse_addresses(addresses: str | Sequence[str]) -> list[tuple[str, int]]:
     texts = addresses.split(",") if isinstance(addresses, str) else list(addresses)
     found = []
     for text in texts:
-        host, _, port = text.strip().rpartition(":")
-        if not host or not port.isascii() or not port.isdigit() or not 1 <= int(port) <= 65535:
+        address = text.strip()
+        if not is_host_port(address):
             raise UsageError(f"{text!r} is no address of a member, expected host:port")
-        found.append((host.strip("[]"), int(port)))
+        found.append(split_host_port(address))
     return found
 
 

@@ -19,8 +19,8 @@ import struct
 from collections.abc import Callable
 
 from quorate.common import internal_errors
+from quorate.common.address import is_host_port
 from quorate.common.environment import MILLISECOND
-from quorate.common.toml import is_address
 from quorate.consensus.paxos.host import Host
 from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.consensus.paxos.snapshot_transfer import REQUEST
@@ -140,7 +140,7 @@ class Administration:
             fits = isinstance(addresses, dict) and PEER in addresses and set(addresses) <= set(ADDRESS_NAMES)
         except (ValueError, RecursionError):
             fits = False
-        if not fits or not all(is_address(value) for value in addresses.values()):
+        if not fits or not all(is_host_port(value) for value in addresses.values()):
             return error_response(400, f'expected an object of addresses: {{"{PEER}": "host:port", …}}')
         return self._change(group, lambda ended: host.add_member(group, PaxosMember(sid, addresses), patience, ended))
 

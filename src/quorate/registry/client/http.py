@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
+from quorate.common.address import is_host_port, split_host_port
 from quorate.errors import RemoteProtocolError, UsageError
 from quorate.net.http.client import ClientProtocol
 from quorate.registry.client.errors import Refused, Unreachable
@@ -80,10 +81,10 @@ def parse_addresses(addresses: str | Sequence[str]) -> list[tuple[str, int]]:
     """``host:port``, several with commas between or as a sequence. Raises UsageError."""
     found = []
     for text in addresses.split(",") if isinstance(addresses, str) else addresses:
-        host, _, port = text.strip().removeprefix("http://").removeprefix("https://").rstrip("/").rpartition(":")
-        if not host or not (port.isascii() and port.isdigit()) or not 1 <= int(port) <= 65535:
+        address = text.strip().removeprefix("http://").removeprefix("https://").rstrip("/")
+        if not is_host_port(address):
             raise UsageError(f"{text!r} is not the address of a member, expected host:port")
-        found.append((host.strip("[]"), int(port)))
+        found.append(split_host_port(address))
     return found
 
 

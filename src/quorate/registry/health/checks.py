@@ -6,7 +6,7 @@ from http import HTTPStatus
 from typing import Any, Final, Protocol
 from urllib.parse import urljoin, urlsplit
 
-from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
+from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment, Timer
 from quorate.consul.http.parameters import go_duration
 from quorate.net.http.client import Exchange
 from quorate.registry.catalog.records import CRITICAL, GRPC, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
@@ -42,7 +42,7 @@ _BY_STATUS: Final = {0: PASSING, 1: WARNING}
 OUTPUT_MAX: Final = 4096
 
 
-class _Dial:
+class _Dial(BaseHandler):
     """A connection that is only made."""
 
     def __init__(
@@ -60,12 +60,6 @@ class _Dial:
 
     def received(self, data: bytes) -> None:
         """What it says does not matter."""
-
-    def writing_paused(self) -> None:
-        """Nothing is written."""
-
-    def writing_resumed(self) -> None:
-        """Nothing is written."""
 
     def closed(self, reason: str) -> None:
         self._end(reason)

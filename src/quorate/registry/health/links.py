@@ -10,6 +10,7 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
+from quorate.common.address import split_host_port
 from quorate.common.environment import Environment
 from quorate.net.http import json_body
 from quorate.net.http.client import Exchange
@@ -91,8 +92,7 @@ class Link:
             self._told(asked, status, body)
 
         if self._exchange is None or not self._exchange.resend(body, told):
-            host, _, port = self.address.rpartition(":")
-            address = host.strip("[]"), int(port)
+            address = split_host_port(self.address)
             target = f"{self._path}?to={encode_name(self._name)}"
             self._exchange = Exchange(
                 self._env, address, "POST", target, self._headers, body, TIMEOUT_MS, told, keep=True

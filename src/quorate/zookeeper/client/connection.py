@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 
-from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
+from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment, Timer
 from quorate.zookeeper.client.requests import CLOSE, Request, WatchedEvent
 from quorate.zookeeper.client.session import MAX_BUFFER, Done, Session
 from quorate.zookeeper.protocol.constants import Event, KeeperState
@@ -15,7 +15,7 @@ def _ignore(_: object) -> None:
     """The default for callbacks that the caller does not need."""
 
 
-class Client:
+class Client(BaseHandler):
     """``servers`` are pairs of host and port. ``tell`` hears of watches and of the session's state. The rest is as in ``Session``.
 
     All calls and callbacks are on the environment's thread. The client is the handler of its connection, of which it has one at a time.
@@ -129,12 +129,6 @@ class Client:
     def received(self, data: bytes) -> None:
         self.session.received(data, self._environment.now())
         self._flush()
-
-    def writing_paused(self) -> None:
-        """The session bounds what waits for its replies."""
-
-    def writing_resumed(self) -> None:
-        """Nothing waits for it."""
 
     def closed(self, reason: str) -> None:
         if self._timer is not None:

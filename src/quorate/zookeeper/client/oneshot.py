@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
+from quorate.common.address import split_host_port
 from quorate.errors import QuorateError
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.zookeeper.client import Client, Reply, WatchedEvent, requests
@@ -36,9 +37,7 @@ async def session(
         elif event.type == Event.NONE and event.state == KeeperState.CLOSED and not ended.done():
             ended.set_result(None)
 
-    servers = [
-        (host.strip("[]"), int(port)) for host, _, port in (address.rpartition(":") for address in hosts.split(","))
-    ]
+    servers = [split_host_port(address) for address in hosts.split(",")]
     client = Client(env, servers, tell, credentials=credentials)
     if id:
         client.session.id, client.session.password = id, password
