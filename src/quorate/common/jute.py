@@ -10,8 +10,7 @@ the precompiled structs or librt's functions directly (docs/decisions/0034); eve
 from struct import Struct
 from typing import Final
 
-from librt.strings import BytesWriter, write_i32_be
-
+from quorate.common.fast_bytes import BytesWriter, write_i32_be
 from quorate.errors import RemoteProtocolError
 
 INT: Final = Struct(">i")

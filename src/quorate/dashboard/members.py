@@ -10,51 +10,15 @@ from typing import Any, Final
 
 from quorate.cluster.services import SERVICES, Question, Service
 from quorate.cluster.services.table import Address
-from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment
+from quorate.common.environment import MILLISECOND, Environment
 from quorate.dashboard.progress import epoch, lag, progress_of
 from quorate.net.http.message import Pending, Response
+from quorate.net.oneshot import OneShot
 
 FRESH: Final = 1000 * MILLISECOND
 PATIENCE_MS: Final = 2000
 """For a connection, and again for the answer."""
-ANSWER_MAX: Final = 1 << 20
 JSON: Final = "application/json"
-
-
-class _Asked(BaseHandler):
-    """One question on a connection of its own; a runtime.environment.Handler."""
-
-    def __init__(self, env: Environment, question: Question, answered: "partial[None]") -> None:
-        self._question = question
-        self._answered: partial[None] | None = answered
-        self._received = b""
-        self._connection: Connection | None = None
-        self._timer = env.call_at(env.now() + 2 * PATIENCE_MS * MILLISECOND, self._finish)
-
-    def connected(self, connection: Connection) -> None:
-        self._connection = connection
-        connection.write(self._question.sent)
-
-    def received(self, data: bytes) -> None:
-        self._received += data
-        if len(self._received) > ANSWER_MAX:
-            self._received = b""
-            self._finish()
-        elif self._question.whole(self._received):
-            self._finish()
-
-    def closed(self, reason: str) -> None:
-        self._connection = None
-        self._finish()
-
-    def _finish(self) -> None:
-        answered, self._answered = self._answered, None
-        if answered is None:
-            return
-        self._timer.cancel()
-        if self._connection is not None:
-            self._connection.abort()
-        answered(self._received)
 
 
 class Members:
@@ -84,8 +48,8 @@ class Members:
         self._left = 1 + sum(len(answers) for answers in self._answers)
         for place, (service, (host, port)) in enumerate(self._members):
             for number, question in enumerate(_questions(service)):
-                asked = _Asked(self._env, question, partial(self._answered, place, number))
-                self._env.connect(host, port, asked, PATIENCE_MS)
+                callback = partial(self._answered, place, number)
+                OneShot(self._env, (host, port), question.sent, question.whole, PATIENCE_MS, callback)
         self._one_less()
 
     def _answered(self, place: int, number: int, answer: bytes) -> None:

@@ -9,8 +9,7 @@ from functools import lru_cache
 from struct import Struct
 from typing import Final, Protocol
 
-from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
-
+from quorate.common.fast_bytes import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
 from quorate.common.jute import INT, LONG, Reader, pack_buffer, pack_string, write_buffer
 from quorate.consensus.zab.messages import (
     LAST_COUNTER,

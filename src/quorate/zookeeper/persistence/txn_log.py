@@ -28,9 +28,8 @@ from collections.abc import Iterator
 from struct import Struct
 from typing import Final
 
-from librt.strings import BytesWriter, write_i32_be, write_i64_be
-
 from quorate.common.disk import Allocate, Disk, Done, Operation, Remove, Sync, Truncate, Write
+from quorate.common.fast_bytes import BytesWriter, write_i32_be, write_i64_be
 from quorate.consensus.zab.messages import ZabEntry, epoch_of
 from quorate.errors import CorruptionError, LocalProtocolError, StorageError, UsageError
 

@@ -9,8 +9,7 @@ looks at the path first BAD_ARGUMENTS). A path that is not UTF-8 decodes to one 
 from struct import Struct
 from typing import Final
 
-from librt.strings import read_i32_be
-
+from quorate.common.fast_bytes import read_i32_be
 from quorate.common.jute import LONG, Reader
 from quorate.zookeeper.protocol.acl import OPEN_ACL, PACKED_OPEN_ACL, Acl, AclEntry
 from quorate.zookeeper.protocol.constants import (

@@ -7,8 +7,7 @@ body holds the bodies of its parts, each with its type.
 from struct import Struct
 from typing import Final
 
-from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
-
+from quorate.common.fast_bytes import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
 from quorate.common.jute import Reader, write_buffer
 from quorate.common.mypyc import mypyc_attr
 from quorate.errors import RemoteProtocolError

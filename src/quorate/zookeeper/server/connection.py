@@ -16,9 +16,8 @@ from logging import getLogger
 from struct import Struct
 from typing import Final
 
-from librt.strings import BytesWriter, read_i32_be, write_i32_be, write_i64_be
-
 from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
+from quorate.common.fast_bytes import BytesWriter, read_i32_be, write_i32_be, write_i64_be
 from quorate.common.jute import INT
 from quorate.common.mypyc import mypyc_attr
 from quorate.errors import RemoteProtocolError

@@ -14,8 +14,7 @@ from collections.abc import Callable
 from struct import Struct
 from typing import Final, Protocol
 
-from librt.strings import read_i32_be
-
+from quorate.common.fast_bytes import read_i32_be
 from quorate.common.jute import INT, Reader, pack_string
 from quorate.errors import RemoteProtocolError
 from quorate.zookeeper.protocol.acl import OPEN_ACL, Acl, pack_acl

@@ -16,9 +16,8 @@ from logging import getLogger
 from struct import Struct
 from typing import Final, Protocol
 
-from librt.strings import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
-
 from quorate.common.environment import Environment
+from quorate.common.fast_bytes import BytesWriter, read_i32_be, read_i64_be, write_i32_be, write_i64_be
 from quorate.common.jute import BOOL, INT, LONG
 from quorate.consensus.zab.messages import REQUEST, REVALIDATE, SYNC, Service, ZabEntry
 from quorate.errors import RemoteProtocolError

@@ -2,8 +2,7 @@
 
 from typing import Final
 
-from librt.strings import BytesWriter, write_i32_be, write_i64_be
-
+from quorate.common.fast_bytes import BytesWriter, write_i32_be, write_i64_be
 from quorate.common.mypyc import mypyc_attr
 from quorate.zookeeper.protocol.acl import OPEN_ACL, Acl
 from quorate.zookeeper.protocol.constants import CONTAINER_OWNER, TTL_OWNER_MASK

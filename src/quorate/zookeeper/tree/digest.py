@@ -9,8 +9,7 @@ fewer than 2**32 nodes reaches. The leader puts the digest that the tree will ha
 import zlib
 from typing import Final
 
-from librt.strings import BytesWriter, write_i32_be, write_i64_be
-
+from quorate.common.fast_bytes import BytesWriter, write_i32_be, write_i64_be
 from quorate.zookeeper.tree.data_node import Node
 from quorate.zookeeper.tree.outstanding_changes import Change
 
