@@ -113,9 +113,11 @@ def test_key_stores_load(missing: str, tmp_path: Path) -> None:
     authority.issue_cert("server").private_key_and_cert_chain_pem.write_to_path(tmp_path / "key.pem")
     code = """
 import socket, ssl, sys
-from quorate.runtime import javatls, syscalls
+from quorate.runtime.process import syscalls
+from quorate.runtime.tls.keystore import Stores
+from quorate.security.tls_settings import StoreFile
 context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-javatls.Stores(javatls.StoreFile(sys.argv[1], "PEM"), None).load(context)
+Stores(StoreFile(sys.argv[1], "PEM"), None).load(context)
 context.wrap_socket(socket.socket(fileno=0), server_side=True).sendall(", ".join(syscalls.missing()).encode())
 """
     context = ssl.create_default_context()

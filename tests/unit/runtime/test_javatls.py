@@ -36,7 +36,7 @@ class Files:
 
 @pytest.fixture(scope="module")
 def files(tmp_path_factory: pytest.TempPathFactory) -> Files:
-    return PemSource(PemFiles(tmp_path_factory.mktemp("stores")))
+    return Files(tmp_path_factory.mktemp("stores"))
 
 
 def shakes_hands(stores: Stores, authority: Path, holder: Holder) -> bool:

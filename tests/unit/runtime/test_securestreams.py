@@ -17,6 +17,7 @@ from tests.unit.runtime.test_sending import CONTENT, contexts
 from quorate.common.environment import Connection
 from quorate.runtime.net import stream, tls_stream
 from quorate.runtime.tls import context
+from quorate.security.tls_settings import REQUIRED, PemFiles
 
 __all__ = ["bench"]
 
@@ -278,8 +279,8 @@ def test_a_certificate_for_another_host_is_refused_in_one_line(
     own, trusted = str(tmp_path / "own.pem"), str(tmp_path / "ca.pem")
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(own)
     authority.cert_pem.write_to_path(trusted)
-    made = context.Tls(context.Files(own, own, trusted))
-    accepting = made.context(lambda: context.accepting(context.REQUIRED), frozenset({"member.example"}))
+    made = context.Tls(context.PemSource(PemFiles(own, own, trusted)))
+    accepting = made.context(lambda: context.accepting(REQUIRED), frozenset({"member.example"}))
     env = bench.real.secured(accepting, made.context(context.connecting))
     client, server = Recorder(), Recorder()
     listener = env.listen("127.0.0.1", 0, lambda: server)
