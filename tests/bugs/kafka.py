@@ -12,13 +12,13 @@ from quorate.kafka.controller.result_builder import Draft
 from quorate.kafka.coordinator.transaction.producer_ids import ProducerIds
 from quorate.kafka.log import partition
 from quorate.kafka.log.files import LogFiles
-from quorate.kafka.log.producer_state import ProducerStates
-from quorate.kafka.log.scanner import Scan
-from quorate.kafka.log.settings import FOREVER, LogSettings
+from quorate.kafka.log.producer_state import ProducerStateManager
+from quorate.kafka.log.scanner import SegmentScanner
+from quorate.kafka.log.settings import FOREVER, LogConfig
 from quorate.kafka.log.volume import Step
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.protocol import ErrorCode, KafkaError
-from quorate.kafka.protocol.batches import Batch
+from quorate.kafka.protocol.batches import BatchHeader
 from quorate.kafka.replication import replica_fetcher
 from quorate.kafka.replication.contract import Alive, Diverging, HighWatermark
 from quorate.kafka.replication.follower_state import Progress
@@ -35,7 +35,7 @@ _shrink = Leadership.shrink
 _state_changed = Partition.state_changed
 _append = PartitionReplica.append
 _configure = LogFiles.configure
-_check = ProducerStates.check
+_check = ProducerStateManager.check
 
 
 def _leader_alone(self: Leadership, now: int) -> None:
@@ -75,9 +75,9 @@ def _ahead(self: Partition) -> int:
     return self._log.end_offset
 
 
-def _never_synced(self: LogFiles, settings: LogSettings) -> None:
+def _never_synced(self: LogFiles, settings: LogConfig) -> None:
     _configure(self, settings)
-    self.synced = False
+    self.syncs_each_append = False
     self._next_flush = FOREVER
 
 
@@ -93,14 +93,16 @@ def _nothing(*arguments: Any) -> None:
     return None
 
 
-def _only_what_is_known(self: ProducerStates, producer: int, epoch: int, first: int, last: int, start: int) -> Any:
+def _only_what_is_known(
+    self: ProducerStateManager, producer: int, epoch: int, first: int, last: int, start: int
+) -> Any:
     try:
         return _check(self, producer, epoch, first, last, start)
     except KafkaError as error:
         raise KafkaError(ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER) from error
 
 
-def _any_batch(self: Scan, batch: Batch) -> Generator[Step, Any, bool]:
+def _any_batch(self: SegmentScanner, batch: BatchHeader) -> Generator[Step, Any, bool]:
     yield from ()
     return True
 
@@ -150,12 +152,12 @@ BUGS: Final = Catalogue(
     _bug("never-synced", "flush.messages is ignored", Patch(LogFiles, "configure", _never_synced), faults=("blackout", "power"), options=_SYNCED),
     _bug("unclean-elections", "any replica may lead", Patch(Draft, "unclean", _always), Patch(Recovery, "choose", _itself), faults=_LEADERS, options=_SOON),
     _bug("reassigned-too-early", "a reassignment ends before the new replicas have the records", Patch(partition_change._Target, "complete_reassignment", _without_the_new), faults=("reassign", "crash"), options={**_SOON, "nodes": 4}),
-    _bug("duplicates-pass", "a batch that is sent again is written again", Patch(ProducerStates, "check", _nothing), faults=_LEADERS, options=_SOON),
-    _bug("old-batch-out-of-order", "a log that knows a producer's last batch only calls the ones before out of order", Patch(ProducerStates, "check", _only_what_is_known), issue="as Kafka 4.4", faults=_LEADERS, options=_SOON),
+    _bug("duplicates-pass", "a batch that is sent again is written again", Patch(ProducerStateManager, "check", _nothing), faults=_LEADERS, options=_SOON),
+    _bug("old-batch-out-of-order", "a log that knows a producer's last batch only calls the ones before out of order", Patch(ProducerStateManager, "check", _only_what_is_known), issue="as Kafka 4.4", faults=_LEADERS, options=_SOON),
     _bug("disk-not-reported", "a broker does not report a replaced disk", Patch(Directories, "placed", _nothing), faults=("wipe",), options=_SOON),
-    _bug("torn-batches-stay", "recovery does not check what the disk has of the last batches", Patch(Scan, "_is_whole", _any_batch), faults=("power", "crash_at_disk"), options=_KILLED),
+    _bug("torn-batches-stay", "recovery does not check what the disk has of the last batches", Patch(SegmentScanner, "_crc_matches", _any_batch), faults=("power", "crash_at_disk"), options=_KILLED),
     _bug("damage-ignored", "a replica whose files are damaged stays as it is", Patch(LogFiles, "report", _nothing), faults=("bit_rot",), options=_KILLED),
-    _bug("followers-forget-producers", "only the leader knows the producers' last batches", Patch(ProducerStates, "add_batch", _nothing), faults=_LEADERS, options=_SOON),
+    _bug("followers-forget-producers", "only the leader knows the producers' last batches", Patch(ProducerStateManager, "add_batch", _nothing), faults=_LEADERS, options=_SOON),
     _bug("commits-alone", "an offset counts as committed when the coordinator has it", Patch(PartitionReplica, "append", _own_records_alone), faults=_LEADERS, options={**_SOON, "consumers": 2}),
     _bug("ids-twice", "two producers get one id", Patch(ProducerIds, "take", _the_same_ids), options=_SOON),
     _bug("offsets-believed", "a follower believes any offset in its leader's answer", Patch(replica_fetcher, "check_offset", _nothing), faults=("liar",), options=_LIED_TO),

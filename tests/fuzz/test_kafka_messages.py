@@ -11,9 +11,9 @@ from quorate.errors import RemoteProtocolError
 from quorate.kafka.protocol import Api, KafkaError, decode_request, encode_request, read_header
 from quorate.kafka.protocol.apis import VERSIONS
 from quorate.kafka.protocol.batches import Record, batches, build, check_crc, read_batch, records
-from quorate.kafka.protocol.fetch import read_fetch
+from quorate.kafka.protocol.fetch import read_fetch_request
 from quorate.kafka.protocol.header import RequestHeader
-from quorate.kafka.protocol.produce import read_produce
+from quorate.kafka.protocol.produce import read_produce_request
 from quorate.kafka.protocol.schema import schema
 
 MIB = 1 << 20
@@ -34,9 +34,9 @@ def known() -> list[Api]:
 
 def read(header: RequestHeader, frame: bytes, at: int) -> None:
     if header.api == Api.PRODUCE:
-        read_produce(header, frame, at)
+        read_produce_request(header, frame, at)
     elif header.api == Api.FETCH:
-        read_fetch(header, frame, at)
+        read_fetch_request(header, frame, at)
     decode_request(header, frame, at)
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from tests.measurement.recorder import toml_keys
 
 from quorate.kafka.config import definitions, parser, security
-from quorate.kafka.config.supported import SERVED
+from quorate.kafka.config.supported import SUPPORTED_SETTINGS
 from quorate.sentinel.config import directives, sentinel_directives
 from quorate.zookeeper.config import tls
 
@@ -27,14 +27,16 @@ def documented() -> dict[str, set[str]]:
     return {
         "zoo.cfg": {*_first_column(zookeeper), *tls.MEMBER_KEYS},
         "server.properties": {
-            *SERVED,
+            *SUPPORTED_SETTINGS,
             *security.TLS,
             *security.SASL,
             "super.users",
             "allow.everyone.if.no.acl.found",
-            *parser._OWN,
+            *parser._QUORATE_SETTINGS,
         },
-        "topic": {name for name, each in definitions.topic().items() if SERVED.intersection(dict(each.synonyms))},
+        "topic": {
+            name for name, each in definitions.topic().items() if SUPPORTED_SETTINGS.intersection(dict(each.synonyms))
+        },
         "sentinel.conf": {
             *[name for name in _first_column(sentinel) if "…" not in name and not name.startswith("-")],
             *directives._HEEDED,

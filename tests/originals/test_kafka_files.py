@@ -16,7 +16,7 @@ import pytest
 from tests.support.kafka import APACHE, OURS, Cluster, java, why_no_apache
 from tests.support.logs import all_records, whole_batches
 
-from quorate.kafka.log import Identity, LogDirectory, LogSettings, PartitionLog, read_identity
+from quorate.kafka.log import LogConfig, LogDirectory, MetaProperties, PartitionLog, read_meta_properties
 from quorate.kafka.log.meta_properties import read_clean_shutdown
 from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
 from quorate.runtime.disk.file_disk import FileDisk
@@ -34,9 +34,9 @@ class Folder:
         self.loop = asyncio.new_event_loop()
         self.disk = FileDisk(str(path), self.loop)
         self.env = AsyncioEnvironment(self.loop)
-        self.identity = read_identity(self.disk) or Identity(1, "q1Z3aUprQ2mPq5ZJ3wYt7A", bytes(range(16)))
+        self.identity = read_meta_properties(self.disk) or MetaProperties(1, "q1Z3aUprQ2mPq5ZJ3wYt7A", bytes(range(16)))
         self.was_clean = read_clean_shutdown(self.disk) is not None
-        settings = LogSettings({name.replace("_", "."): value for name, value in values.items()})
+        settings = LogConfig({name.replace("_", "."): value for name, value in values.items()})
         self.failures: list[str] = []
         self.logs = LogDirectory(self.env, self.disk, self.identity, lambda topic: settings, self.failures.append)
         assert self.wait(self.logs.open) is None

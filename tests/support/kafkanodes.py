@@ -10,7 +10,7 @@ from quorate.common.environment import Connection
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.node import KafkaNode
 from quorate.kafka.protocol import Api, Message, decode_response, encode_request
-from quorate.kafka.protocol.frames import Frames
+from quorate.kafka.protocol.frames import FrameReader
 from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import VirtualFiles
 from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
@@ -27,7 +27,7 @@ class Client:
 
     def __init__(self, nodes: "Nodes", node: int, port: int = PORT) -> None:
         self.nodes = nodes
-        self._frames = Frames(1 << 30)
+        self._frames = FrameReader(1 << 30)
         self._connection: Connection | None = None
         self._correlation = 0
         self.closed_because = ""
@@ -41,8 +41,8 @@ class Client:
 
     def received(self, data: bytes) -> None:
         self._frames.add(data)
-        while self._frames.whole:
-            frame = self._frames.whole.popleft()
+        while self._frames.complete:
+            frame = self._frames.complete.popleft()
             self.answers[int.from_bytes(frame[:4])] = frame
 
     def writing_paused(self) -> None: ...

@@ -7,10 +7,10 @@ from typing import Any
 
 from quorate.common.environment import Handler, Listener
 from quorate.errors import StorageError
-from quorate.kafka.log import Identity, LogDirectory, LogSettings, PartitionLog, Slice
+from quorate.kafka.log import FileSlice, LogConfig, LogDirectory, MetaProperties, PartitionLog
 from quorate.kafka.log.schedule import Schedule
 from quorate.kafka.protocol import KafkaError
-from quorate.kafka.protocol.batches import Batch, Record, batches, build, check_crc, records
+from quorate.kafka.protocol.batches import BatchHeader, Record, batches, build, check_crc, records
 from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import VirtualFiles
 from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
@@ -88,15 +88,15 @@ class LogBench:
     def start(self) -> LogDirectory:
         self.env = VirtualTime(self.scheduler, self._random.getrandbits(32))
         self.disk.open(lambda call: call())
-        identity = Identity(1, "cluster", bytes(16))
+        identity = MetaProperties(1, "cluster", bytes(16))
         self.directory = LogDirectory(
             self.env, self.disk, identity, self._settings, self.failures.append, schedule=self.schedule
         )
         assert self.wait(self.directory.open) is None
         return self.directory
 
-    def _settings(self, topic: str) -> LogSettings:
-        return LogSettings(self.values if self.known else {}, self.known)
+    def _settings(self, topic: str) -> LogConfig:
+        return LogConfig(self.values if self.known else {}, self.known)
 
     def stop(self, epoch: int = 5) -> None:
         """Cleanly."""
@@ -147,7 +147,7 @@ class LogBench:
         found = self.wait(lambda done: log.read(offset, max_bytes, below, done, at_least_one=at_least_one))
         if isinstance(found, KafkaError):
             raise found
-        assert isinstance(found, Slice)
+        assert isinstance(found, FileSlice)
         if not found.length:
             return b""
         data = self.wait(lambda done: found.file.read(found.position, found.length, done))
@@ -155,9 +155,9 @@ class LogBench:
         assert len(data) == found.length
         return bytes(data)
 
-    def all_batches(self, log: PartitionLog, max_bytes: int = 1 << 30) -> list[Batch]:
+    def all_batches(self, log: PartitionLog, max_bytes: int = 1 << 30) -> list[BatchHeader]:
         """From the log's start on, as a consumer gets them; those that were written."""
-        found: list[Batch] = []
+        found: list[BatchHeader] = []
         offset = log.start_offset
         while data := self.fetch(log, offset, max_bytes):
             some = whole_batches(data)
@@ -169,7 +169,7 @@ class LogBench:
         return found
 
 
-def whole_batches(data: bytes) -> list[Batch]:
+def whole_batches(data: bytes) -> list[BatchHeader]:
     """All of the data."""
     found = list(batches(data))
     assert sum([batch.size for _, batch in found]) == len(data)

@@ -12,7 +12,14 @@ from quorate.common.disk import Disk, LogDisk, Remove, Rename, Sync, Write
 from quorate.common.environment import Environment
 from quorate.errors import StorageError, UsageError
 from quorate.kafka.log.file_names import TEMPORARY, parse_folder
-from quorate.kafka.log.meta_properties import PROPERTIES, Identity, id_from, id_text, pack_identity, read_identity
+from quorate.kafka.log.meta_properties import (
+    PROPERTIES,
+    MetaProperties,
+    id_from,
+    id_text,
+    pack_meta_properties,
+    read_meta_properties,
+)
 from quorate.kafka.quorum import kraft_import, member
 
 if TYPE_CHECKING:
@@ -27,7 +34,7 @@ class Folder(NamedTuple):
 
     path: str
     disk: LogDisk
-    identity: Identity
+    identity: MetaProperties
     failure: str
 
 
@@ -48,7 +55,7 @@ class Folders:
         paths = [*config.log_dirs, config.metadata_dir] if config.controller else config.log_dirs
         opened = {path: disks(path) for path in dict.fromkeys(paths)}
         failures = dict(unusable)
-        self._found: dict[str, Identity] = {}
+        self._found: dict[str, MetaProperties] = {}
         self._with_partitions: list[str] = []
         for path, disk in opened.items():
             try:
@@ -82,7 +89,7 @@ class Folders:
         if folder is None or folder.path in self._found or (self._config.broker and folder in self.logs):
             return
         temporary = PROPERTIES + TEMPORARY
-        write = Write(temporary, 0, [pack_identity(folder.identity, self._env.wall_ms())])
+        write = Write(temporary, 0, [pack_meta_properties(folder.identity, self._env.wall_ms())])
         folder.disk.submit(
             [Remove(temporary), write, Sync(temporary), Rename(temporary, PROPERTIES), Sync("")],
             lambda error: None if error is None else failed(str(error)),
@@ -98,7 +105,7 @@ class Folders:
                 f" set metadata.log.dir={path}, or move {kraft_import.FOLDER}"
             )
         try:
-            identity = read_identity(disk)
+            identity = read_meta_properties(disk)
         except UsageError as error:
             raise UsageError(f"{path}/{error}") from None
         if partitions:
@@ -143,8 +150,8 @@ class Folders:
                 f" {root}/{kraft_import.FOLDER}: correct metadata.log.dir, restore that folder, or move the partitions away"
             )
 
-    def _new_identity(self) -> Identity:
-        return Identity(self._config.node_id, self.cluster_id, self._env.random.randbytes(16))
+    def _new_identity(self) -> MetaProperties:
+        return MetaProperties(self._config.node_id, self.cluster_id, self._env.random.randbytes(16))
 
 
 def _holds_metadata(disk: Disk) -> bool:

@@ -31,10 +31,10 @@ from quorate.kafka.log.schedule import schedule_of
 from quorate.kafka.log_dir_checks import Disks, Folder, Folders
 from quorate.kafka.metadata.image import BROKER, Endpoint
 from quorate.kafka.network.dispatch import Dispatcher
-from quorate.kafka.network.quotas import Quotas
-from quorate.kafka.network.sasl_server import Sasl
-from quorate.kafka.network.socket_server import Connections
-from quorate.kafka.network.transports import Worlds
+from quorate.kafka.network.quotas import ClientQuotaManager
+from quorate.kafka.network.sasl_server import SaslServerAuthenticator
+from quorate.kafka.network.socket_server import SocketServer
+from quorate.kafka.network.transports import Transports
 from quorate.kafka.quorum.broker_lifecycle import Lifecycle, Registration
 from quorate.kafka.quorum.member import ControllerMember
 from quorate.kafka.quorum.observer import Observer
@@ -66,12 +66,12 @@ class KafkaNode:
         config: "ServerConfig",
         failed: Callable[[str], None],
         ready: Callable[[], None] = lambda: None,
-        worlds: Worlds | None = None,
+        worlds: Transports | None = None,
         unusable: Mapping[str, str] | None = None,
     ) -> None:
         self.env = env
-        self.worlds = worlds or Worlds(env)
-        self.worlds.log_in(config)
+        self.worlds = worlds or Transports(env)
+        self.worlds.enable_sasl(config)
         self.config = config
         self._failed = failed
         self._ready = ready
@@ -158,7 +158,7 @@ class Broker:
         creator = Creator(metadata, self.replicas.deadlines)
         self.coordinators = Coordinators(node.worlds.brokers, config, metadata, self.replicas, self.epoch, creator)
         self.lifecycle: Lifecycle | None = None
-        quotas = Quotas(env, config, metadata.image)
+        quotas = ClientQuotaManager(env, config, metadata.image)
         clients = MetadataApis(config, metadata, creator)
         forwarding = Forwarding(metadata.controllers)
         authorizing = bool(config.get("authorizer.class.name"))
@@ -180,10 +180,10 @@ class Broker:
             ClientApis(metadata.image).handlers(),
         ):
             self.dispatcher.add(handlers)
-        sasl = Sasl(env, config, config.listeners, metadata.image)
+        sasl = SaslServerAuthenticator(env, config, config.listeners, metadata.image)
         self.dispatcher.add(sasl.handlers())
         self.dispatcher.check = sasl.check
-        self.connections = Connections(env, config, self.dispatcher.run)
+        self.connections = SocketServer(env, config, self.dispatcher.run)
         self.connections.serving = False
         self.connections.login_max_bytes = sasl.max_bytes
         self.connections.principals = config.security.principals()
@@ -192,7 +192,7 @@ class Broker:
             from quorate.kafka.apis.authorization.rules import guard
             from quorate.kafka.security.authorizer import Authorizer
 
-            self.connections.authorizer = Authorizer(metadata.image, *config.security.access())
+            self.connections.authorizer = Authorizer(metadata.image, *config.security.authorizer_settings())
             metadata.listen(self.connections.authorizer)
             self.dispatcher.guard = guard(metadata.image)
         self.replicas.broker_epoch = self.epoch

@@ -12,7 +12,7 @@ from functools import partial
 from quorate.common.environment import Listener
 from quorate.errors import UnavailableError, UsageError
 from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.network.transports import Worlds
+from quorate.kafka.network.transports import Transports
 from quorate.kafka.node import KafkaNode
 from quorate.kafka.security.oauthbearer import KeySource
 from quorate.node import kafka_export_offers
@@ -56,8 +56,8 @@ class KafkaProcess:
         shutil.rmtree(f"{config.metadata_dir}/{kafka_export_offers.FOLDER}", ignore_errors=True)
         self._serves = False
         self._metrics: Listener | None = None
-        self._worlds = Worlds(env)
-        config.security.source = self._keys
+        self._worlds = Transports(env)
+        config.security.key_source = self._keys
         try:
             self._worlds = _worlds(env, config)
             self.node = KafkaNode(env, self._disk, config, self._fail, self._ready, self._worlds, self._unusable)
@@ -171,10 +171,10 @@ def open_ports(config: ServerConfig) -> Iterator[OpenPort]:
         yield OpenPort(*config.metrics, "read metrics", "quorate.metrics.address on 127.0.0.1")
 
 
-def _worlds(env: AsyncioEnvironment, config: ServerConfig) -> Worlds:
+def _worlds(env: AsyncioEnvironment, config: ServerConfig) -> Transports:
     protocols = {config.controller_protocol, *(listener.protocol for listener in config.listeners)}
     if protocols.isdisjoint(("SSL", "SASL_SSL")):
-        return Worlds(env)
+        return Transports(env)
     # most nodes do without, and start sooner then
     from quorate.node.kafka_tls import SecureWorlds
 

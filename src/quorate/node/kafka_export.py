@@ -19,10 +19,10 @@ from quorate.errors import StorageError, UsageError
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.controller.node_ids import node_of, sid_of
 from quorate.kafka.controller.service import replay_entry
-from quorate.kafka.log.meta_properties import PROPERTIES, Identity, pack_identity, read_identity
+from quorate.kafka.log.meta_properties import PROPERTIES, MetaProperties, pack_meta_properties, read_meta_properties
 from quorate.kafka.metadata.checkpoint import checkpoint, epoch_of, name_of
-from quorate.kafka.metadata.image import Image
-from quorate.kafka.metadata.snapshot import Restorer
+from quorate.kafka.metadata.image import MetadataImage
+from quorate.kafka.metadata.snapshot import SnapshotLoader
 from quorate.kafka.quorum import kraft_import
 from quorate.kafka.quorum.member import FOLDER
 from quorate.kafka.quorum.voters import GROUP
@@ -46,17 +46,19 @@ def export(config: ServerConfig) -> str:
     loop = asyncio.new_event_loop()
     ours, theirs, top = (FileDisk(f"{root}/{folder}", loop) for folder in (FOLDER, kraft_import.FOLDER, ""))
     try:
-        identity = next(filter(None, [read_identity(top), *_identities(config, loop)]), None)
+        identity = next(filter(None, [read_meta_properties(top), *_identities(config, loop)]), None)
         if identity is None:
             raise UsageError(f"{root}: {PROPERTIES} is missing, and in log.dirs too")
         image, epoch = _read(ours, identity.cluster_id, config)
         now_ms = time.time_ns() // 1_000_000
         chosen, snapshot = _agree(top, loop, config, image, epoch)
         name = name_of(chosen.end, chosen.epoch)
-        if read_identity(top) is None:
+        if read_meta_properties(top) is None:
             # a folder for the metadata alone, which ours does not mark
-            identity = Identity(config.node_id, identity.cluster_id, os.urandom(16))
-            _carry_out(top, loop, [Write(PROPERTIES, 0, [pack_identity(identity, now_ms)]), Sync(PROPERTIES), Sync("")])
+            identity = MetaProperties(config.node_id, identity.cluster_id, os.urandom(16))
+            _carry_out(
+                top, loop, [Write(PROPERTIES, 0, [pack_meta_properties(identity, now_ms)]), Sync(PROPERTIES), Sync("")]
+            )
         part = f"{_OURS}/export"
         _carry_out(theirs, loop, [Remove(part), Write(part, 0, [snapshot]), Sync(part)])
         # what Apache had before would be in the way: it goes, with our log, where neither looks
@@ -77,7 +79,7 @@ def export(config: ServerConfig) -> str:
 
 
 def _agree(
-    disk: FileDisk, loop: asyncio.AbstractEventLoop, config: ServerConfig, image: Image, epoch: int
+    disk: FileDisk, loop: asyncio.AbstractEventLoop, config: ServerConfig, image: MetadataImage, epoch: int
 ) -> tuple[kafka_export_offers.Offer, bytes]:
     """Write this controller's offer. Returns the chosen offer and its snapshot. Raises UsageError, StorageError."""
     folder = kafka_export_offers.FOLDER
@@ -99,20 +101,20 @@ def _agree(
     return chosen, snapshot
 
 
-def _identities(config: ServerConfig, loop: asyncio.AbstractEventLoop) -> list[Identity | None]:
+def _identities(config: ServerConfig, loop: asyncio.AbstractEventLoop) -> list[MetaProperties | None]:
     found = []
     for folder in config.log_dirs:
         disk = FileDisk(folder, loop)
-        found.append(read_identity(disk))
+        found.append(read_meta_properties(disk))
         disk.close()
     return found
 
 
-def _read(disk: FileDisk, cluster_id: str, config: ServerConfig) -> tuple[Image, int]:
+def _read(disk: FileDisk, cluster_id: str, config: ServerConfig) -> tuple[MetadataImage, int]:
     """What this controller has accepted, and the epoch that stands for it."""
     logs, _ = Journal(disk, folder=f"{disk.root}/").recover(watermark.read(disk, 0, f"{disk.root}/"))
     found = logs.get(GROUP, GroupLog())
-    restorer = Restorer(cluster_id)
+    restorer = SnapshotLoader(cluster_id)
     _, members, commands = offline.read(disk, GROUP, found, restorer, f"{disk.root}/")
     image = restorer.image
     for payload in commands:

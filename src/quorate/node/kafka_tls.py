@@ -5,7 +5,7 @@ from functools import partial
 from quorate.common.environment import Environment
 from quorate.errors import ConfigError
 from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.network.transports import Worlds
+from quorate.kafka.network.transports import Transports
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.tls.builder import ContextBuilder
 from quorate.security.tls_settings import JKS, NONE, OPTIONAL, PEM, PKCS12, PROTOCOLS, REQUIRED, StoreFile, TlsSettings
@@ -14,7 +14,7 @@ _CLIENTS = {"none": NONE, "requested": OPTIONAL, "required": REQUIRED}
 _SECURE = ("SSL", "SASL_SSL")
 
 
-class SecureWorlds(Worlds):
+class SecureWorlds(Transports):
     """Certificates are taken up anew when their files change. Raises UsageError."""
 
     def __init__(self, env: AsyncioEnvironment, config: ServerConfig) -> None:

@@ -6,7 +6,7 @@ from typing import Any, Final
 from quorate.cluster.control_client import ClusterError
 from quorate.common.address import split_host_port
 from quorate.common.environment import MILLISECOND
-from quorate.kafka.network.network_client import ServerConnection
+from quorate.kafka.network.network_client import NodeConnection
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.testing.members import Member, Service
@@ -24,9 +24,9 @@ class Kafka(Service):
 
     async def _ask(self, env: AsyncioEnvironment, address: str, api: Api, version: int, message: Message) -> Message:
         answered: asyncio.Future[Message | None] = asyncio.get_running_loop().create_future()
-        connection = ServerConnection(env, split_host_port(address), "quorate-testing", lambda _: None, _TIMEOUT)
+        connection = NodeConnection(env, split_host_port(address), "quorate-testing", lambda _: None, _TIMEOUT)
         try:
-            connection.ask(api, version, message, answered.set_result)
+            connection.send_request(api, version, message, answered.set_result)
             answer = await answered
         finally:
             connection.abort()

@@ -3,7 +3,7 @@
 from struct import Struct
 
 from quorate.common.disk import File
-from quorate.kafka.network.socket_server import ClientConnection, Connections
+from quorate.kafka.network.socket_server import ClientConnection, SocketServer
 from quorate.kafka.protocol import Api
 
 _HEADER = Struct(">hhih")
@@ -20,7 +20,7 @@ class Client:
 
     certificate = b""
 
-    def __init__(self, connections: Connections, host: str = "127.0.0.1") -> None:
+    def __init__(self, connections: SocketServer, host: str = "127.0.0.1") -> None:
         self.peer = (host, 50000)
         self.local = ("127.0.0.1", 9092)
         self.sent = b""

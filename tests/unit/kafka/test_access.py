@@ -9,12 +9,13 @@ from tests.unit.kafka.groups.test_coordinator import coordinator
 from tests.unit.kafka.test_transactions import Producer
 
 from quorate.kafka.apis.authorization.rules import RULES
-from quorate.kafka.config.security import AUTHORIZER, Security
+from quorate.kafka.config.security import AUTHORIZER, SecurityConfig
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.metadata.acls import (
     ALL,
     ALLOW,
     CLUSTER,
+    CLUSTER_NAME,
     CREATE,
     DENY,
     DESCRIBE,
@@ -22,15 +23,14 @@ from quorate.kafka.metadata.acls import (
     LITERAL,
     PREFIXED,
     READ,
-    THE_CLUSTER,
     TOPIC,
     WRITE,
     Acl,
 )
-from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.security.authorizer import Authorizer
-from quorate.kafka.security.principals import Principals
+from quorate.kafka.security.principals import SslPrincipalMapper
 
 SECURED = 9095
 ALICE = "User:alice"
@@ -42,7 +42,7 @@ def acl(name: str, operation: int, permission: int = ALLOW, pattern: int = LITER
 
 
 def authorizer(*acls: Acl, everyone: bool = False) -> Authorizer:
-    image = Image("c")
+    image = MetadataImage("c")
     image.acls = {bytes([number]): entry for number, entry in enumerate(acls)}
     return Authorizer(image, frozenset(("User:root",)), everyone)
 
@@ -67,21 +67,21 @@ def authorizer(*acls: Acl, everyone: bool = False) -> Authorizer:
     ],
 )
 def test_one_entry(entry: Acl, operation: int, name: str, allowed: bool) -> None:
-    assert authorizer(entry).allowed(ALICE, "10.0.0.1", operation, TOPIC, name) == allowed
+    assert authorizer(entry).authorize(ALICE, "10.0.0.1", operation, TOPIC, name) == allowed
 
 
 def test_who_is_denied_is_refused_whatever_else_is_said() -> None:
     found = authorizer(acl("*", ALL), acl("t", READ, DENY), acl("u", ALL, DENY))
-    assert not found.allowed(ALICE, "h", READ, TOPIC, "t")
-    assert found.allowed(ALICE, "h", DESCRIBE, TOPIC, "t")
-    assert not found.allowed(ALICE, "h", DESCRIBE, TOPIC, "u")
-    assert found.allowed("User:root", "h", READ, TOPIC, "t")
+    assert not found.authorize(ALICE, "h", READ, TOPIC, "t")
+    assert found.authorize(ALICE, "h", DESCRIBE, TOPIC, "t")
+    assert not found.authorize(ALICE, "h", DESCRIBE, TOPIC, "u")
+    assert found.authorize("User:root", "h", READ, TOPIC, "t")
 
 
 def test_everybody_may_do_what_nothing_is_said_of_if_the_file_says_so() -> None:
     found = authorizer(acl("t", READ, principal="User:bob"), everyone=True)
-    assert found.allowed(ALICE, "h", READ, TOPIC, "u")
-    assert not found.allowed(ALICE, "h", READ, TOPIC, "t")
+    assert found.authorize(ALICE, "h", READ, TOPIC, "u")
+    assert not found.authorize(ALICE, "h", READ, TOPIC, "t")
 
 
 @pytest.mark.parametrize(
@@ -97,7 +97,7 @@ def test_everybody_may_do_what_nothing_is_said_of_if_the_file_says_so() -> None:
     ],
 )
 def test_whether_somebody_may_write_anywhere(entries: list[Acl], allowed: bool) -> None:
-    assert authorizer(*entries).allowed_somewhere(ALICE, "h", WRITE, TOPIC) == allowed
+    assert authorizer(*entries).authorize_by_resource_type(ALICE, "h", WRITE, TOPIC) == allowed
 
 
 # ---- a node
@@ -113,7 +113,7 @@ class Guarded(Nodes):
         host = self.address(node)
         config.listeners.append(Listener("CLIENTS", host, SECURED, "SASL_PLAINTEXT", (host, SECURED)))
         config.values = {**config.values, "authorizer.class.name": AUTHORIZER}
-        config.security = Security(
+        config.security = SecurityConfig(
             {
                 "super.users": self.supers,
                 "sasl.enabled.mechanisms": "PLAIN",
@@ -174,7 +174,7 @@ def test_rights_come_and_go_and_outlive_a_restart() -> None:
     nodes.serve()
     root, alice = logged_in(nodes, "root", "r"), logged_in(nodes, "alice", "a")
     assert create(alice, "t") == ErrorCode.TOPIC_AUTHORIZATION_FAILED
-    grant(root, acl(THE_CLUSTER, CREATE, type=CLUSTER))
+    grant(root, acl(CLUSTER_NAME, CREATE, type=CLUSTER))
     assert create(alice, "t") == 0
     assert alice.ask(Api.METADATA, 9, topics=None)["topics"] == []
     grant(root, acl("t", DESCRIBE))
@@ -226,7 +226,7 @@ def test_controllers_speak_only_with_who_may_act_for_the_cluster() -> None:
 )
 def test_names_from_certificates(rules: str, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.kafka.security.principals.subject", bytes.decode)
-    assert Principals(rules).of(b"CN=Duke,OU=Java,O=Oracle") == name
+    assert SslPrincipalMapper(rules).principal(b"CN=Duke,OU=Java,O=Oracle") == name
 
 
 def root_and_alice() -> tuple[Client, Client]:
@@ -276,8 +276,8 @@ def test_a_stranger_gets_no_session_of_a_follower() -> None:
 
 def test_decisions_about_long_names_are_not_kept() -> None:
     found = authorizer(acl("*", READ))
-    assert found.allowed(ALICE, "h", READ, TOPIC, "x" * 1000)
-    assert not found._decided
+    assert found.authorize(ALICE, "h", READ, TOPIC, "x" * 1000)
+    assert not found._cache
 
 
 def test_a_regex_matches_only_topics_that_the_member_may_describe() -> None:

@@ -9,7 +9,7 @@ from tests.unit.kafka.clients import Client, frame
 from quorate.common.environment import MILLISECOND
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.network.request import Request
-from quorate.kafka.network.socket_server import Connections
+from quorate.kafka.network.socket_server import SocketServer
 from quorate.kafka.protocol import Api
 
 SETTINGS = {
@@ -27,7 +27,7 @@ class Bench:
         self.settings = SETTINGS | settings
         self.run: list[Request] = []
         """Requests that were run and not looked at yet."""
-        self.connections = Connections(self.env, self, self.run.append)  # type: ignore[arg-type]
+        self.connections = SocketServer(self.env, self, self.run.append)  # type: ignore[arg-type]
 
     def get(self, name: str) -> Any:
         return self.settings[name]
@@ -85,7 +85,7 @@ def test_a_request_that_only_waits_for_more_hurries_when_another_one_comes() -> 
     client = bench.client()
     client.handler.received(frame(Api.FETCH, 4, 1))
     (fetch,) = bench.ran()
-    fetch.hurry = lambda: fetch.send((b"nothing",))
+    fetch.force_complete = lambda: fetch.send((b"nothing",))
     client.handler.received(frame(Api.METADATA, 1, 2))
     assert client.heard() == b"nothing"
     assert ids(bench.ran()) == [2]
@@ -99,7 +99,7 @@ def test_a_stream_may_be_cut_anywhere() -> None:
         for at in range(0, len(stream), size):
             client.handler.received(stream[at : at + size])
             for request in bench.ran():
-                assert request.frame[request.body :] == b"x" * request.header.correlation_id
+                assert request.frame[request.body_offset :] == b"x" * request.header.correlation_id
                 request.send((request.header.correlation_id.to_bytes(1),))
             bench.env.go()
         while (left := bench.ran()) != []:
@@ -137,7 +137,7 @@ def test_a_request_is_told_when_its_client_leaves() -> None:
     client.handler.received(frame(Api.FETCH, 4, 1))
     (request,) = bench.ran()
     told = []
-    request.cancelled = lambda: told.append(1)
+    request.on_cancel = lambda: told.append(1)
     client.abort()
     bench.env.go()
     assert told == [1]

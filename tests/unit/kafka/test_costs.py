@@ -12,7 +12,7 @@ from tests.unit.kafka.test_fetch import of_session, one_node, wanted
 
 from quorate.kafka.apis import fetch_session
 from quorate.kafka.controller import topics
-from quorate.kafka.network.purgatory import Deadlines
+from quorate.kafka.network.purgatory import Purgatory
 from quorate.kafka.network.request import Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message, batches
 from quorate.kafka.protocol.batches import Record, build, read_batch, records
@@ -112,19 +112,19 @@ def test_a_fetch_session_keeps_no_impossible_names() -> None:
 
 def test_answered_requests_are_freed_behind_one_that_waits() -> None:
     class Waiting:
-        over = False
+        completed = False
 
-        def late(self) -> None: ...
+        def on_expiration(self) -> None: ...
 
-    deadlines = Deadlines(Nodes().client_env)
+    deadlines = Purgatory(Nodes().client_env)
     alive: weakref.WeakSet[Waiting] = weakref.WeakSet()
     for number in range(5000):
         waiting = Waiting()
         alive.add(waiting)
         deadlines.add(1 << 50, waiting)
-        waiting.over = number > 0
+        waiting.completed = number > 0
     assert len(alive) < 500
-    assert not all(each.over for each in alive)
+    assert not all(each.completed for each in alive)
 
 
 @pytest.mark.parametrize("content", [[Record(b"k", b"")] * 11, [Record(b"k", b"", headers=[("h", None)] * 5)] * 2])

@@ -50,7 +50,7 @@ def test_a_follower_that_diverges_again_and_again_backs_off(caplog: pytest.LogCa
     nodes.files(2).file(segment(1)).data[15] ^= 1
     reassign(nodes, 2, 1)
     nodes.go(0.2)
-    assert log_of(nodes, 1).cuts <= 3
+    assert log_of(nodes, 1).generation <= 3
     assert "t-0: broker 2 reports the same divergence again" in caplog.text
 
 

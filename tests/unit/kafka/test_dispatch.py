@@ -7,9 +7,9 @@ from tests.support.clock import Clock
 from tests.unit.kafka.clients import Client, frame
 
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.dispatch import Dispatcher
-from quorate.kafka.network.socket_server import Connections
+from quorate.kafka.network.socket_server import SocketServer
 from quorate.kafka.protocol import Api, ErrorCode, Message, decode_response, encode_request
 
 SETTINGS = {
@@ -28,17 +28,17 @@ class Settings:
 
 class Bench:
     def __init__(self) -> None:
-        image = Image("cluster")
+        image = MetadataImage("cluster")
         image.features = {"metadata.version": 33}
         image.features_epoch = 9
         self.dispatcher = Dispatcher(1, image, {"metadata.version": (7, 33), "some.version": (0, 1)})
         self.dispatcher.add(
             {
                 Api.PRODUCE: lambda request: None,
-                Api.METADATA: lambda request: request.answer({"cluster_id": "cluster"}),
+                Api.METADATA: lambda request: request.respond({"cluster_id": "cluster"}),
             }
         )
-        self.client = Client(Connections(Clock(), Settings(), self.dispatcher.run))  # type: ignore[arg-type]
+        self.client = Client(SocketServer(Clock(), Settings(), self.dispatcher.run))  # type: ignore[arg-type]
 
     def ask(self, version: int, **message: Any) -> Message:
         self.client.handler.received(encode_request(Api.API_VERSIONS, version, 7, None, message))

@@ -71,14 +71,14 @@ def test_produce_without_acknowledgements_loses_its_connection(monkeypatch: pyte
 
 def test_a_produce_that_fails_after_its_write(monkeypatch: pytest.MonkeyPatch) -> None:
     _, client = one_node("t")
-    monkeypatch.setattr("quorate.kafka.apis.produce.write_produced", bug)
+    monkeypatch.setattr("quorate.kafka.apis.produce.write_produce_response", bug)
     assert produce(client, "t", batch("a"), partition=0)["error_code"] == -1
 
 
 def test_a_produce_that_fails_in_a_later_slice(monkeypatch: pytest.MonkeyPatch) -> None:
     _, client = one_node("t")
     monkeypatch.setattr("quorate.kafka.apis.produce.SLICE", 0)
-    monkeypatch.setattr(Request, "may", lambda _, __, ___, name: name == "t" or bug())
+    monkeypatch.setattr(Request, "authorize", lambda _, __, ___, name: name == "t" or bug())
     rows = [{"name": name, "partition_data": [{"index": 3, "records": batch("a")}]} for name in "tu"]
     responses = client.ask(Api.PRODUCE, 9, acks=1, topic_data=rows)["responses"]
     found = [
@@ -93,7 +93,7 @@ def test_a_fetch_that_fails_after_waiting(woken: bool, monkeypatch: pytest.Monke
     response = client.begin(Api.FETCH, 12, max_wait_ms=1000, min_bytes=1, topics=[wanted("t", 0)])
     nodes.go(0.1)
     with monkeypatch.context() as patch:
-        patch.setattr("quorate.kafka.apis.fetch.write_fetched", bug)
+        patch.setattr("quorate.kafka.apis.fetch.write_fetch_response", bug)
         if woken:
             produce(Client(nodes, 1), "t", batch("a"))
         nodes.until(lambda: response() is not None)
@@ -105,7 +105,7 @@ def test_a_response_that_cannot_be_encoded() -> None:
     nodes, client = one_node()
     broker = nodes.nodes[1].broker
     assert broker is not None
-    broker.connections.run = lambda request: broker.connections.env.call_soon(lambda: request.answer({"groups": 1}))
+    broker.connections.run = lambda request: broker.connections.env.call_soon(lambda: request.respond({"groups": 1}))
     assert client.ask(Api.LIST_GROUPS, 4)["error_code"] == -1
 
 

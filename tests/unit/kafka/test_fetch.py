@@ -7,7 +7,7 @@ import pytest
 from tests.support.kafkanodes import Client, Nodes
 from tests.unit.kafka.asking import batch, create, fetch, leader_of, produce, values
 
-from quorate.kafka.log import Slice
+from quorate.kafka.log import FileSlice
 from quorate.kafka.protocol import Api, ErrorCode, Message
 
 
@@ -54,7 +54,7 @@ def test_an_answered_fetch_keeps_no_segment_open() -> None:
     """A deleted segment takes disk space for as long as it is open, and servers seldom run the garbage collector."""
 
     def slices() -> int:
-        return sum(type(found) is Slice for found in gc.get_objects())
+        return sum(type(found) is FileSlice for found in gc.get_objects())
 
     nodes, client = one_node("t")
     gc.collect()

@@ -8,7 +8,7 @@ from tests.support.kafkanodes import Client, Nodes
 from tests.unit.kafka.asking import batch, create, leader_of, produce
 
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
-from quorate.kafka.protocol.fetch import write_fetch
+from quorate.kafka.protocol.fetch import write_fetch_request
 from quorate.kafka.replication import replica_fetcher
 from quorate.simulation.engine.scheduler import MILLISECOND
 
@@ -62,7 +62,7 @@ def test_a_follower_asks_for_nothing_while_all_its_partitions_rest() -> None:
     client = Client(nodes, leader_of(nodes, "first"))
     with (
         patch.object(replica_fetcher, "_check", side_effect=KafkaError(ErrorCode.CORRUPT_MESSAGE)),
-        patch.object(replica_fetcher, "write_fetch", wraps=write_fetch) as sent,
+        patch.object(replica_fetcher, "write_fetch_request", wraps=write_fetch_request) as sent,
     ):
         produce(client, "first", batch("x"), acks=1)
         nodes.go(1)

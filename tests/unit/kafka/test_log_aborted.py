@@ -5,7 +5,7 @@ from functools import partial
 from tests.support.logs import START_MS, LogBench
 from tests.unit.kafka.test_log_compaction import compacted, write
 
-from quorate.kafka.log import Slice
+from quorate.kafka.log import FileSlice
 from quorate.kafka.log.read_committed import read_committed
 from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
 
@@ -25,7 +25,7 @@ def test_a_read_committed_fetch_during_an_abort() -> None:
     abort_without_waiting(bench, 7)
     aborted: list[tuple[int, int]] = []
     found = bench.wait(partial(read_committed, bench.log(), aborted, 0, 1000, 1))
-    assert isinstance(found, Slice)
+    assert isinstance(found, FileSlice)
     assert (aborted, bench.failures) == ([], [])
 
 

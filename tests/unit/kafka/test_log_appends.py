@@ -6,10 +6,18 @@ import pytest
 from crc32c import crc32c
 from tests.support.logs import START_MS, LogBench, all_records, batch, whole_batches
 
-from quorate.kafka.log import LogSettings, PartitionLog
-from quorate.kafka.log.validation import RefusedRecords
+from quorate.kafka.log import LogConfig, PartitionLog
+from quorate.kafka.log.validation import RecordValidationError
 from quorate.kafka.protocol import ErrorCode, KafkaError
-from quorate.kafka.protocol.batches import CONTROL, CRC_FROM, LOG_APPEND_TIME, TRANSACTIONAL, Record, build, place
+from quorate.kafka.protocol.batches import (
+    CONTROL,
+    CRC_FROM,
+    LOG_APPEND_TIME,
+    TRANSACTIONAL,
+    Record,
+    build,
+    set_log_fields,
+)
 
 HOUR = 3_600_000
 
@@ -88,14 +96,14 @@ def test_compacted_topics_want_keys() -> None:
     for codec in range(5):
         error = refusal(bench.log(), batch(3, keys=[b"a", None, b"c"], attributes=codec))
         assert error.code == ErrorCode.INVALID_RECORD
-        assert isinstance(error, RefusedRecords)
+        assert isinstance(error, RecordValidationError)
         assert error.record_errors == [(1, "Compacted topic cannot accept message without key in topic partition t-0")]
     assert append(bench.log(), batch(3, keys=[b"a", b"b", b"c"])) == 0
 
 
 def test_times_too_far_ahead(bench: LogBench) -> None:
     error = refusal(bench.log(), batch(2, time=START_MS + 2 * HOUR))
-    assert isinstance(error, RefusedRecords)
+    assert isinstance(error, RecordValidationError)
     assert error.code == ErrorCode.INVALID_TIMESTAMP
     assert [index for index, _ in error.record_errors] == [0, 1]
     assert f"[{START_MS - (1 << 63) + 1}, {START_MS + HOUR}]" in str(error.record_errors[0][1])
@@ -245,7 +253,7 @@ def test_a_copy_has_only_the_marker_of_a_producer(bench: LogBench, sequence: int
 
 def placed(data: bytes, offset: int, epoch: int) -> bytes:
     copy = bytearray(data)
-    place(copy, 0, offset, epoch)
+    set_log_fields(copy, 0, offset, epoch)
     return bytes(copy)
 
 
@@ -303,12 +311,12 @@ def test_segments_end_by_time() -> None:
     log = bench.log()
     for time in (0, 1000, 1001, 1500, 2002):
         append(log, batch(time=START_MS + time))
-    assert [segment.base for segment in log.segments] == [0, 2, 4]
-    log.settings = LogSettings({"segment.ms": 1 << 60, "segment.bytes": 200})
+    assert [segment.base_offset for segment in log.segments] == [0, 2, 4]
+    log.settings = LogConfig({"segment.ms": 1 << 60, "segment.bytes": 200})
     append(log, batch(time=START_MS + 9999))
     append(log, batch(time=START_MS + 9999))
     append(log, batch(time=START_MS + 9999))
-    assert [segment.base for segment in log.segments] == [0, 2, 4, 6]
+    assert [segment.base_offset for segment in log.segments] == [0, 2, 4, 6]
 
 
 def test_a_topic_that_asks_for_syncs_later() -> None:
@@ -322,10 +330,10 @@ def test_a_topic_that_asks_for_syncs_later() -> None:
         bench.start()
         log = bench.log()
         assert log.durable_offset == 15
-        log.settings = LogSettings({"flush.messages": 1})
+        log.settings = LogConfig({"flush.messages": 1})
         assert log.durable_offset < 15
         told: list[int] = []
-        log.changed = lambda log=log, told=told: told.append(log.durable_offset)  # type: ignore[misc]  # lambda default
+        log.on_change = lambda log=log, told=told: told.append(log.durable_offset)  # type: ignore[misc]  # lambda default
         while log.durable_offset < 15:
             assert bench.scheduler.step()
         assert told == [15]
@@ -341,7 +349,7 @@ def test_syncs_now_and_then(values: dict[str, int]) -> None:
     for _ in range(10):
         append(bench.log(), GOOD)
         bench.settle(2000)
-    file = bench.files.files[bench.log().segment.path]
+    file = bench.files.files[bench.log().active_segment.path]
     assert 0 < len(file.unsynced) < 5
 
 

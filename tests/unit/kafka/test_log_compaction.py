@@ -60,7 +60,7 @@ def test_only_the_newest_record_of_a_key_stays(codec: str) -> None:
         ]
         write(bench, *records, attributes=CODECS[codec])
     before = everything(bench)
-    active = bench.log().segment.base
+    active = bench.log().active_segment.base_offset
     assert compacted(bench)
     assert bench.log().cleaned_offset == active
     newest = {key: offset for offset, (key, _) in before.items() if offset < active}
@@ -119,18 +119,18 @@ def test_a_hole_behind_what_was_compacted_is_damage(known: bool, lost: int) -> N
     while len(log.segments) < first + 4:
         write(bench, Record(b"new", b"x" * 100, START_MS))
     damaged = log.segments[-lost]
-    assert log.segments[-lost + 1].base == damaged.base + 2, "it has two batches of the same size"
+    assert log.segments[-lost + 1].base_offset == damaged.base_offset + 2, "it has two batches of the same size"
     bench.wait(lambda done: bench.disk.submit([Truncate(damaged.path, damaged.size // 2)], done))
     bench.wait(log.manifest.saved)  # recovery knows only the recovery point that was saved
-    synced = log.recovery_point > damaged.base
+    synced = log.recovery_point > damaged.base_offset
     assert synced == (lost == 3)
     bench.crash()
     bench.known = known
     bench.start()
     found = bench.log()
     assert found.damaged
-    assert found.end_offset == (log.end_offset if synced else damaged.base + 1)
-    assert not synced or (found.damage is not None and found.damage.offset == damaged.base + 1)
+    assert found.end_offset == (log.end_offset if synced else damaged.base_offset + 1)
+    assert not synced or (found.damage is not None and found.damage.offset == damaged.base_offset + 1)
 
 
 @pytest.mark.parametrize("known", [True, False])
@@ -392,9 +392,9 @@ def test_a_cut_while_compacted_segments_get_their_names(deep: bool) -> None:
 
     log.volume.run(steps())
     for _ in range(10_000):
-        if not log.changing:
+        if not log.swapping:
             bench.scheduler.step()
-    assert log.changing
+    assert log.swapping
     log.truncate(2 if deep else 5)
     bench.settle(1000)
     assert deep or everything(bench).keys() == {1, 2, 3, 4}

@@ -14,7 +14,7 @@ from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.integrity.salvage import salvage
 from quorate.kafka.log.retention import delete_old_segments
 from quorate.kafka.log.volume import Steps
-from quorate.kafka.protocol.batches import CONTROL, HEADER_SIZE, TRANSACTIONAL, Record, batches, build, place
+from quorate.kafka.protocol.batches import CONTROL, HEADER_SIZE, TRANSACTIONAL, Record, batches, build, set_log_fields
 
 BATCHES = 24
 
@@ -57,7 +57,7 @@ def content(bench: LogBench, path: str) -> bytearray:
 
 def run(bench: LogBench, steps: Steps) -> None:
     begun = bench.log().volume.run(steps)
-    while not begun.over:
+    while not begun.done:
         assert bench.scheduler.step()
 
 
@@ -86,7 +86,7 @@ def test_a_flipped_bit_costs_one_batch(end: str, segment: int, number: int) -> N
             continue  # the epochs of the last segment are read from its batches, so a wrong one may be possible
         assert lost == {damaged.base_offset, damaged.last_offset}, byte
         assert bench.log().damaged
-        assert bench.log().repair_offset == bench.log().segments[segment].base
+        assert bench.log().repair_offset == bench.log().segments[segment].base_offset
 
 
 @pytest.mark.parametrize("suffix", [file_names.INDEX, file_names.TIME_INDEX])
@@ -95,7 +95,7 @@ def test_a_flipped_bit_in_an_index_costs_nothing(suffix: str, segment: int) -> N
     for byte in range(16):
         bench = filled()
         log = bench.log()
-        path = file_names.path_of(log.folder, log.segments[segment].base, suffix)
+        path = file_names.path_of(log.folder, log.segments[segment].base_offset, suffix)
         bench.stop()
         content(bench, path)[-1 - byte] ^= 1 << byte % 8
         bench.start()
@@ -124,19 +124,19 @@ def test_a_missing_segment_is_an_error_and_not_a_gap(end: str, segment: int) -> 
     gone = bench.log().segments[segment]
     END[end](bench)
     for name in bench.files.list("t-0"):
-        if file_names.base_of(name) == gone.base:
+        if file_names.base_of(name) == gone.base_offset:
             bench.files.remove(f"t-0/{name}")
     for _ in range(2):
         bench.start()
         assert bench.log().damaged
         assert bench.log().start_offset == 0
-        assert set(range(2 * BATCHES)) - set(readable(bench)) == set(range(gone.base, gone.end))
+        assert set(range(2 * BATCHES)) - set(readable(bench)) == set(range(gone.base_offset, gone.end))
         bench.stop()
 
 
 def test_a_lost_end_is_remembered_and_its_offsets_are_not_used_again() -> None:
     bench = filled()
-    last = bench.log().segment
+    last = bench.log().active_segment
     bench.stop()
     bench.files.file(last.path).resize(last.size // 2)
     for _ in range(2):
@@ -164,7 +164,7 @@ def test_a_raised_start_offset_in_the_checkpoint_deletes_nothing() -> None:
 def test_a_repair_keeps_the_old_files_until_the_replica_has_their_records(refetched: bool) -> None:
     bench = filled(file_delete_delay_ms=10)
     log = bench.log()
-    base = log.segments[1].base
+    base = log.segments[1].base_offset
     healthy = b"".join(content(bench, segment.path) for segment in log.segments[1:])
     content(bench, log.segments[1].path)[500] ^= 1
     readable(bench)
@@ -186,7 +186,7 @@ def test_a_segment_that_disappears_is_damage_and_no_failure_of_the_directory() -
     bench.files.remove(gone.path)
     bench.settle(30_000)
     assert bench.log().damaged
-    assert set(range(2 * BATCHES)) - set(readable(bench)) == set(range(gone.base, gone.end))
+    assert set(range(2 * BATCHES)) - set(readable(bench)) == set(range(gone.base_offset, gone.end))
     assert not bench.failures
 
 
@@ -230,10 +230,10 @@ def test_the_cleaner_leaves_a_damaged_log_alone() -> None:
 
 
 def test_a_pass_of_the_cleaner_continues_inside_a_segment(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.kafka.log.cleaner.cleaner._MOST_KEYS", 4)
+    monkeypatch.setattr("quorate.kafka.log.cleaner.cleaner._KEYS_MAX", 4)
     bench = filled(cleanup_policy="compact", min_cleanable_dirty_ratio=0.01)
     bench.settle(30_000)
-    assert bench.log().cleaned_offset == bench.log().segment.base
+    assert bench.log().cleaned_offset == bench.log().active_segment.base_offset
     assert readable(bench) == [*range(2 * BATCHES)]
 
 
@@ -293,8 +293,8 @@ def test_a_truncation_reads_a_long_log_in_steps(monkeypatch: pytest.MonkeyPatch)
         assert log.end_offset == 3004, "nothing changes before all is read"
         steps += bench.scheduler.step()
     assert steps > log.size >> 20
-    assert (log.end_offset, log.segment.aborted) == (3003, 1)
-    assert log.producers.states[7].transaction == 3002
+    assert (log.end_offset, log.active_segment.aborted) == (3003, 1)
+    assert log.producers.states[7].txn_first_offset == 3002
 
 
 def test_a_truncation_behind_the_last_marker_reads_nothing() -> None:
@@ -302,7 +302,7 @@ def test_a_truncation_behind_the_last_marker_reads_nothing() -> None:
     log.append_as_leader(batch(attributes=TRANSACTIONAL, producer_id=7, producer_epoch=0, base_sequence=2), 0, START_MS)
     log.truncate(14)
     assert (log.truncating, log.end_offset, log.producers.last_stable_offset(14)) == (False, 14, 14)
-    assert log.producers.states[7].transaction == -1
+    assert log.producers.states[7].txn_first_offset == -1
     bench.settle()
 
 
@@ -329,7 +329,7 @@ def test_recovery_does_not_reopen_a_transaction_whose_marker_was_compacted(lost:
         log.append_as_leader(batch(size=500, keys=[b"%d" % number]), 0, START_MS)
     log.append_as_leader(batch(keys=[b"k"], attributes=TRANSACTIONAL, base_sequence=0, **producer), 0, START_MS)
     log.roll(log.end_offset)
-    spanned = log.segment
+    spanned = log.active_segment
     commit = build([Record(b"\0\0\0\1", bytes(6), START_MS)], attributes=TRANSACTIONAL | CONTROL, **producer)
     log.append_as_leader(commit, 0, START_MS, client=False)
     log.append_as_leader(batch(size=700, keys=[b"stays"]), 0, START_MS)
@@ -340,9 +340,9 @@ def test_recovery_does_not_reopen_a_transaction_whose_marker_was_compacted(lost:
         bench.settle(31_000)
     bench.stop()
     if lost == "index":
-        bench.files.remove(file_names.path_of("t-0", spanned.base, file_names.INDEX))
+        bench.files.remove(file_names.path_of("t-0", spanned.base_offset, file_names.INDEX))
     else:
-        for offset in [offset for offset in log.snapshots if offset > spanned.base]:
+        for offset in [offset for offset in log.snapshots if offset > spanned.base_offset]:
             bench.files.remove(file_names.path_of("t-0", offset, file_names.SNAPSHOT))
     bench.start()
     assert bench.log().last_stable_offset == log.end_offset
@@ -354,7 +354,7 @@ def test_damage_before_the_start_offset_does_not_stop_the_cleaner() -> None:
     content(bench, log.segments[0].path)[200] ^= 1
     log.delete_before(6)
     bench.settle(30_000)
-    assert log.cleaned_offset == log.segment.base
+    assert log.cleaned_offset == log.active_segment.base_offset
     assert readable(bench) == [*range(6, 2 * BATCHES)]
 
 
@@ -373,8 +373,8 @@ def transactions(*aborts: bool) -> LogBench:
         log.append_as_leader(build([marker], attributes=TRANSACTIONAL | CONTROL, **producer), 0, START_MS, client=False)
     log.high_watermark = log.end_offset
     bench.settle(6000)
-    data = bytes(content(bench, log.segment.path))
-    content(bench, log.segment.path)[[at for at, _ in batches(data)][1] + HEADER_SIZE + 3] ^= 1
+    data = bytes(content(bench, log.active_segment.path))
+    content(bench, log.active_segment.path)[[at for at, _ in batches(data)][1] + HEADER_SIZE + 3] ^= 1
     return bench
 
 
@@ -411,7 +411,7 @@ def test_retention_passes_a_segment_that_has_disappeared() -> None:
     bench = filled()
     log = bench.log()
     bench.files.remove(log.segments[0].path)
-    log.delete_before(log.segments[1].base)
+    log.delete_before(log.segments[1].base_offset)
     bench.settle(100_000)
     assert (len(log.segments), bench.failures) == (3, [])
 
@@ -437,7 +437,7 @@ def test_a_last_batch_with_a_lowered_epoch_is_damage() -> None:
     bench = filled()
     bench.log().append_as_leader(batch(), 5, START_MS)
     bench.settle()
-    path = bench.log().segment.path
+    path = bench.log().active_segment.path
     bench.crash()
     content(bench, path)[list(batches(bytes(content(bench, path))))[-1][0] + 15] ^= 1
     bench.start()
@@ -457,7 +457,7 @@ def test_a_flipped_bit_in_the_evidence_condemns_no_batch() -> None:
 @pytest.mark.parametrize("flipped", [True, False])
 def test_an_epoch_that_was_never_written_is_damage(flipped: bool) -> None:
     bench = filled()
-    path = bench.log().segment.path
+    path = bench.log().active_segment.path
     bench.crash()
     content(bench, path)[list(batches(bytes(content(bench, path))))[-1][0] + 15] ^= flipped
     bench.start()
@@ -470,7 +470,7 @@ def test_an_epoch_that_was_never_written_is_damage(flipped: bool) -> None:
 def test_a_last_batch_with_a_raised_offset_does_not_lengthen_the_log(end: str, policy: str) -> None:
     bench = filled(cleanup_policy=policy)
     bench.settle(30_000)
-    path = bench.log().segment.path
+    path = bench.log().active_segment.path
     END[end](bench)
     content(bench, path)[list(batches(bytes(content(bench, path))))[-1][0] + 6] ^= 1
     bench.start()
@@ -541,8 +541,8 @@ def test_a_wrong_epoch_in_the_last_segment_costs_no_other_batch(wrong: int) -> N
         log.append_as_leader(batch(size=100, keys=[b"%d" % number]), min(1 + number // 5, 3), START_MS)
     bench.settle()
     bench.crash()
-    at, damaged = list(batches(bytes(content(bench, log.segment.path))))[1]
-    content(bench, log.segment.path)[at + 12 : at + 16] = wrong.to_bytes(4)
+    at, damaged = list(batches(bytes(content(bench, log.active_segment.path))))[1]
+    content(bench, log.active_segment.path)[at + 12 : at + 16] = wrong.to_bytes(4)
     bench.start()
     assert set(range(BATCHES)) - set(readable(bench)) == {damaged.base_offset}
     assert bench.log().epochs.entries() == log.epochs.entries()
@@ -561,7 +561,7 @@ def test_an_only_replica_with_contradicting_epochs_is_served_and_still_detects_g
     END[end](bench)
     bench.files.remove(lost.path)
     bench.start()
-    assert set(range(2 * BATCHES)) - set(readable(bench)) == set(range(lost.base, lost.end))
+    assert set(range(2 * BATCHES)) - set(readable(bench)) == set(range(lost.base_offset, lost.end))
 
 
 def test_a_log_that_was_truncated_to_nothing_is_complete_after_a_clean_stop() -> None:
@@ -581,7 +581,7 @@ def test_files_that_await_deletion_do_not_excuse_a_missing_first_segment(policy:
     bench = filled(cleanup_policy=policy)
     log = bench.log()
     if policy == "delete":
-        log.delete_before(log.segments[1].base)
+        log.delete_before(log.segments[1].base_offset)
     bench.settle(30_000)
     assert [
         name for name in bench.files.list("t-0") if file_names.base_of(name) == 0 and name.endswith(file_names.DELETED)
@@ -607,7 +607,7 @@ def test_retention_does_not_pass_lost_records_that_may_be_too_new(loss: str) -> 
     delete_old_segments(log, log.largest_time(log.segments[0]) + 1_000_001)
     assert (log.start_offset, log.damaged) == (0, True)
     delete_old_segments(log, log.largest_time(log.segments[1]) + 1_000_001)
-    assert log.start_offset > second.base
+    assert log.start_offset > second.base_offset
     assert not log.damaged
 
 
@@ -625,7 +625,7 @@ def test_a_segment_that_a_rewritten_manifest_lists_is_missed(end: str, segment: 
     for _ in range(2):
         bench.start()
         assert bench.log().damaged
-        assert readable(bench) == [*range(lost.base), *range(lost.end, 2 * BATCHES)]
+        assert readable(bench) == [*range(lost.base_offset), *range(lost.end, 2 * BATCHES)]
         END[end](bench)
 
 
@@ -694,7 +694,7 @@ def test_a_gap_before_a_former_truncation_is_damage() -> None:
     """Each repair is such a truncation."""
     bench = filled()
     log = bench.log()
-    log.truncate(log.segments[2].base)
+    log.truncate(log.segments[2].base_offset)
     bench.settle(6000)
     assert log.end_offset == BATCHES
     path = log.segments[1].path
@@ -714,7 +714,7 @@ def test_a_second_truncation_behind_a_gap_leaves_no_damage() -> None:
 
     def follow(offset: int, size: int) -> None:
         data = bytearray(batch(1, size=size, keys=[b"%d" % offset]))
-        place(data, 0, offset, 0)
+        set_log_fields(data, 0, offset, 0)
         log.append_as_follower(bytes(data), 0)
         bench.settle()
 
@@ -732,7 +732,7 @@ def test_a_segment_whose_name_has_a_lower_offset_leaves_no_silent_gap() -> None:
     log = bench.log()
     segment = log.segments[2]
     bench.stop()
-    bench.files.execute(Rename(segment.path, file_names.path_of(log.folder, segment.base - 2, file_names.LOG)))
+    bench.files.execute(Rename(segment.path, file_names.path_of(log.folder, segment.base_offset - 2, file_names.LOG)))
     bench.start()
-    assert set(range(2 * BATCHES)) - set(readable(bench)) == {segment.base - 2, segment.base - 1}
+    assert set(range(2 * BATCHES)) - set(readable(bench)) == {segment.base_offset - 2, segment.base_offset - 1}
     assert bench.log().damaged

@@ -5,9 +5,9 @@ from tests.support.logs import LogBench, VirtualTime, batch
 
 from quorate.common.disk import Remove
 from quorate.errors import StorageError
-from quorate.kafka.log import Identity, LogDirectory, LogSettings
+from quorate.kafka.log import LogConfig, LogDirectory, MetaProperties
 from quorate.kafka.log.file_names import CLEAN_SHUTDOWN
-from quorate.kafka.protocol.batches import place
+from quorate.kafka.protocol.batches import set_log_fields
 
 
 @pytest.mark.parametrize("known", [True, False])
@@ -23,7 +23,7 @@ def test_a_log_ends_where_a_segment_is_missing(known: bool) -> None:
     bench.crash()
     bench.known = known
     bench.start()
-    assert bench.log().end_offset == missing.base
+    assert bench.log().end_offset == missing.base_offset
 
 
 def test_gaps_in_a_copy_of_a_compacted_log_are_no_damage() -> None:
@@ -31,7 +31,7 @@ def test_gaps_in_a_copy_of_a_compacted_log_are_no_damage() -> None:
     log = bench.log()
     for offset in range(0, 60, 5):
         data = bytearray(batch(1, size=300))
-        place(data, 0, offset, 0)
+        set_log_fields(data, 0, offset, 0)
         log.append_as_follower(data, 0)
     assert len(log.segments) > 3
     bench.settle(5)
@@ -56,8 +56,8 @@ def test_a_stop_before_all_logs_are_open_changes_nothing(events: int) -> None:
     bench.crash()
     bench.disk.open(lambda call: call())
     bench.env = VirtualTime(bench.scheduler, 1)
-    identity = Identity(1, "cluster", bytes(16))
-    directory = LogDirectory(bench.env, bench.disk, identity, lambda topic: LogSettings({}), bench.failures.append)
+    identity = MetaProperties(1, "cluster", bytes(16))
+    directory = LogDirectory(bench.env, bench.disk, identity, lambda topic: LogConfig({}), bench.failures.append)
     opened: list[StorageError | None] = []
     directory.open(opened.append)
     for _ in range(events):

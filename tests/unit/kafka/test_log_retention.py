@@ -2,7 +2,7 @@
 
 from tests.support.logs import START_MS, LogBench, batch
 
-from quorate.kafka.log import LogSettings, PartitionLog
+from quorate.kafka.log import LogConfig, PartitionLog
 
 HOUR = 3_600_000
 
@@ -17,7 +17,7 @@ def fill(bench: LogBench, count: int, time: int = START_MS) -> PartitionLog:
 
 
 def bases(log: PartitionLog) -> list[int]:
-    return [segment.base for segment in log.segments]
+    return [segment.base_offset for segment in log.segments]
 
 
 def test_by_time() -> None:
@@ -77,7 +77,7 @@ def test_nothing_goes_before_the_topics_settings_are_known() -> None:
     bench.settle(400_000)
     log = bench.log()
     assert (log.start_offset, log.end_offset) == (0, 2)
-    log.settings = LogSettings({})
+    log.settings = LogConfig({})
     bench.settle(400_000)
     assert log.start_offset == 2
 
@@ -125,7 +125,7 @@ def test_files_go_later() -> None:
     log.high_watermark = log.end_offset
     log.delete_before(2)
     bench.settle(30_000)
-    assert log.segments[0].base == 2
+    assert log.segments[0].base_offset == 2
     names = bench.disk.list("t-0")
     assert "00000000000000000000.log.deleted" in names
     assert "00000000000000000000.index" not in names

@@ -7,15 +7,15 @@ from typing import Any
 import pytest
 from tests.support.logs import START_MS, LogBench, batch
 
-from quorate.kafka.log import LogSettings
+from quorate.kafka.log import LogConfig
 from quorate.kafka.log.retention import delete_old_segments
-from quorate.kafka.protocol.batches import Batch, batches, place
+from quorate.kafka.protocol.batches import BatchHeader, batches, set_log_fields
 
 Known = tuple[int, int, int, int]
 """Of a batch: first and last offset, leader epoch, CRC."""
 
 
-def known(found: Batch) -> Known:
+def known(found: BatchHeader) -> Known:
     return found.base_offset, found.last_offset, found.leader_epoch, found.crc
 
 
@@ -78,7 +78,7 @@ class Walk:
 
     def _appended(self, data: bytes, offset: int) -> bytes:
         placed = bytearray(data)
-        place(placed, 0, offset, self.epoch)
+        set_log_fields(placed, 0, offset, self.epoch)
         ((_, found),) = batches(placed)
         self.model.append(known(found))
         self.ever.add(known(found))
@@ -138,13 +138,13 @@ class Walk:
         """By size."""
         self.log.high_watermark = self.log.written_offset
         settings = self.log.settings
-        self.log.settings = LogSettings({**self.bench.values, "retention.bytes": self.random.choice((-1, 0, 3000))})
+        self.log.settings = LogConfig({**self.bench.values, "retention.bytes": self.random.choice((-1, 0, 3000))})
         delete_old_segments(self.log, START_MS)
         self.log.settings = settings
         self._started()
 
     def _started(self) -> None:
-        assert self.log.start_offset >= self.log.segments[0].base
+        assert self.log.start_offset >= self.log.segments[0].base_offset
         self.model = [each for each in self.model if each[1] >= self.log.start_offset]
 
     def delete_topic(self) -> None:

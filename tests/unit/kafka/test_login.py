@@ -6,7 +6,7 @@ import pytest
 from tests.support.kafkanodes import CONTROLLER_PORT, Client, Nodes
 
 from quorate.errors import ConfigError
-from quorate.kafka.config.security import Security
+from quorate.kafka.config.security import SecurityConfig
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.protocol import Api
 
@@ -32,7 +32,7 @@ class Guarded(Nodes):
         config.controller_protocol = "SASL_PLAINTEXT"
         password = "guess" if node == self.wrong else "secret"
         plain = module("plain.PlainLoginModule", password, 'user_node="secret"')
-        config.security = Security(
+        config.security = SecurityConfig(
             {
                 "sasl.enabled.mechanisms": f"PLAIN,{self.mechanism}",
                 "sasl.mechanism.inter.broker.protocol": self.mechanism,
@@ -116,14 +116,18 @@ def test_controllers_answer_nobody_else() -> None:
 def test_controllers_cannot_log_in_with_scram() -> None:
     texts = {"sasl.mechanism.controller.protocol": "SCRAM-SHA-256", "sasl.jaas.config": module("scram", "secret")}
     config = ServerConfig(
-        1, voters={}, log_dirs=["data"], controller_protocol="SASL_SSL", security=Security(texts, "server.properties")
+        1,
+        voters={},
+        log_dirs=["data"],
+        controller_protocol="SASL_SSL",
+        security=SecurityConfig(texts, "server.properties"),
     )
     with pytest.raises(ConfigError, match="expected PLAIN, for SCRAM's users"):
         config.logins()
 
 
 def test_a_password_is_needed() -> None:
-    security = Security({"sasl.mechanism.controller.protocol": "PLAIN"}, "server.properties")
+    security = SecurityConfig({"sasl.mechanism.controller.protocol": "PLAIN"}, "server.properties")
     with pytest.raises(
         ConfigError, match=r"listener\.name\.controller\.plain\.sasl\.jaas\.config: username and password"
     ):

@@ -7,7 +7,7 @@ from tests.unit.kafka.asking import batch, create, leader_of, produce
 
 from quorate.common.process_usage import ProcessUsage
 from quorate.kafka.metrics.endpoint import Endpoint
-from quorate.kafka.network.counters import TrafficByTopic
+from quorate.kafka.network.counters import BrokerTopicStats
 from quorate.kafka.protocol import Api
 from quorate.net.http.message import Pending, Request, Response
 
@@ -69,10 +69,10 @@ def test_counters_of_all_topics_never_fall() -> None:
 
 
 def test_topics_that_come_and_go_are_forgotten() -> None:
-    traffic = TrafficByTopic()
+    traffic = BrokerTopicStats()
     for number in range(3):
         traffic.of(str(number)).bytes_in += 5
-        traffic.keep(())
+        traffic.retain(())
     assert traffic.topics == {}
     assert traffic.sum().bytes_in == 15
 

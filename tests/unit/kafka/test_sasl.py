@@ -7,7 +7,7 @@ from base64 import b64decode, b64encode
 import pytest
 from tests.support.kafkanodes import CONTROLLER_PORT, PORT, Client, Nodes
 
-from quorate.kafka.config.security import Security
+from quorate.kafka.config.security import SecurityConfig
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.protocol import Api, ErrorCode, Message, encode_request
 
@@ -34,7 +34,7 @@ class Guarded(Nodes):
             voters={node: (host, CONTROLLER_PORT)},
             log_dirs=["data"],
             values=self.values,
-            security=Security(texts),
+            security=SecurityConfig(texts),
         )
 
 

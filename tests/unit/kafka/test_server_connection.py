@@ -7,7 +7,7 @@ from tests.support.clock import Clock
 
 from quorate.common.environment import MILLISECOND, Connection, Handler
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.network.network_client import ServerConnection
+from quorate.kafka.network.network_client import NodeConnection
 from quorate.kafka.protocol import Api, Message, encode_response, read_header
 
 SECOND = 1000 * MILLISECOND
@@ -44,7 +44,7 @@ class Side:
     def __init__(self, connect: bool = True) -> None:
         self.world = World()
         self.ended = 0
-        self.connection = ServerConnection(self.world, ("one", 9092), "me", self._end, 5 * SECOND)
+        self.connection = NodeConnection(self.world, ("one", 9092), "me", self._end, 5 * SECOND)
         self.stream = Stream(self.world)
         self.answers: list[Message | None] = []
         if connect:
@@ -55,12 +55,12 @@ class Side:
         made: Connection = stream
         self.world.handler.connected(made)
 
-    def _end(self, connection: ServerConnection) -> None:
+    def _end(self, connection: NodeConnection) -> None:
         assert connection is self.connection
         self.ended += 1
 
     def ask(self) -> None:
-        self.connection.ask(Api.HEARTBEAT, 4, {"group_id": "g"}, self.answers.append)
+        self.connection.send_request(Api.HEARTBEAT, 4, {"group_id": "g"}, self.answers.append)
 
 
 def test_requests_wait_for_the_connection_and_get_their_answers() -> None:

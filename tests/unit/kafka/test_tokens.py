@@ -11,10 +11,10 @@ from jwt.algorithms import ECAlgorithm, RSAAlgorithm
 from tests.support.kafkanodes import CONTROLLER_PORT, PORT, Client, Nodes
 
 from quorate.errors import ConfigError
-from quorate.kafka.config.security import Security
+from quorate.kafka.config.security import SecurityConfig
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.security.oauthbearer import Expected, Signed, TokenError, Unsecured
+from quorate.kafka.security.oauthbearer import ExpectedClaims, JwksValidator, TokenError, UnsecuredValidator
 from quorate.node.kafka import open_ports
 
 NOW = 1_800_000_000
@@ -49,14 +49,14 @@ def unsecured(header: object = None, **claims: object) -> str:
 )
 def test_unsecured_tokens_that_are_refused(token: str, why: str) -> None:
     with pytest.raises(TokenError, match=why):
-        Unsecured({"unsecuredValidatorRequiredScope": "read"}).user(token, NOW * 1000)
+        UnsecuredValidator({"unsecuredValidatorRequiredScope": "read"}).validate(token, NOW * 1000)
 
 
 def test_unsecured_tokens() -> None:
     options = {"unsecuredValidatorPrincipalClaimName": "name", "unsecuredValidatorAllowableClockSkewMs": "2000"}
-    assert Unsecured(options).user(unsecured(name="bob", exp=NOW - 1), NOW * 1000) == "bob"
-    required = Unsecured({"unsecuredValidatorRequiredScope": "read write"})
-    assert required.user(unsecured(scope=["write", "read", 1]), NOW * 1000) == "alice"
+    assert UnsecuredValidator(options).validate(unsecured(name="bob", exp=NOW - 1), NOW * 1000) == "bob"
+    required = UnsecuredValidator({"unsecuredValidatorRequiredScope": "read write"})
+    assert required.validate(unsecured(scope=["write", "read", 1]), NOW * 1000) == "alice"
 
 
 class Keys:
@@ -83,12 +83,12 @@ def signed(key: Any = RSA_KEY, name: str | None = "a", algorithm: str = "RS256",
     return jwt.encode(told, key, algorithm, None if name is None else {"kid": name})
 
 
-EXPECTED = Expected(["kafka", "other"], "us", "sub", 30)
+EXPECTED = ExpectedClaims(["kafka", "other"], "us", "sub", 30)
 
 
 def test_signed_tokens() -> None:
     keys = Keys(a=RSA_KEY, b=EC_KEY)
-    tokens = Signed(keys, EXPECTED)
+    tokens = JwksValidator(keys, EXPECTED)
     for token in (
         signed(),
         signed(algorithm="PS512"),
@@ -96,8 +96,11 @@ def test_signed_tokens() -> None:
         signed(EC_KEY, None, "ES256"),
         signed(exp=NOW + 29, aud=["x", "other"], nbf=NOW + 29),
     ):
-        assert tokens.user(token, NOW * 1000) == "alice"
-    assert Signed(keys, Expected([], "", "mail", 0)).user(signed(mail="a@b", iss=None), NOW * 1000) == "a@b"
+        assert tokens.validate(token, NOW * 1000) == "alice"
+    assert (
+        JwksValidator(keys, ExpectedClaims([], "", "mail", 0)).validate(signed(mail="a@b", iss=None), NOW * 1000)
+        == "a@b"
+    )
 
 
 @pytest.mark.parametrize(
@@ -123,30 +126,30 @@ def test_signed_tokens() -> None:
 )
 def test_signed_tokens_that_are_refused(token: str, why: str) -> None:
     with pytest.raises(TokenError, match=why):
-        Signed(Keys(a=RSA_KEY, b=EC_KEY), EXPECTED).user(token, NOW * 1000)
+        JwksValidator(Keys(a=RSA_KEY, b=EC_KEY), EXPECTED).validate(token, NOW * 1000)
 
 
 def test_new_keys() -> None:
     keys = Keys(a=RSA_KEY)
-    tokens = Signed(keys, EXPECTED)
+    tokens = JwksValidator(keys, EXPECTED)
     with pytest.raises(TokenError, match="no key 'c'"):
-        tokens.user(signed(OTHER, "c"), NOW * 1000)
+        tokens.validate(signed(OTHER, "c"), NOW * 1000)
     assert keys.asked == 1
     keys.publish(c=OTHER)
-    assert tokens.user(signed(OTHER, "c"), NOW * 1000) == "alice"
+    assert tokens.validate(signed(OTHER, "c"), NOW * 1000) == "alice"
     keys.data = b"<html>"
-    assert tokens.user(signed(OTHER, "c"), NOW * 1000) == "alice"
+    assert tokens.validate(signed(OTHER, "c"), NOW * 1000) == "alice"
 
 
 def test_the_last_key_can_be_withdrawn() -> None:
     keys = Keys(a=RSA_KEY)
-    tokens = Signed(keys, EXPECTED)
-    assert tokens.user(signed(), NOW * 1000) == "alice"
+    tokens = JwksValidator(keys, EXPECTED)
+    assert tokens.validate(signed(), NOW * 1000) == "alice"
     keys.data = b'{"error": "try again"}'
-    assert tokens.user(signed(), NOW * 1000) == "alice"
+    assert tokens.validate(signed(), NOW * 1000) == "alice"
     keys.data = b'{"keys": []}'
     with pytest.raises(TokenError, match="no key 'a'"):
-        tokens.user(signed(), NOW * 1000)
+        tokens.validate(signed(), NOW * 1000)
 
 
 SIGNED = {
@@ -173,7 +176,7 @@ SIGNED = {
 )
 def test_settings_that_would_let_others_in(settings: dict[str, str], why: str) -> None:
     with pytest.raises(ConfigError, match=why):
-        Security({**SIGNED, **settings}).tokens("CLIENTS")
+        SecurityConfig({**SIGNED, **settings}).token_validator("CLIENTS")
 
 
 class Guarded(Nodes):
@@ -192,7 +195,7 @@ class Guarded(Nodes):
             voters={node: (host, CONTROLLER_PORT)},
             log_dirs=["data"],
             values=self.values,
-            security=Security({"sasl.enabled.mechanisms": "OAUTHBEARER", "sasl.jaas.config": module}),
+            security=SecurityConfig({"sasl.enabled.mechanisms": "OAUTHBEARER", "sasl.jaas.config": module}),
         )
 
 

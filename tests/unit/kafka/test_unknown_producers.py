@@ -2,13 +2,13 @@
 
 import pytest
 
-from quorate.kafka.log.producer_state import EXPIRATION_MS, KEPT, ProducerStates, unpack_producers
+from quorate.kafka.log.producer_state import EXPIRATION_MS, PRODUCERS_RETAINED, ProducerStateManager, unpack_producers
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
 
 
 def test_the_second_batch_is_refused_while_the_first_is_missing() -> None:
     """The first was refused for want of replicas, and the second came when they were back: then the first must still be welcome."""
-    states = ProducerStates()
+    states = ProducerStateManager()
     with pytest.raises(KafkaError) as caught:
         states.check(7, 0, 5, 9, 0)
     assert caught.value.code == ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
@@ -16,7 +16,7 @@ def test_the_second_batch_is_refused_while_the_first_is_missing() -> None:
 
 
 def test_a_producer_that_may_have_been_forgotten_goes_on() -> None:
-    states = ProducerStates()
+    states = ProducerStateManager()
     assert states.check(7, 0, 5, 9, log_start=3) is None
     states.add(7, 0, 0, 0, 4, 1000, False)
     for now in (1000, 1000 + EXPIRATION_MS):
@@ -27,7 +27,7 @@ def test_a_producer_that_may_have_been_forgotten_goes_on() -> None:
 
 def test_what_may_never_have_come_is_no_duplicate() -> None:
     """The log's beginning is deleted, so a producer's second batch is taken. Its first one was refused, and comes again: to call it a duplicate would lose it."""
-    states = ProducerStates()
+    states = ProducerStateManager()
     assert states.check(7, 0, 5, 9, log_start=3) is None
     states.add(7, 0, 5, 3, 7, 1000, False)
     with pytest.raises(KafkaError) as caught:
@@ -36,22 +36,22 @@ def test_what_may_never_have_come_is_no_duplicate() -> None:
 
 
 def test_no_clock_makes_a_restarted_broker_forget_who_wrote_last() -> None:
-    states = ProducerStates()
-    for producer in range(KEPT + 2):
+    states = ProducerStateManager()
+    for producer in range(PRODUCERS_RETAINED + 2):
         states.add(producer, 0, 0, producer, producer, 1000, False)
     restored = unpack_producers(states.pack(), 1000 + 365 * EXPIRATION_MS)
     assert restored is not None
-    assert restored.states.keys() == set(range(2, KEPT + 2))
+    assert restored.states.keys() == set(range(2, PRODUCERS_RETAINED + 2))
     assert restored.forgotten
     restored = unpack_producers(states.pack(), 1000)
     assert restored is not None
-    assert len(restored.states) == KEPT + 2
+    assert len(restored.states) == PRODUCERS_RETAINED + 2
 
 
 @pytest.mark.parametrize("first", [0, 0x7FFFFFFF - 3])
 def test_an_old_batch_is_a_duplicate_though_the_log_knows_only_the_last_one(first: int) -> None:
     """After a restart it does; the producer may have had five under way."""
-    states = ProducerStates()
+    states = ProducerStateManager()
     for number in range(3):
         sequence = (first + 2 * number) & 0x7FFFFFFF
         states.add(7, 0, sequence, 2 * number, 2 * number + 1, 1000, False)
@@ -71,7 +71,7 @@ def test_an_old_batch_is_a_duplicate_though_the_log_knows_only_the_last_one(firs
 @pytest.mark.parametrize("known_epoch", [None, 0, 1])
 def test_a_missing_batch_never_becomes_a_duplicate(known_epoch: int | None, restarts: int) -> None:
     """The leader did not know the producer, and took the batch behind a refused one. A follower may still know the producer."""
-    states = ProducerStates()
+    states = ProducerStateManager()
     if known_epoch is not None:
         states.add(7, known_epoch, 0, 3, 3, 1000, False)
     for sequence in range(2, 9):

@@ -9,7 +9,7 @@ from tests.support.rawbatches import MALFORMED, framed, record
 from tests.unit.kafka.asking import begin_produce, produce, produced
 from tests.unit.kafka.test_fetch import one_node
 
-from quorate.kafka.log import ClientBatch, LogSettings, validation
+from quorate.kafka.log import ClientBatch, LogConfig, validation
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import HEADER_SIZE, Record, build, check_crc, read_batch
 from quorate.kafka.protocol.compression import GZIP, ZSTD
@@ -19,7 +19,7 @@ MANY = b"".join(record(delta) for delta in range(5 * validation.STEP))
 
 
 def stored(data: bytes | bytearray, trust_header: bool = False, **topic: object) -> bytes:
-    chosen = LogSettings({name.replace("_", "."): value for name, value in topic.items()})
+    chosen = LogConfig({name.replace("_", "."): value for name, value in topic.items()})
     result = bytes(ClientBatch(data, chosen, "t-0", START_MS, trust_header).result(START_MS))
     check_crc(result, 0, read_batch(result))
     return result
@@ -102,7 +102,7 @@ def test_every_accepted_batch_can_be_read() -> None:
 def test_a_step_reads_a_bounded_number_of_items(headers: bool) -> None:
     one = build([Record(None, None, START_MS, [("", None)] * 5 * validation.STEP)])[HEADER_SIZE:]
     data = framed(one, 1, START_MS) if headers else framed(MANY, 5 * validation.STEP, START_MS)
-    batch = ClientBatch(data, LogSettings(), "t-0", START_MS)
+    batch = ClientBatch(data, LogConfig(), "t-0", START_MS)
     assert sum(1 for _ in iter(batch.step, False)) >= 4
 
 

@@ -8,9 +8,9 @@ from logging import getLogger
 from typing import Final
 
 from quorate.common.environment import MILLISECOND
-from quorate.kafka.metadata.image import Delta, Image
-from quorate.kafka.metadata.interfaces import Metadata
-from quorate.kafka.network.purgatory import Deadlines
+from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
+from quorate.kafka.metadata.interfaces import MetadataSource
+from quorate.kafka.network.purgatory import Purgatory
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 log = getLogger(__name__)
@@ -24,23 +24,23 @@ _MADE: Final = (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS)
 class _Waiting:
     """A client that waits for topics. A deadlines.Waiting."""
 
-    __slots__ = ("_then", "names", "over")
+    __slots__ = ("_then", "completed", "names")
 
     def __init__(self, names: set[str], then: Callable[[], None]) -> None:
         self.names = names
         """Those that are not in the image yet, and may come."""
-        self.over = False
+        self.completed = False
         self._then = then
 
-    def late(self) -> None:
-        self.over = True
+    def on_expiration(self) -> None:
+        self.completed = True
         self._then()
 
 
 class Creator:
     """A controller.MetadataListener, to be told after those that do something with a new topic."""
 
-    def __init__(self, metadata: Metadata, deadlines: Deadlines) -> None:
+    def __init__(self, metadata: MetadataSource, deadlines: Purgatory) -> None:
         self.special: dict[str, Message] = {}
         """Rows of CreateTopics, by name, for topics that are not made with the default settings."""
         self._image = metadata.image
@@ -78,17 +78,17 @@ class Creator:
         message = {"topics": topics, "timeout_ms": PATIENCE // MILLISECOND, "validate_only": False}
         self._controllers.request(Api.CREATE_TOPICS, message, created, PATIENCE)
 
-    def metadata_changed(self, image: Image, delta: Delta) -> None:
-        if self._waiting and (delta.topics or delta.everything):
+    def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
+        if self._waiting and (delta.topics or delta.is_snapshot):
             self._look()
 
     def _look(self) -> None:
         """Tell those who need not wait any more."""
         waiting, self._waiting = self._waiting, []
         for each in waiting:
-            if each.over:
+            if each.completed:
                 continue
             if each.names <= self._image.topics.keys():
-                each.late()
+                each.on_expiration()
             else:
                 self._waiting.append(each)

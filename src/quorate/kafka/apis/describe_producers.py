@@ -22,7 +22,7 @@ class ProducerApis:
             }
             for topic in request.message["topics"]
         ]
-        request.answer({"topics": topics})
+        request.respond({"topics": topics})
 
     def _producers(self, topic: str, partition: int) -> Message:
         try:
@@ -37,7 +37,7 @@ class ProducerApis:
                 "last_sequence": state.batches[-1][1] if state.batches else -1,
                 "last_timestamp": state.timestamp,
                 "coordinator_epoch": state.coordinator_epoch,
-                "current_txn_start_offset": state.transaction,
+                "current_txn_start_offset": state.txn_first_offset,
             }
             for producer_id, state in states.items()
         ]

@@ -11,17 +11,24 @@ from typing import TYPE_CHECKING, Final
 from quorate.common.disk import Piece
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.apis.fetch_session import FINAL_EPOCH, Interest, Session, Sessions
-from quorate.kafka.log import Slice
+from quorate.kafka.log import FileSlice
 from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.read_committed import read_committed
-from quorate.kafka.metadata.acls import CLUSTER, CLUSTER_ACTION, READ, THE_CLUSTER, TOPIC
-from quorate.kafka.network.counters import EXPECTED, FETCH_CONSUMER, FETCH_FOLLOWER
-from quorate.kafka.network.purgatory import Deadlines
-from quorate.kafka.network.quotas import CONSUMER, Quotas
+from quorate.kafka.metadata.acls import CLUSTER, CLUSTER_ACTION, CLUSTER_NAME, READ, TOPIC
+from quorate.kafka.network.counters import EXPECTED_ERRORS, FETCH_CONSUMER, FETCH_FOLLOWER
+from quorate.kafka.network.purgatory import Purgatory
+from quorate.kafka.network.quotas import CONSUMER, ClientQuotaManager
 from quorate.kafka.network.request import Handler, Part, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
 from quorate.kafka.protocol.bounds import check_offset
-from quorate.kafka.protocol.fetch import Fetched, FetchPartition, FetchRequest, FetchResponse, read_fetch, write_fetched
+from quorate.kafka.protocol.fetch import (
+    FetchedPartition,
+    FetchPartition,
+    FetchRequest,
+    FetchResponse,
+    read_fetch_request,
+    write_fetch_response,
+)
 from quorate.kafka.replication.contract import Diverging
 from quorate.kafka.replication.replica import PartitionReplica
 from quorate.kafka.replication.replica_manager import Replicas
@@ -42,11 +49,13 @@ _BY_RACK: Final = "RackAwareReplicaSelector"
 
 
 class FetchApi:
-    def __init__(self, env: Environment, config: "ServerConfig", replicas: Replicas, quotas: Quotas) -> None:
+    def __init__(
+        self, env: Environment, config: "ServerConfig", replicas: Replicas, quotas: ClientQuotaManager
+    ) -> None:
         self.env = env
         self.replicas = replicas
         self.quotas = quotas
-        self.deadlines: Deadlines = replicas.deadlines
+        self.deadlines: Purgatory = replicas.deadlines
         self.max_bytes: int = config.get("fetch.max.bytes")
         """Of an answer to a consumer, whatever it asks for."""
         self._by_rack = (config.get("replica.selector.class") or "").endswith(_BY_RACK)
@@ -57,14 +66,14 @@ class FetchApi:
         return {Api.FETCH: self.fetch}
 
     def fetch(self, request: Request) -> None:
-        asked = read_fetch(request.header, request.frame, request.body)
-        if asked.replica_id >= 0 and not request.may(CLUSTER_ACTION, CLUSTER, THE_CLUSTER):
+        asked = read_fetch_request(request.header, request.frame, request.body_offset)
+        if asked.replica_id >= 0 and not request.authorize(CLUSTER_ACTION, CLUSTER, CLUSTER_NAME):
             # followers' sessions have no limit, so only real followers get one
             asked.session_id, asked.session_epoch = 0, FINAL_EPOCH
         try:
             session, incremental = self._sessions.of(request.connection, asked, request.header.version)
         except KafkaError as error:
-            request.send(write_fetched(request.header, FetchResponse([], error.code)))
+            request.send(write_fetch_response(request.header, FetchResponse([], error.code)))
             return
         request.kind = FETCH_FOLLOWER if session.follower else FETCH_CONSUMER
         if session.follower:
@@ -117,7 +126,7 @@ class Fetching:
         "_slices",
         "_telling",
         "_to_look",
-        "over",
+        "completed",
     )
 
     def __init__(
@@ -128,9 +137,9 @@ class Fetching:
         self._asked = asked
         self._session = session
         self._incremental = incremental
-        self._found: dict[Interest, Fetched] = {}
+        self._found: dict[Interest, FetchedPartition] = {}
         """What each partition has to tell, as of the last look at it."""
-        self._slices: dict[Interest, Slice] = {}
+        self._slices: dict[Interest, FileSlice] = {}
         self._size = 0
         """Bytes of these."""
         self._telling = False
@@ -147,37 +156,37 @@ class Fetching:
         """Those for which there was no room."""
         self._late = False
         self._scheduled = False
-        self.over = False
+        self.completed = False
 
     def begin(self) -> None:
         session = self._session
         if session.fetching is not None:
             session.fetching.cancel()
         session.fetching = self
-        self._request.cancelled = self.cancel
-        self._request.hurry = self.late
+        self._request.on_cancel = self.cancel
+        self._request.force_complete = self.on_expiration
         self._look()
-        if not self.over:
+        if not self.completed:
             self._api.deadlines.add(max(self._asked.max_wait_ms, 0) * MILLISECOND, self)
 
     def cancel(self) -> None:
         """The client is gone, or asks again on another connection."""
-        if not self.over:
+        if not self.completed:
             self._guarded(self._answer)
 
-    def late(self) -> None:
+    def on_expiration(self) -> None:
         self._late = True
-        if not (self._looking or self.over):
+        if not (self._looking or self.completed):
             self._look()
 
     def woken(self) -> None:
-        if not (self._scheduled or self.over):
+        if not (self._scheduled or self.completed):
             self._scheduled = True
             self._api.env.call_soon(self._again)
 
     def _again(self) -> None:
         self._scheduled = False
-        if not (self.over or self._looking):
+        if not (self.completed or self._looking):
             self._look()
 
     # ---- looking
@@ -192,7 +201,7 @@ class Fetching:
         self._go_on()
 
     def _go_on(self) -> None:
-        if not self.over:
+        if not self.completed:
             self._guarded(self._look_further)
 
     def _guarded(self, work: Callable[[], None]) -> None:
@@ -200,7 +209,7 @@ class Fetching:
             work()
         except Exception:
             self._end()
-            self._request.crashed()
+            self._request.fail_internally()
 
     def _look_further(self) -> None:
         to_look = self._to_look
@@ -217,7 +226,7 @@ class Fetching:
                 reads = self._check(interest)
             except KafkaError as error:
                 asked = interest.asked
-                found = self._found[interest] = Fetched(asked.topic, asked.partition, error.code)
+                found = self._found[interest] = FetchedPartition(asked.topic, asked.partition, error.code)
                 if error.code in _NOT_HERE:
                     found.aborted = []
                 self._telling = True
@@ -249,7 +258,7 @@ class Fetching:
             replica = replicas.any(topic, asked.partition)
         replica.traffic.fetches += 1
         partition, log = replica.partition, replica.log
-        found = self._found[interest] = Fetched(asked.topic, asked.partition)
+        found = self._found[interest] = FetchedPartition(asked.topic, asked.partition)
         diverging = None
         if session.follower:
             diverging = self._follower_asks(replica, asked)
@@ -297,8 +306,8 @@ class Fetching:
 
     def _may_read(self, topic: str) -> bool:
         if self._session.follower:
-            return self._request.may(CLUSTER_ACTION, CLUSTER, THE_CLUSTER)
-        return self._request.may(READ, TOPIC, topic)
+            return self._request.authorize(CLUSTER_ACTION, CLUSTER, CLUSTER_NAME)
+        return self._request.authorize(READ, TOPIC, topic)
 
     def _follower_asks(self, replica: PartitionReplica, asked: FetchPartition) -> Diverging | None:
         """Raises KafkaError."""
@@ -318,9 +327,9 @@ class Fetching:
         finally:
             replica.drain()
 
-    def _read(self, result: Slice | KafkaError) -> None:
+    def _read(self, result: FileSlice | KafkaError) -> None:
         interest, self._awaited = self._awaited, None
-        if interest is None or self.over:
+        if interest is None or self.completed:
             return
         if isinstance(result, KafkaError):
             code = result.code
@@ -330,9 +339,9 @@ class Fetching:
                 and interest.replica.partition.replaceable
             ):
                 code = ErrorCode.KAFKA_STORAGE_ERROR  # clients look for the leader again, which will be another replica
-            self._found[interest] = Fetched(interest.asked.topic, interest.asked.partition, code)
+            self._found[interest] = FetchedPartition(interest.asked.topic, interest.asked.partition, code)
             self._telling = True
-            if interest.replica is not None and result.code not in EXPECTED:
+            if interest.replica is not None and result.code not in EXPECTED_ERRORS:
                 interest.replica.traffic.failed_fetches += 1
         elif result.length:
             self._slices[interest] = result
@@ -347,14 +356,14 @@ class Fetching:
     def _throttled(self) -> bool:
         """Whether the client is over its quota: then it is told to wait, and gets nothing until then."""
         request, quotas, session = self._request, self._api.quotas, self._session
-        wait = 0 if session.follower else quotas.count(CONSUMER, request, self._size)
+        wait = 0 if session.follower else quotas.record(CONSUMER, request, self._size)
         if not wait:
             return False
-        quotas.forget(CONSUMER, request, self._size)
+        quotas.unrecord(CONSUMER, request, self._size)
         session.ready.update(dict.fromkeys(session.interests.values()))
         self._end()
         request.connection.mute(wait)
-        request.send(write_fetched(request.header, FetchResponse([], 0, session.id, wait // MILLISECOND)))
+        request.send(write_fetch_response(request.header, FetchResponse([], 0, session.id, wait // MILLISECOND)))
         return True
 
     def _answer(self) -> None:
@@ -372,8 +381,8 @@ class Fetching:
             for interest in told:
                 order.setdefault(interest.asked.topic, len(order))
             told.sort(key=lambda interest: order[interest.asked.topic])
-        rows: list[Fetched] = []
-        files: list[Slice] = []
+        rows: list[FetchedPartition] = []
+        files: list[FileSlice] = []
         # next time the partitions that were left out come first
         session.ready.update(dict.fromkeys(self._left_out))
         for interest in told:
@@ -395,7 +404,7 @@ class Fetching:
             if part is not None or found.error_code:
                 session.ready[interest] = None
             rows.append(found)
-        frame = write_fetched(self._request.header, FetchResponse(rows, 0, session.id))
+        frame = write_fetch_response(self._request.header, FetchResponse(rows, 0, session.id))
         parts: list[Part] = []
         for index, piece in enumerate(frame):
             assert isinstance(piece, bytes)
@@ -405,7 +414,7 @@ class Fetching:
         self._end()
         self._request.send(_joined(parts) if 0 < self._size <= _COPIED_MAX else parts)
 
-    def _has_news(self, interest: Interest, found: Fetched) -> bool:
+    def _has_news(self, interest: Interest, found: FetchedPartition) -> bool:
         return (
             found.error_code != 0
             or found.diverging is not None
@@ -415,7 +424,7 @@ class Fetching:
         )
 
     def _end(self) -> None:
-        self.over = True
+        self.completed = True
         self._slices.clear()  # they keep files open, and the deadlines may keep this object for long
         session = self._session
         if session.fetching is self:

@@ -209,7 +209,7 @@ class Sessions:
         session.connection = connection
         if connection not in self._owned:
             self._owned[connection] = {}
-            connection.leaving[lambda: self._left(connection)] = None
+            connection.close_callbacks[lambda: self._left(connection)] = None
         owned = self._owned[connection]
         owned[session.id] = None
         if len(owned) > _PER_CONNECTION:

@@ -3,8 +3,8 @@
 from typing import Final
 
 from quorate.common.environment import MILLISECOND
-from quorate.kafka.metadata.interfaces import Controllers
-from quorate.kafka.network.error_response import FORWARDED, failure, modernize
+from quorate.kafka.metadata.interfaces import ControllerClient
+from quorate.kafka.network.error_response import FORWARDED, controller_error_response, upgrade_request
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, KafkaError, Message
 
@@ -13,7 +13,7 @@ _TIMEOUT: Final = 30_000 * MILLISECOND
 
 
 class Forwarding:
-    def __init__(self, controllers: Controllers) -> None:
+    def __init__(self, controllers: ControllerClient) -> None:
         self._controllers = controllers
 
     def handlers(self) -> dict[Api, Handler]:
@@ -21,12 +21,12 @@ class Forwarding:
 
     def forward(self, request: Request) -> None:
         api, message = request.header.api, request.message
-        modernize(api, message)
+        upgrade_request(api, message)
 
         def answered(answer: Message | KafkaError) -> None:
             if isinstance(answer, KafkaError):
-                answer = failure(api, message, answer)
-            request.answer(answer)
+                answer = controller_error_response(api, message, answer)
+            request.respond(answer)
 
         timeout = message.get("timeout_ms", 0) * MILLISECOND
         self._controllers.request(api, message, answered, timeout if timeout > 0 else _TIMEOUT)

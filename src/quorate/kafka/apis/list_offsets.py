@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Final
 
-from quorate.kafka.log import TimeOffset
+from quorate.kafka.log import TimestampAndOffset
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.replication.replica import PartitionReplica
@@ -20,7 +20,7 @@ _CONSUMER: Final = -1
 """The ``replica_id`` of whoever is no broker, and sees committed records only."""
 _READ_COMMITTED: Final = 1
 
-Found = Callable[[TimeOffset | KafkaError], None]
+Found = Callable[[TimestampAndOffset | KafkaError], None]
 
 
 class OffsetApis:
@@ -69,7 +69,7 @@ class OffsetApis:
             {"topic": topic["topic"], "partitions": [self._end_of(topic["topic"], row) for row in topic["partitions"]]}
             for topic in request.message["topics"]
         ]
-        request.answer({"topics": topics})
+        request.respond({"topics": topics})
 
     def _end_of(self, topic: str, row: Message) -> Message:
         answer: Message = {"partition": row["partition"]}
@@ -93,7 +93,7 @@ class _Answers:
         self.missing = 0
 
     def found(self, answer: Message) -> Found:
-        def found(result: TimeOffset | KafkaError) -> None:
+        def found(result: TimestampAndOffset | KafkaError) -> None:
             if isinstance(result, KafkaError):
                 old = result.code == ErrorCode.OFFSET_NOT_AVAILABLE and self._request.header.version < 5
                 answer["error_code"] = ErrorCode.LEADER_NOT_AVAILABLE if old else result.code
@@ -106,7 +106,7 @@ class _Answers:
         return found
 
     def leave(self) -> None:
-        self._request.answer({"topics": self.topics})
+        self._request.respond({"topics": self.topics})
 
 
 def _look(replica: PartitionReplica, timestamp: int, consumer: bool, stable: bool, found: Found) -> None:
@@ -114,22 +114,22 @@ def _look(replica: PartitionReplica, timestamp: int, consumer: bool, stable: boo
     log, partition = replica.log, replica.partition
     if timestamp == LATEST:
         end = partition.latest() if consumer else log.end_offset
-        found(TimeOffset(min(end, log.last_stable_offset) if stable else end, -1, partition.leader_epoch))
+        found(TimestampAndOffset(min(end, log.last_stable_offset) if stable else end, -1, partition.leader_epoch))
         return
     if timestamp in (EARLIEST, EARLIEST_LOCAL):
-        found(TimeOffset(log.start_offset, -1, log.epochs.epoch_of(log.start_offset)))
+        found(TimestampAndOffset(log.start_offset, -1, log.epochs.epoch_of(log.start_offset)))
         return
     if timestamp in (LATEST_TIERED, EARLIEST_PENDING_UPLOAD):
-        found(TimeOffset(-1, -1, -1))
+        found(TimestampAndOffset(-1, -1, -1))
         return
 
-    def committed(result: TimeOffset | KafkaError) -> None:
+    def committed(result: TimestampAndOffset | KafkaError) -> None:
         """A consumer is not told of a record that may still be lost."""
         end = log.last_stable_offset if stable else partition.high_watermark
-        if consumer and isinstance(result, TimeOffset) and result.offset >= end:
+        if consumer and isinstance(result, TimestampAndOffset) and result.offset >= end:
             try:
                 partition.latest()
-                result = TimeOffset(-1, -1, -1)
+                result = TimestampAndOffset(-1, -1, -1)
             except KafkaError as error:
                 result = error
         found(result)

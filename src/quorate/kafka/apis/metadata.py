@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from quorate.kafka.apis.auto_topic_creation import Creator
 from quorate.kafka.controller.topics import check_name
-from quorate.kafka.metadata.image import BrokerInfo, Image, Topic
-from quorate.kafka.metadata.interfaces import Metadata
+from quorate.kafka.metadata.image import BrokerRegistration, MetadataImage, TopicImage
+from quorate.kafka.metadata.interfaces import MetadataSource
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
@@ -30,7 +30,7 @@ _ZEROS = bytes(16)
 
 
 class MetadataApis:
-    def __init__(self, config: "ServerConfig", metadata: Metadata, creator: Creator) -> None:
+    def __init__(self, config: "ServerConfig", metadata: MetadataSource, creator: Creator) -> None:
         self._metadata = metadata
         self._image = metadata.image
         self._creator = creator
@@ -65,7 +65,7 @@ class MetadataApis:
     def _answer(self, request: Request, topics: list[Message]) -> None:
         image = self._image
         operations = request.message.get("include_cluster_authorized_operations", False)
-        request.answer(
+        request.respond(
             {
                 "brokers": brokers(image, request.listener),
                 "cluster_id": image.cluster_id,
@@ -99,7 +99,7 @@ class MetadataApis:
             code = error.code
         return {"error_code": code, "name": name, "partitions": []}
 
-    def _topic(self, request: Request, topic: Topic) -> Message:
+    def _topic(self, request: Request, topic: TopicImage) -> Message:
         operations = request.message.get("include_topic_authorized_operations", False)
         listener = request.listener
         return {
@@ -136,7 +136,7 @@ class MetadataApis:
         message = request.message
         endpoint_type = message.get("endpoint_type", 1)
         if endpoint_type != 1:
-            request.answer(
+            request.respond(
                 {
                     "error_code": ErrorCode.MISMATCHED_ENDPOINT_TYPE
                     if endpoint_type == 2
@@ -152,7 +152,7 @@ class MetadataApis:
         for row in rows:
             row["broker_id"] = row.pop("node_id")
             row["is_fenced"] = image.brokers[row["broker_id"]].fenced
-        request.answer(
+        request.respond(
             {
                 "cluster_id": image.cluster_id,
                 "controller_id": self._controller(),
@@ -195,13 +195,13 @@ class MetadataApis:
             if first + len(row["partitions"]) < len(topic.partitions):
                 next_cursor = {"topic_name": name, "partition_index": first + len(row["partitions"])}
                 break
-        request.answer({"topics": rows, "next_cursor": next_cursor})
+        request.respond({"topics": rows, "next_cursor": next_cursor})
 
 
-def brokers(image: Image, listener: str, fenced: bool = False) -> list[Message]:
+def brokers(image: MetadataImage, listener: str, fenced: bool = False) -> list[Message]:
     """Brokers as Metadata has them, those that are reached on ``listener``."""
 
-    def row(broker: BrokerInfo) -> Message:
+    def row(broker: BrokerRegistration) -> Message:
         endpoint = broker.listeners[listener]
         return {"node_id": broker.id, "host": endpoint.host, "port": endpoint.port, "rack": broker.rack}
 
@@ -212,13 +212,13 @@ def brokers(image: Image, listener: str, fenced: bool = False) -> list[Message]:
     ]
 
 
-def endpoint(broker: BrokerInfo, listener: str) -> tuple[int, str, int, str | None]:
+def endpoint(broker: BrokerRegistration, listener: str) -> tuple[int, str, int, str | None]:
     """Id, host, port and rack, as answers to Produce and Fetch name leaders."""
     there = broker.listeners[listener]
     return broker.id, there.host, there.port, broker.rack
 
 
-def _offline(image: Image, state: PartitionState) -> list[int]:
+def _offline(image: MetadataImage, state: PartitionState) -> list[int]:
     """The replicas whose broker is fenced or unknown, or whose log directory has failed."""
     return [
         replica

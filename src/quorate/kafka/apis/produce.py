@@ -8,19 +8,19 @@ from typing import Final
 from quorate.common.environment import MILLISECOND
 from quorate.kafka.apis.metadata import INTERNAL, endpoint
 from quorate.kafka.coordinator.transaction_verification import Admission
-from quorate.kafka.log import Appended, ClientBatch
+from quorate.kafka.log import ClientBatch, LogAppendInfo
 from quorate.kafka.metadata.acls import TOPIC, TRANSACTIONAL_ID, WRITE
-from quorate.kafka.network.quotas import PRODUCER, Quotas
+from quorate.kafka.network.quotas import PRODUCER, ClientQuotaManager
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import CODECS, HEADER_SIZE, TRANSACTIONAL
 from quorate.kafka.protocol.compression import ZSTD
 from quorate.kafka.protocol.produce import (
-    ProducedPartition,
+    ProducePartition,
     ProduceRequest,
     ProduceResult,
-    read_produce,
-    write_produced,
+    read_produce_request,
+    write_produce_response,
 )
 from quorate.kafka.replication.replica import Unreplicated
 from quorate.kafka.replication.replica_manager import Replicas
@@ -45,7 +45,9 @@ _PRODUCER_AT: Final = 43
 class ProduceApi:
     """``trust_headers``: see :class:`ClientBatch`."""
 
-    def __init__(self, replicas: Replicas, admission: Admission, quotas: Quotas, trust_headers: bool) -> None:
+    def __init__(
+        self, replicas: Replicas, admission: Admission, quotas: ClientQuotaManager, trust_headers: bool
+    ) -> None:
         self.replicas = replicas
         self.quotas = quotas
         self._admission = admission
@@ -57,7 +59,7 @@ class ProduceApi:
         return {Api.PRODUCE: self.produce}
 
     def produce(self, request: Request) -> None:
-        asked = read_produce(request.header, request.frame, request.body)
+        asked = read_produce_request(request.header, request.frame, request.body_offset)
         producing = _Producing(self, request, asked.acks, len(asked.partitions))
         if not asked.partitions:
             producing.leave()
@@ -67,7 +69,7 @@ class ProduceApi:
         """Validate and append the request's batches in order, for one slice of time."""
         now, large = self.replicas.env.now, self._large
         until = now() + SLICE
-        while large and (large[0].request.answered or not large[0].request.connection.open):
+        while large and (large[0].request.responded or not large[0].request.connection.open):
             large.popleft()
         blocked = producing.queued and large[0] is not producing
         first = producing.appended
@@ -102,7 +104,7 @@ class ProduceApi:
         while batch.step():
             if self.replicas.env.now() >= until:
                 producing.validating = batch
-                producing.request.cancelled = batch.cancel
+                producing.request.on_cancel = batch.cancel
                 if batch.decompressed > HELD_MAX and not producing.queued:
                     producing.queued = True
                     self._large.append(producing)
@@ -115,7 +117,7 @@ class ProduceApi:
     def _append(
         self,
         producing: "_Producing",
-        produced: ProducedPartition,
+        produced: ProducePartition,
         result: ProduceResult,
         asked: ProduceRequest,
         until: int,
@@ -132,9 +134,9 @@ class ProduceApi:
         transactional = attributes & TRANSACTIONAL
         request = producing.request
         version = request.header.version
-        if transactional and not request.may(WRITE, TRANSACTIONAL_ID, asked.transactional_id or ""):
+        if transactional and not request.authorize(WRITE, TRANSACTIONAL_ID, asked.transactional_id or ""):
             raise KafkaError(ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
-        if not request.may(WRITE, TOPIC, topic):
+        if not request.authorize(WRITE, TOPIC, topic):
             raise KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
         if topic in INTERNAL:
             raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION)
@@ -185,9 +187,9 @@ class _Producing:
         self.queued = False
         """The request is in the queue for large batches."""
 
-    def stored(self, result: ProduceResult, outcome: Appended | KafkaError) -> None:
+    def stored(self, result: ProduceResult, outcome: LogAppendInfo | KafkaError) -> None:
         """What became of one partition's batch."""
-        appended: Appended | None
+        appended: LogAppendInfo | None
         if isinstance(outcome, KafkaError):
             appended = outcome.appended if isinstance(outcome, Unreplicated) else None
             result.error_code = outcome.code
@@ -204,11 +206,11 @@ class _Producing:
             try:
                 self.leave()
             except Exception:
-                self.request.crashed()
+                self.request.fail_internally()
 
     def leave(self) -> None:
         request = self.request
-        wait = self._api.quotas.count(PRODUCER, request, len(request.frame))
+        wait = self._api.quotas.record(PRODUCER, request, len(request.frame))
         if wait:
             request.connection.mute(wait)
         if self._acks == 0:
@@ -218,7 +220,7 @@ class _Producing:
             request.send(())
             return
         nodes = self._leaders() if request.header.version >= _LEADER_TOLD_FROM else None
-        request.send((write_produced(request.header, self.results, wait // MILLISECOND, nodes),))
+        request.send((write_produce_response(request.header, self.results, wait // MILLISECOND, nodes),))
 
     def _leaders(self) -> list[tuple[int, str, int, str | None]] | None:
         """Where the client should turn to for partitions that are led elsewhere."""

@@ -31,8 +31,8 @@ TOPIC_SOURCE, BROKER_SOURCE, CLUSTER_SOURCE, FILE_SOURCE, DEFAULT_SOURCE = range
 """Where a value is from, as in DescribeConfigs: set for the topic, for this broker, for all brokers, in the configuration file, or nowhere."""
 
 
-class Definition:
-    """``default``: as ``parse`` gives values: int, float, bool, str, None, or a list of str. ``type``: one of ``TYPES``. ``least``, ``most``: of a number, which may also be
+class ConfigKey:
+    """``default``: as ``parse`` gives values: int, float, bool, str, None, or a list of str. ``type``: one of ``TYPES``. ``minimum``, ``maximum``: of a number, which may also be
     ``exception``; ``choices``: all that a string, or each part of a list, may be; empty for any.
 
     ``update``: "each" if it can be set for a single broker while that runs, "all" if also for all brokers, "" if it is read once. ``internal``: not shown unless it was set.
@@ -45,9 +45,9 @@ class Definition:
         "default_text",
         "exception",
         "internal",
-        "least",
         "list",
-        "most",
+        "maximum",
+        "minimum",
         "name",
         "replicas",
         "synonyms",
@@ -62,7 +62,7 @@ class Definition:
         self.type = TYPES[type]
         self.list = self.type == LIST
         """Whether it takes several values, with commas between them (IncrementalAlterConfigs may append to those)."""
-        self.least, self.most = -math.inf, math.inf
+        self.minimum, self.maximum = -math.inf, math.inf
         self.exception: int | None = None
         self.choices: tuple[str, ...] = ()
         self.replicas = "replicas" in rest
@@ -72,9 +72,9 @@ class Definition:
         for part in rest:
             if ".." in part:
                 span, _, exception = part.partition("|")
-                least, _, most = span.partition("..")
-                self.least = float(least)
-                self.most = float(most) if most else self.most
+                minimum, _, maximum = span.partition("..")
+                self.minimum = float(minimum)
+                self.maximum = float(maximum) if maximum else self.maximum
                 self.exception = int(exception) if exception else None
             elif "|" in part:
                 self.choices = tuple(part.split("|"))
@@ -103,14 +103,14 @@ class Definition:
         return value
 
     def _check_range(self, value: float) -> None:
-        if self.least <= value <= self.most or value == self.exception:
+        if self.minimum <= value <= self.maximum or value == self.exception:
             return
         if self.exception is not None:
-            why = f"between {_number(self.least)} and {_number(self.most)} or equal to {self.exception}"
-        elif value < self.least:
-            why = f"at least {_number(self.least)}"
+            why = f"between {_number(self.minimum)} and {_number(self.maximum)} or equal to {self.exception}"
+        elif value < self.minimum:
+            why = f"at least {_number(self.minimum)}"
         else:
-            why = f"no more than {_number(self.most)}"
+            why = f"no more than {_number(self.maximum)}"
         raise self._invalid(str(value), f"Value must be {why}")
 
     def _read(self, text: str) -> Any:
@@ -158,17 +158,17 @@ def text(value: Any) -> str | None:
     return str(value)
 
 
-class Table(Mapping[str, Definition]):
+class ConfigDef(Mapping[str, ConfigKey]):
     """Definitions by name, each read when it is first asked for: few of the brokers' are needed to start one."""
 
     def __init__(self, text: str) -> None:
         self._lines = {line.partition(" ")[0]: line for line in text.strip().split("\n")}
-        self._read: dict[str, Definition] = {}
+        self._read: dict[str, ConfigKey] = {}
 
-    def __getitem__(self, name: str) -> Definition:
+    def __getitem__(self, name: str) -> ConfigKey:
         found = self._read.get(name)
         if found is None:
-            found = self._read[name] = Definition(self._lines[name])
+            found = self._read[name] = ConfigKey(self._lines[name])
         return found
 
     def __contains__(self, name: object) -> bool:
@@ -182,18 +182,18 @@ class Table(Mapping[str, Definition]):
 
 
 @cache
-def broker() -> Mapping[str, Definition]:
+def broker() -> Mapping[str, ConfigKey]:
     """The settings of ``server.properties``, by name."""
     from quorate.kafka.config.broker_table import TABLE
 
-    return Table(TABLE)
+    return ConfigDef(TABLE)
 
 
 @cache
-def topic() -> Mapping[str, Definition]:
+def topic() -> Mapping[str, ConfigKey]:
     from quorate.kafka.config.topic_table import TABLE
 
-    return Table(TABLE)
+    return ConfigDef(TABLE)
 
 
 @cache
@@ -215,12 +215,12 @@ def check_topic(settings: Mapping[str, str]) -> None:
         if name not in known:
             raise KafkaError(ErrorCode.INVALID_CONFIG, f"Unknown topic config name: {name}")
         values[name] = known[name].parse(value)
-    least = values.get("min.compaction.lag.ms", 0)
-    most = values.get("max.compaction.lag.ms", math.inf)
-    if least > most:
+    minimum = values.get("min.compaction.lag.ms", 0)
+    maximum = values.get("max.compaction.lag.ms", math.inf)
+    if minimum > maximum:
         raise KafkaError(
             ErrorCode.INVALID_CONFIG,
-            f"conflict topic config setting min.compaction.lag.ms ({least}) > max.compaction.lag.ms ({most})",
+            f"conflict topic config setting min.compaction.lag.ms ({minimum}) > max.compaction.lag.ms ({maximum})",
         )
     if values.get("remote.storage.enable"):
         raise KafkaError(
@@ -239,7 +239,7 @@ def parse_broker(name: str, value: str) -> Any:
     return parsed
 
 
-def _inherited(definition: Definition, value: str, factor: int) -> str:
+def _inherited(definition: ConfigKey, value: str, factor: int) -> str:
     """A broker's value in the unit of the topic's setting."""
     if definition.name == "retention.ms":
         # any negative time means for ever
@@ -266,7 +266,7 @@ def topic_entries(own: Mapping[str, str], cluster: Mapping[str, str], get: Calla
 
 
 def _from_broker(
-    definition: Definition, cluster: Mapping[str, str], get: Callable[[str], Any]
+    definition: ConfigKey, cluster: Mapping[str, str], get: Callable[[str], Any]
 ) -> tuple[str | None, int]:
     known = broker()
     for name, factor in definition.synonyms:

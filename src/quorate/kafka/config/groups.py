@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from functools import cache
 from typing import Any, Final
 
-from quorate.kafka.config.definitions import Definition, Table, broker
+from quorate.kafka.config.definitions import ConfigDef, ConfigKey, broker
 from quorate.kafka.protocol import ErrorCode, KafkaError
 
 _METRICS: Final = """
@@ -25,15 +25,15 @@ _MATCHED: Final = (
 
 
 @cache
-def group() -> Mapping[str, Definition]:
+def group() -> Mapping[str, ConfigKey]:
     from quorate.kafka.config.group_table import TABLE
 
-    return Table(TABLE)
+    return ConfigDef(TABLE)
 
 
 @cache
-def client_metrics() -> Mapping[str, Definition]:
-    return Table(_METRICS)
+def client_metrics() -> Mapping[str, ConfigKey]:
+    return ConfigDef(_METRICS)
 
 
 def check_group(settings: Mapping[str, str], get: Callable[[str], Any]) -> None:
@@ -44,22 +44,22 @@ def check_group(settings: Mapping[str, str], get: Callable[[str], Any]) -> None:
             raise KafkaError(ErrorCode.INVALID_CONFIG, f"Unknown group config name: {name}")
     for name, text in settings.items():
         value = known[name].parse(text)
-        least, most = (None if limit is None else get(limit) for limit in _limits(known[name]))
-        if (least is not None and value < least) or (most is not None and value > most):
-            if least is None:
-                why = f"less than or equal to {most}"
+        minimum, maximum = (None if limit is None else get(limit) for limit in _limits(known[name]))
+        if (minimum is not None and value < minimum) or (maximum is not None and value > maximum):
+            if minimum is None:
+                why = f"less than or equal to {maximum}"
             else:
-                why = f"in the range {least} to {most} inclusive."
+                why = f"in the range {minimum} to {maximum} inclusive."
             raise KafkaError(ErrorCode.INVALID_CONFIG, f"{name} must be {why}")
 
 
-def _limits(definition: Definition) -> tuple[str | None, str | None]:
+def _limits(definition: ConfigKey) -> tuple[str | None, str | None]:
     """The brokers' settings that limit a group's: ``group.consumer.session.timeout.ms`` has ``group.consumer.min.session.timeout.ms`` beside it."""
     if not definition.synonyms:
         return None, None
     first, kind, name = definition.synonyms[0][0].split(".", 2)
-    least, most = (f"{first}.{kind}.{end}.{name.removeprefix('num.')}" for end in ("min", "max"))
-    return least if least in broker() else None, most if most in broker() else None
+    minimum, maximum = (f"{first}.{kind}.{end}.{name.removeprefix('num.')}" for end in ("min", "max"))
+    return minimum if minimum in broker() else None, maximum if maximum in broker() else None
 
 
 def check_client_metrics(settings: Mapping[str, str]) -> None:

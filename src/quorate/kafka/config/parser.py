@@ -11,8 +11,8 @@ from quorate.common import properties
 from quorate.common.properties import Property
 from quorate.errors import ConfigError
 from quorate.kafka.config import definitions, security
-from quorate.kafka.config.server import OWN_NUMBERS, PLAINTEXT, Listener, ServerConfig
-from quorate.kafka.config.supported import IGNORED_PREFIXES, REFUSED, SERVED
+from quorate.kafka.config.server import PLAINTEXT, QUORATE_NUMERIC_SETTINGS, Listener, ServerConfig
+from quorate.kafka.config.supported import IGNORED_PREFIXES, REJECTED_SETTINGS, SUPPORTED_SETTINGS
 from quorate.kafka.protocol import KafkaError
 
 ROLES = ("broker", "controller")
@@ -20,7 +20,7 @@ PROTOCOLS = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 NODE_MAX = 0xFFFE
 METRICS = "quorate.metrics.address"
 VALIDATION = "quorate.produce.validation"
-_OWN = (METRICS, VALIDATION, *OWN_NUMBERS)
+_QUORATE_SETTINGS = (METRICS, VALIDATION, *QUORATE_NUMERIC_SETTINGS)
 """The settings that Kafka does not have. Apache Kafka ignores them, so both start from the same file."""
 _DEFAULT_PORT = 9092
 
@@ -56,7 +56,7 @@ class _File:
         """The first of these settings that the file has and that is not empty."""
         return next((self._found[name].value for name in names if name in self._found and self._found[name].value), "")
 
-    def _wrong(self, name: str, message: str) -> ConfigError:
+    def _error(self, name: str, message: str) -> ConfigError:
         line = self._found[name].line if name in self._found else None
         return ConfigError(f"{name}: {message}", self._file, line)
 
@@ -69,45 +69,45 @@ class _File:
         secrets = {}
         known = definitions.broker()
         for name, found in self._found.items():
-            if name in OWN_NUMBERS:
-                values[name] = self._own_number(name)
-            if name in _OWN:
+            if name in QUORATE_NUMERIC_SETTINGS:
+                values[name] = self._quorate_number(name)
+            if name in _QUORATE_SETTINGS:
                 continue
             definition = known.get(name)
-            if name in REFUSED:
-                raise self._wrong(name, REFUSED[name])
+            if name in REJECTED_SETTINGS:
+                raise self._error(name, REJECTED_SETTINGS[name])
             if name.startswith(security.PREFIXES):
                 secrets[name] = found.value
-                if not security.is_served(name):
+                if not security.is_supported(name):
                     warnings.append(f"{self._file}:{found.line}: {name} has no effect here")
                 continue
             if definition is None:
                 if name.startswith(IGNORED_PREFIXES):
                     warnings.append(f"{self._file}:{found.line}: {name} has no effect here")
                     continue
-                close = get_close_matches(name, (*known, *_OWN), 1)
+                close = get_close_matches(name, (*known, *_QUORATE_SETTINGS), 1)
                 hint = f"; did you mean {close[0]}?" if close else ""
-                raise self._wrong(name, f"Kafka has no such setting{hint}")
+                raise self._error(name, f"Kafka has no such setting{hint}")
             try:
                 values[name] = definitions.parse_broker(name, found.value)
             except KafkaError as error:
-                raise self._wrong(name, str(error)) from None
-            if name not in SERVED and values[name] != definition.default:
+                raise self._error(name, str(error)) from None
+            if name not in SUPPORTED_SETTINGS and values[name] != definition.default:
                 warnings.append(f"{self._file}:{found.line}: {name} is a setting of Kafka's that has no effect here")
         roles = self._roles()
         names = [name.upper() for name in self._list("controller.listener.names")]
         controllers = set(names)
         if not names:
-            raise self._wrong("controller.listener.names", "is missing: brokers must know how to speak to controllers")
+            raise self._error("controller.listener.names", "is missing: brokers must know how to speak to controllers")
         listeners = list(self._listeners(controllers))
         clients = [listener for listener in listeners if listener.name not in controllers]
         own = [listener for listener in listeners if listener.name in controllers]
         if "controller" in roles and not own:
-            raise self._wrong("listeners", f"a controller needs one of {', '.join(sorted(controllers))}")
+            raise self._error("listeners", f"a controller needs one of {', '.join(sorted(controllers))}")
         if "controller" not in roles and own:
-            raise self._wrong("listeners", f"{own[0].name} is for controllers, and process.roles has no controller")
+            raise self._error("listeners", f"{own[0].name} is for controllers, and process.roles has no controller")
         if "broker" in roles and not clients:
-            raise self._wrong("listeners", "a broker needs a listener for its clients")
+            raise self._error("listeners", "a broker needs a listener for its clients")
         brokers = self._inter_broker(clients) if "broker" in roles else PLAINTEXT
         log_dirs = self._list("log.dirs") or [self._text("log.dir") or "/tmp/kafka-logs"]
         node_id = self._node_id()
@@ -125,43 +125,43 @@ class _File:
             values=values,
             file=self._file,
             warnings=warnings,
-            security=security.Security(secrets, self._file),
+            security=security.SecurityConfig(secrets, self._file),
             metrics=self._metrics(),
             trust_batch_headers=self._validation() == "headers",
         )
         authorizer = self._text("authorizer.class.name")
         if authorizer not in ("", security.AUTHORIZER):
             # a node that ignored it would let everybody do everything
-            raise self._wrong("authorizer.class.name", f"{authorizer} is not supported, expected {security.AUTHORIZER}")
+            raise self._error("authorizer.class.name", f"{authorizer} is not supported, expected {security.AUTHORIZER}")
         config.logins()
         return config
 
     def _roles(self) -> list[str]:
         roles = self._list("process.roles")
         if not roles:
-            raise self._wrong("process.roles", "is missing, expected broker, controller or broker,controller")
+            raise self._error("process.roles", "is missing, expected broker, controller or broker,controller")
         for role in roles:
             if role not in ROLES:
-                raise self._wrong("process.roles", f"invalid role {role!r}, expected broker or controller")
+                raise self._error("process.roles", f"invalid role {role!r}, expected broker or controller")
         return roles
 
     def _node_id(self) -> int:
         text = self._text("node.id", "broker.id")
         name = "node.id" if self._text("node.id") or not text else "broker.id"
         if not text.isdigit() or int(text) > NODE_MAX:
-            raise self._wrong(name, f"invalid value {text!r}, expected a number from 0 to {NODE_MAX}")
+            raise self._error(name, f"invalid value {text!r}, expected a number from 0 to {NODE_MAX}")
         return int(text)
 
-    def _own_number(self, name: str) -> int:
-        text, (_, least) = self._text(name), OWN_NUMBERS[name]
-        if not (text.isascii() and text.isdigit() and least <= int(text) < 1 << 40):
-            raise self._wrong(name, f"invalid value {text!r}, expected a number from {least} to {(1 << 40) - 1}")
+    def _quorate_number(self, name: str) -> int:
+        text, (_, minimum) = self._text(name), QUORATE_NUMERIC_SETTINGS[name]
+        if not (text.isascii() and text.isdigit() and minimum <= int(text) < 1 << 40):
+            raise self._error(name, f"invalid value {text!r}, expected a number from {minimum} to {(1 << 40) - 1}")
         return int(text)
 
     def _validation(self) -> str:
         text = self._text(VALIDATION) or "records"
         if text not in ("records", "headers"):
-            raise self._wrong(VALIDATION, f"invalid value {text!r}, expected records or headers")
+            raise self._error(VALIDATION, f"invalid value {text!r}, expected records or headers")
         return text
 
     def _metrics(self) -> tuple[str, int] | None:
@@ -170,7 +170,7 @@ class _File:
             return None
         host, colon, port = text.rpartition(":")
         if not colon or not port.isascii() or not port.isdigit() or not 0 < int(port) <= 0xFFFF or "/" in host:
-            raise self._wrong(METRICS, f"invalid address {text!r}, expected HOST:PORT, or :PORT for all addresses")
+            raise self._error(METRICS, f"invalid address {text!r}, expected HOST:PORT, or :PORT for all addresses")
         return host.strip("[]"), int(port)
 
     # ---- listeners
@@ -185,33 +185,33 @@ class _File:
         for text in texts:
             name, host, port = self._address("listeners", text)
             if name in names:
-                raise self._wrong("listeners", f"{name} comes twice")
+                raise self._error("listeners", f"{name} comes twice")
             names.add(name)
             protocol = protocols.get(name)
             if protocol is None and name in controllers and "listener.security.protocol.map" not in self._found:
                 protocol = PLAINTEXT
             if protocol is None:
-                raise self._wrong("listeners", f"{name} is not listed in listener.security.protocol.map")
+                raise self._error("listeners", f"{name} is not listed in listener.security.protocol.map")
             if host == "0.0.0.0" and name not in advertised and name not in controllers:
-                raise self._wrong(
+                raise self._error(
                     "listeners", f"clients cannot connect to 0.0.0.0: set advertised.listeners for {name}"
                 )
-            told = advertised.get(name) or (self._hostname if host in ("", "0.0.0.0") else host, port)
-            yield Listener(name, host, port, protocol, told)
+            address = advertised.get(name) or (self._hostname if host in ("", "0.0.0.0") else host, port)
+            yield Listener(name, host, port, protocol, address)
         for name in advertised:
             if name not in names and name not in controllers:
-                raise self._wrong("advertised.listeners", f"{name} is not in listeners ({', '.join(sorted(names))})")
+                raise self._error("advertised.listeners", f"{name} is not in listeners ({', '.join(sorted(names))})")
 
     def _advertised(self, text: str) -> tuple[str, str, int]:
         name, host, port = self._address("advertised.listeners", text)
         if host == "0.0.0.0":
-            raise self._wrong("advertised.listeners", "clients cannot connect to 0.0.0.0")
+            raise self._error("advertised.listeners", "clients cannot connect to 0.0.0.0")
         return name, host or self._hostname, port
 
     def _address(self, setting: str, text: str) -> tuple[str, str, int]:
         match = _LISTENER.fullmatch(text)
         if match is None or not 0 <= int(match["port"]) <= 0xFFFF:
-            raise self._wrong(setting, f"invalid listener {text!r}, expected NAME://HOST:PORT")
+            raise self._error(setting, f"invalid listener {text!r}, expected NAME://HOST:PORT")
         return match["name"].upper(), match["host"].strip("[]"), int(match["port"])
 
     def _protocols(self) -> dict[str, str]:
@@ -220,7 +220,7 @@ class _File:
         for text in self._list("listener.security.protocol.map"):
             name, _, protocol = text.partition(":")
             if protocol.strip().upper() not in PROTOCOLS:
-                raise self._wrong(
+                raise self._error(
                     "listener.security.protocol.map",
                     f"invalid entry {text!r}, expected NAME:PROTOCOL with one of {', '.join(PROTOCOLS)}",
                 )
@@ -236,7 +236,7 @@ class _File:
                 return listener.name
         if not self._text(setting) and len(listeners) == 1:
             return listeners[0].name
-        raise self._wrong(setting, f"no listener for brokers among themselves: there is no {wanted} in listeners")
+        raise self._error(setting, f"no listener for brokers among themselves: there is no {wanted} in listeners")
 
     # ---- controllers
 
@@ -246,24 +246,24 @@ class _File:
         for text in self._list(setting):
             match = _VOTER.fullmatch(text)
             if match is None or int(match["id"]) > NODE_MAX:
-                raise self._wrong(setting, f"invalid voter {text!r}, expected ID@HOST:PORT")
+                raise self._error(setting, f"invalid voter {text!r}, expected ID@HOST:PORT")
             found[int(match["id"])] = match["host"].strip("[]"), int(match["port"])
         if found:
             if controller != (node_id in found):
                 listed = "is not listed" if controller else "is listed, but process.roles has no controller"
-                raise self._wrong(setting, f"node.id {node_id} {listed} ({', '.join(map(str, found))})")
+                raise self._error(setting, f"node.id {node_id} {listed} ({', '.join(map(str, found))})")
             return found
         setting = "controller.quorum.bootstrap.servers"
         servers = []
         for text in self._list(setting):
             match = _SERVER.fullmatch(text)
             if match is None:
-                raise self._wrong(setting, f"invalid address {text!r}, expected HOST:PORT")
+                raise self._error(setting, f"invalid address {text!r}, expected HOST:PORT")
             servers.append((match["host"].strip("[]"), int(match["port"])))
         if controller and len(servers) <= 1 and not self._joins(servers, own):
             return {node_id: servers[0] if servers else (own[0].host or "localhost", own[0].port)}
         if not servers:
-            raise self._wrong("controller.quorum.voters", "is missing: where are the controllers?")
+            raise self._error("controller.quorum.voters", "is missing: where are the controllers?")
         return {-number: server for number, server in enumerate(servers, 1)}
 
     def _joins(self, servers: list[tuple[str, int]], own: list[Listener]) -> bool:

@@ -5,9 +5,15 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 from quorate.errors import ConfigError, UsageError
-from quorate.kafka.security.login import HASHES, Login
-from quorate.kafka.security.oauthbearer import Expected, KeySource, Signed, Tokens, Unsecured
-from quorate.kafka.security.principals import Principals
+from quorate.kafka.security.login import SCRAM_HASHES, Login
+from quorate.kafka.security.oauthbearer import (
+    ExpectedClaims,
+    JwksValidator,
+    KeySource,
+    TokenValidator,
+    UnsecuredValidator,
+)
+from quorate.kafka.security.principals import SslPrincipalMapper
 
 PREFIXES = ("ssl.", "sasl.", "listener.name.", "super.users", "allow.everyone.if.no.acl.found")
 AUTHORIZER = "org.apache.kafka.metadata.authorizer.StandardAuthorizer"
@@ -47,7 +53,7 @@ SASL = frozenset(
     )
 )
 BEARER = "OAUTHBEARER"
-MECHANISMS = ("PLAIN", *HASHES, BEARER)
+MECHANISMS = ("PLAIN", *SCRAM_HASHES, BEARER)
 
 _LISTENER = re.compile(r"listener\.name\.([^.]+)\.(.+)")
 _OPTION = re.compile(r"""([\w.-]+)\s*=\s*("(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'|[^\s;]+)""")
@@ -59,7 +65,7 @@ _UNSECURED = f"{_OAUTH}.internals.unsecured.OAuthBearerUnsecuredValidatorCallbac
 _SIGNED = f"{_OAUTH}.OAuthBearerValidatorCallbackHandler"
 
 
-def is_served(name: str) -> bool:
+def is_supported(name: str) -> bool:
     """Whether a setting that begins with one of PREFIXES has an effect."""
     match = _LISTENER.fullmatch(name)
     plain = match[2] if match is not None else name
@@ -69,13 +75,13 @@ def is_served(name: str) -> bool:
     return plain in TLS or plain in SASL or plain in ("super.users", "allow.everyone.if.no.acl.found")
 
 
-class Security:
+class SecurityConfig:
     """``texts``: the file's settings that begin with one of PREFIXES."""
 
     def __init__(self, texts: Mapping[str, str] | None = None, file: str = "") -> None:
         self._texts = dict(texts or {})
         self._file = file
-        self.source: Callable[[str, int], KeySource] = _nowhere
+        self.key_source: Callable[[str, int], KeySource] = _no_key_source
         """Reads the keys for signed tokens from a URL, and again every so many milliseconds. Set by the process."""
 
     def get(self, listener: str, name: str, default: str = "") -> str:
@@ -105,7 +111,7 @@ class Security:
         """The passwords for PLAIN, by user: the options ``user_NAME`` of its login module."""
         return {
             name.removeprefix(_USER): value
-            for name, value in self._module(listener, "PLAIN").items()
+            for name, value in self._jaas_options(listener, "PLAIN").items()
             if name.startswith(_USER)
         }
 
@@ -119,15 +125,15 @@ class Security:
 
     def unsecured(self, listener: str) -> bool:
         """Whether a listener with SASL accepts tokens that anybody can write. Raises ConfigError."""
-        judge = self._of_tokens(listener, "sasl.server.callback.handler.class", _UNSECURED)
-        return BEARER in self.mechanisms(listener) and judge == _UNSECURED
+        handler = self._oauthbearer_setting(listener, "sasl.server.callback.handler.class", _UNSECURED)
+        return BEARER in self.mechanisms(listener) and handler == _UNSECURED
 
-    def _of_tokens(self, listener: str, name: str, default: str = "") -> str:
+    def _oauthbearer_setting(self, listener: str, name: str, default: str = "") -> str:
         return self.get(listener, f"{BEARER.lower()}.{name}") or self.get(listener, name, default)
 
-    def tokens(self, listener: str) -> Tokens:
+    def token_validator(self, listener: str) -> TokenValidator:
         """Who judges the tokens of clients that log in with OAUTHBEARER. Raises ConfigError, UsageError."""
-        get = partial(self._of_tokens, listener)
+        get = partial(self._oauthbearer_setting, listener)
 
         def wrong(name: str, why: str) -> ConfigError:
             return ConfigError(f"{name}: {why}", self._file)
@@ -137,18 +143,18 @@ class Security:
                 f"listener.name.{listener.lower()}.{BEARER.lower()}.sasl.jaas.config",
                 f"is missing, expected {_OAUTH}.OAuthBearerLoginModule required;",
             )
-        judge, url = get("sasl.server.callback.handler.class", _UNSECURED), get("sasl.oauthbearer.jwks.endpoint.url")
-        if judge not in (_UNSECURED, _SIGNED):
-            raise wrong("sasl.server.callback.handler.class", f"{judge} is not supported, expected {_SIGNED}")
+        handler, url = get("sasl.server.callback.handler.class", _UNSECURED), get("sasl.oauthbearer.jwks.endpoint.url")
+        if handler not in (_UNSECURED, _SIGNED):
+            raise wrong("sasl.server.callback.handler.class", f"{handler} is not supported, expected {_SIGNED}")
         expects = get("sasl.oauthbearer.expected.audience") or get("sasl.oauthbearer.expected.issuer")
-        if bool(url) != (judge == _SIGNED) or (expects and not url):
+        if bool(url) != (handler == _SIGNED) or (expects and not url):
             # Kafka would accept tokens that anybody can write
             raise wrong(
                 "sasl.oauthbearer.jwks.endpoint.url",
                 f"signed tokens need it together with sasl.server.callback.handler.class={_SIGNED}",
             )
-        if judge == _UNSECURED:
-            return Unsecured(self._module(listener, BEARER))
+        if handler == _UNSECURED:
+            return UnsecuredValidator(self._jaas_options(listener, BEARER))
         for name in ("audience", "issuer"):
             loose = f"sasl.oauthbearer.allow.unverified.{name}"
             if not get(f"sasl.oauthbearer.expected.{name}") and get(loose).lower() != "true":
@@ -162,32 +168,32 @@ class Security:
         skew, refresh = numbers
         audience = [part.strip() for part in get("sasl.oauthbearer.expected.audience").split(",") if part.strip()]
         issuer = get("sasl.oauthbearer.expected.issuer")
-        expected = Expected(audience, issuer, get("sasl.oauthbearer.sub.claim.name", "sub"), skew)
-        return Signed(self.source(url, refresh), expected)
+        expected = ExpectedClaims(audience, issuer, get("sasl.oauthbearer.sub.claim.name", "sub"), skew)
+        return JwksValidator(self.key_source(url, refresh), expected)
 
     def login(self, listener: str, setting: str) -> Login:
         """By which this node logs in at that listener of others, with the mechanism that ``setting`` names. Raises ConfigError."""
         mechanism = self._mechanism(setting, self.get(listener, setting, _DEFAULT))
         if mechanism == BEARER:
             raise ConfigError(
-                f"{setting}: {BEARER} is for clients, expected PLAIN or {' or '.join(HASHES)}", self._file
+                f"{setting}: {BEARER} is for clients, expected PLAIN or {' or '.join(SCRAM_HASHES)}", self._file
             )
-        options = self._module(listener, mechanism)
+        options = self._jaas_options(listener, mechanism)
         if "username" not in options or "password" not in options:
             name = f"listener.name.{listener.lower()}.{mechanism.lower()}.sasl.jaas.config"
             raise ConfigError(f"{name}: username and password are missing, by which nodes log in at others", self._file)
         return Login(mechanism, options["username"], options["password"])
 
-    def principals(self) -> Principals:
+    def principals(self) -> SslPrincipalMapper:
         """By which names clients with certificates are known. Raises ConfigError."""
-        return Principals(self.get("", "ssl.principal.mapping.rules"))
+        return SslPrincipalMapper(self.get("", "ssl.principal.mapping.rules"))
 
-    def access(self) -> tuple[frozenset[str], bool]:
+    def authorizer_settings(self) -> tuple[frozenset[str], bool]:
         """Who may do everything (``User:NAME``), and whether everybody may do what no access list speaks of."""
         users = frozenset(part.strip() for part in self.get("", "super.users").split(";") if part.strip())
         return users, self.get("", "allow.everyone.if.no.acl.found").lower() == "true"
 
-    def _module(self, listener: str, mechanism: str) -> dict[str, str]:
+    def _jaas_options(self, listener: str, mechanism: str) -> dict[str, str]:
         """The options of a login module."""
         jaas = self.get(listener, f"{mechanism.lower()}.sasl.jaas.config") or self.get(listener, "sasl.jaas.config")
         return {name: _unquoted(value) for name, value in _OPTION.findall(jaas)}
@@ -197,5 +203,5 @@ def _unquoted(text: str) -> str:
     return re.sub(r"\\(.)", r"\1", text[1:-1]) if text[0] in "\"'" else text
 
 
-def _nowhere(url: str, refresh_ms: int) -> KeySource:
+def _no_key_source(url: str, refresh_ms: int) -> KeySource:
     raise UsageError(f"{url} cannot be read from here")

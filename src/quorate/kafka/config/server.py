@@ -5,12 +5,15 @@ from typing import Any
 
 from quorate.errors import ConfigError
 from quorate.kafka.config import definitions
-from quorate.kafka.config.security import Security
+from quorate.kafka.config.security import SecurityConfig
 from quorate.kafka.security.login import Login
 
 PLAINTEXT = "PLAINTEXT"
 
-OWN_NUMBERS = {"quorate.log.scrub.bytes.per.second": (4 << 20, 0), "quorate.log.scrub.interval.ms": (3_600_000, 1)}
+QUORATE_NUMERIC_SETTINGS = {
+    "quorate.log.scrub.bytes.per.second": (4 << 20, 0),
+    "quorate.log.scrub.interval.ms": (3_600_000, 1),
+}
 """Numeric settings that Kafka does not have, each with its default and its minimum."""
 
 
@@ -75,7 +78,7 @@ class ServerConfig:
         values: Mapping[str, Any] | None = None,
         file: str = "",
         warnings: Sequence[str] = (),
-        security: Security | None = None,
+        security: SecurityConfig | None = None,
         metrics: tuple[str, int] | None = None,
         trust_batch_headers: bool = False,
     ) -> None:
@@ -98,7 +101,7 @@ class ServerConfig:
         """The one that the node shall belong to; "" for whichever it does."""
         self.salvage: Sequence[str] = ()
         """The partitions (``orders-0``) whose damaged records this start gives up."""
-        self.security = security or Security()
+        self.security = security or SecurityConfig()
         self.metrics = metrics
         """Where Prometheus may scrape ``/metrics``, None for nowhere; host "" binds all addresses."""
         self.trust_batch_headers = trust_batch_headers
@@ -111,7 +114,11 @@ class ServerConfig:
         """The value of a broker's setting by Kafka's name (``num.partitions``): of the file, else the default. Raises KeyError for a name that is none."""
         if name in self.values:
             return self.values[name]
-        return OWN_NUMBERS[name][0] if name in OWN_NUMBERS else definitions.broker()[name].default
+        return (
+            QUORATE_NUMERIC_SETTINGS[name][0]
+            if name in QUORATE_NUMERIC_SETTINGS
+            else definitions.broker()[name].default
+        )
 
     def logins(self) -> tuple[Login | None, Login | None]:
         """By which this node logs in at brokers and at controllers, where they ask for it. Raises ConfigError."""

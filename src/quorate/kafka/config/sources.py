@@ -6,11 +6,11 @@ from quorate.kafka.config import definitions
 from quorate.kafka.config.definitions import BROKER_SOURCE, CLUSTER_SOURCE, DEFAULT_SOURCE, FILE_SOURCE, text
 from quorate.kafka.config.server import Listener, ServerConfig
 
-Source = tuple[str, str | None, int]
+ConfigSynonym = tuple[str, str | None, int]
 """A setting's name, its value, and where that is from."""
 
 
-class Sources:
+class ConfigSources:
     """``node`` and ``cluster``: what was set while brokers ran, for this one and for all."""
 
     def __init__(self, config: ServerConfig, node: Mapping[str, str], cluster: Mapping[str, str]) -> None:
@@ -31,10 +31,10 @@ class Sources:
         known = definitions.broker().get(name)
         return None if known is None else known.default_text
 
-    def of(self, name: str) -> list[Source]:
+    def synonyms(self, name: str) -> list[ConfigSynonym]:
         """All values that the setting has, the one in force first. Settings that say the same in other units count too, but only behind the first value of its own."""
         names = definitions.alternatives(name)
-        found: list[Source] = [
+        found: list[ConfigSynonym] = [
             (each, values[each], source) for source, values in self._set for each in names if each in values
         ]
         known = definitions.broker()

@@ -1,6 +1,6 @@
 """Which of Kafka's settings we act upon, and which we must refuse."""
 
-REFUSED = {
+REJECTED_SETTINGS = {
     "zookeeper.connect": "ZooKeeper mode is gone since Kafka 4: set process.roles and controller.quorum.voters",
 }
 """A node that ignored them would do something else than it was told, and perhaps nobody would notice. With the reason."""
@@ -8,7 +8,7 @@ REFUSED = {
 IGNORED_PREFIXES = ("kafka.metrics.", "metric", "confluent.", "log4j.")
 """Of settings that are no fixed names."""
 
-SERVED = frozenset(
+SUPPORTED_SETTINGS = frozenset(
     (
         "advertised.listeners",
         "authorizer.class.name",

@@ -4,8 +4,8 @@ from quorate.common.environment import MILLISECOND
 from quorate.kafka.config import definitions
 from quorate.kafka.config.replication import ReplicationSettings
 from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.log import LogSettings
-from quorate.kafka.metadata.image import BROKER, TOPIC, Delta, Image
+from quorate.kafka.log import LogConfig
+from quorate.kafka.metadata.image import BROKER, TOPIC, MetadataDelta, MetadataImage
 
 
 class TopicSettings:
@@ -13,7 +13,7 @@ class TopicSettings:
 
     __slots__ = ("log", "replication")
 
-    def __init__(self, log: LogSettings, replication: ReplicationSettings) -> None:
+    def __init__(self, log: LogConfig, replication: ReplicationSettings) -> None:
         self.log = log
         self.replication = replication
 
@@ -21,14 +21,14 @@ class TopicSettings:
 class TopicConfigs:
     """A controller.MetadataListener, to be told before whoever asks it. A topic's settings are made out once for all of its partitions."""
 
-    def __init__(self, config: ServerConfig, image: Image) -> None:
+    def __init__(self, config: ServerConfig, image: MetadataImage) -> None:
         self._config = config
         self._image = image
         self._lag: int = config.get("replica.lag.time.max.ms") * MILLISECOND
         self._found: dict[str, TopicSettings] = {}
 
-    def metadata_changed(self, image: Image, delta: Delta) -> None:
-        if delta.configs or delta.everything or delta.deleted:
+    def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
+        if delta.configs or delta.is_snapshot or delta.deleted:
             self._found.clear()
         for topic in delta.topics:
             if topic in self._found and not self._found[topic].log.known:
@@ -41,7 +41,7 @@ class TopicConfigs:
             found = self._found[topic] = self._make(topic)
         return found
 
-    def log(self, topic: str) -> LogSettings:
+    def log(self, topic: str) -> LogConfig:
         return self.of(topic).log
 
     def _make(self, topic: str) -> TopicSettings:
@@ -56,4 +56,4 @@ class TopicConfigs:
         replication = ReplicationSettings(
             values["min.insync.replicas"], self._lag, values["unclean.leader.election.enable"]
         )
-        return TopicSettings(LogSettings(values, topic in image.topics), replication)
+        return TopicSettings(LogConfig(values, topic in image.topics), replication)

@@ -5,15 +5,15 @@ from quorate.kafka.metadata.acls import (
     ALLOW,
     ANY,
     CLUSTER,
+    CLUSTER_NAME,
     DENY,
     LITERAL,
     OPERATIONS,
     PREFIXED,
     RESOURCE_TYPES,
-    THE_CLUSTER,
     Acl,
     acl_of,
-    finds,
+    matches_filter,
     row_of,
 )
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
@@ -39,8 +39,8 @@ def create(draft: Draft, request: Message) -> Message:
 def _check(acl: Acl) -> None:
     """Raises KafkaError."""
     why = ""
-    if acl.type == CLUSTER and acl.name != THE_CLUSTER:
-        why = f"The only valid name for the CLUSTER resource is {THE_CLUSTER}"
+    if acl.type == CLUSTER and acl.name != CLUSTER_NAME:
+        why = f"The only valid name for the CLUSTER resource is {CLUSTER_NAME}"
     elif not acl.name:
         why = "Invalid empty resource name"
     elif ANY in (acl.type, acl.operation, acl.permission) or acl.pattern not in (LITERAL, PREFIXED):
@@ -63,7 +63,7 @@ def delete(draft: Draft, request: Message) -> Message:
     gone: dict[bytes, None] = {}
     results = []
     for wanted in request["filters"]:
-        found = {id_: acl for id_, acl in draft.image.acls.items() if finds(wanted, acl)}
+        found = {id_: acl for id_, acl in draft.image.acls.items() if matches_filter(wanted, acl)}
         gone |= dict.fromkeys(found)
         rows = [{"error_code": ErrorCode.NONE, "error_message": None, **row_of(acl)} for acl in found.values()]
         results.append({"error_code": ErrorCode.NONE, "error_message": None, "matching_acls": rows})

@@ -2,7 +2,7 @@
 
 from quorate.kafka.controller.partition_change import Election
 from quorate.kafka.controller.result_builder import Draft
-from quorate.kafka.metadata.image import Topic
+from quorate.kafka.metadata.image import TopicImage
 from quorate.kafka.metadata.partition_state import DAMAGED, PartitionState
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
@@ -28,7 +28,7 @@ def alter(draft: Draft, request: Message) -> Message:
     return {"error_code": ErrorCode.NONE, "topics": answers}
 
 
-def _alter(draft: Draft, broker: int, topic: Topic, wanted: Message) -> Message:
+def _alter(draft: Draft, broker: int, topic: TopicImage, wanted: Message) -> Message:
     number = wanted["partition_index"]
     if not 0 <= number < len(topic.partitions):
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
@@ -63,7 +63,9 @@ def _alter(draft: Draft, broker: int, topic: Topic, wanted: Message) -> Message:
     }
 
 
-def _remove_damaged(draft: Draft, topic: Topic, number: int, broker: int, successor: tuple[int, ...]) -> PartitionState:
+def _remove_damaged(
+    draft: Draft, topic: TopicImage, number: int, broker: int, successor: tuple[int, ...]
+) -> PartitionState:
     """Take a damaged replica out of the ISR and the eligible replicas, unless no other replica could lead then.
 
     A leader that is alone in sync may name its ``successor``. A new leader epoch begins in any case, so that the leader

@@ -10,7 +10,7 @@ go for ever. So after each broker that was fenced and lived, the others get twic
 from collections.abc import Callable
 
 from quorate.common.environment import MILLISECOND
-from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.image import MetadataImage
 
 GRACE = 200 * MILLISECOND
 """A broker that lives dials again, and sends a heartbeat, within some milliseconds."""
@@ -41,7 +41,7 @@ class Sessions:
         self._grace = GRACE
         self._learnt_at = 0
 
-    def begin(self, now: int, image: Image, missing: Callable[[int], int | None]) -> None:
+    def begin(self, now: int, image: MetadataImage, missing: Callable[[int], int | None]) -> None:
         """This controller leads from now on. It gives every broker a whole session, for it does not know when the leader before it heard of them; but not to those that are ``missing``
         (``ControllerService``)."""
         self._sessions = {id_: Session(now + self._timeout) for id_ in image.brokers}
@@ -81,14 +81,14 @@ class Sessions:
         session = self._sessions.get(broker)
         return session is not None and not session.dropped and now < session.deadline
 
-    def late(self, now: int, image: Image) -> int | None:
+    def late(self, now: int, image: MetadataImage) -> int | None:
         """One broker that has to be fenced."""
         for id_, session in self._sessions.items():
             if session.deadline <= now and id_ in image.brokers and not image.brokers[id_].fenced:
                 return id_
         return None
 
-    def deadline(self, image: Image) -> int:
+    def deadline(self, image: MetadataImage) -> int:
         """When to look again; NEVER if nothing is to be watched."""
         return min(
             (

@@ -4,7 +4,7 @@ A fenced broker leads nothing and is in no ISR. Each of these functions adds the
 """
 
 from quorate.kafka.controller.result_builder import Draft
-from quorate.kafka.metadata.image import BrokerInfo, Topic
+from quorate.kafka.metadata.image import BrokerRegistration, TopicImage
 from quorate.kafka.metadata.partition_state import LOST, MIGRATING, UNASSIGNED
 from quorate.kafka.metadata.replay import PROTOCOLS
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
@@ -91,28 +91,28 @@ def _check_features(draft: Draft, features: list[Message]) -> None:
             )
 
 
-def _change(draft: Draft, broker: BrokerInfo, **fields: object) -> None:
+def _change(draft: Draft, broker: BrokerRegistration, **fields: object) -> None:
     draft.add("BrokerRegistrationChangeRecord", {"broker_id": broker.id, "broker_epoch": broker.epoch, **fields})
 
 
-def fence(draft: Draft, broker: BrokerInfo) -> None:
+def fence(draft: Draft, broker: BrokerRegistration) -> None:
     draft.move(lambda state: broker.id in state.isr, gone=broker.id)
     _change(draft, broker, fenced=FENCE)
 
 
-def unfence(draft: Draft, broker: BrokerInfo) -> None:
+def unfence(draft: Draft, broker: BrokerRegistration) -> None:
     """It may lead what nobody leads."""
     _change(draft, broker, fenced=UNFENCE)
     draft.move(lambda state: state.leader < 0, back=broker.id)
 
 
-def begin_shutdown(draft: Draft, broker: BrokerInfo) -> None:
+def begin_shutdown(draft: Draft, broker: BrokerRegistration) -> None:
     """Others take over what it leads; it serves until they do."""
     _change(draft, broker, in_controlled_shutdown=SHUTTING_DOWN)
     draft.move(lambda state: broker.id in state.isr, gone=broker.id)
 
 
-def lose_directories(draft: Draft, broker: BrokerInfo, lost: list[bytes]) -> bool:
+def lose_directories(draft: Draft, broker: BrokerRegistration, lost: list[bytes]) -> bool:
     """Some of its log directories have failed: others take over what was there. False if that was known already."""
     left = [directory for directory in broker.directories if directory not in lost]
     gone = set(broker.directories).difference(left)
@@ -154,7 +154,9 @@ def assign_directories(draft: Draft, request: Message) -> Message:
     return {"error_code": ErrorCode.NONE, "directories": answer}
 
 
-def _assign(draft: Draft, broker: BrokerInfo, directory: bytes, topic: Topic | None, number: int) -> ErrorCode:
+def _assign(
+    draft: Draft, broker: BrokerRegistration, directory: bytes, topic: TopicImage | None, number: int
+) -> ErrorCode:
     if topic is None:
         return ErrorCode.UNKNOWN_TOPIC_ID
     if not 0 <= number < len(topic.partitions):

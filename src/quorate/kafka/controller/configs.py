@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from logging import getLogger
 
 from quorate.kafka.config import definitions, groups
-from quorate.kafka.config.supported import SERVED
+from quorate.kafka.config.supported import SUPPORTED_SETTINGS
 from quorate.kafka.controller.result_builder import ELR_FEATURE, MIN_ISR, Draft, duplicates, result
 from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
@@ -40,7 +40,7 @@ def _check_topic(topic: str, settings: _Changes) -> None:
     definitions.check_topic(given)
     for name, value in given.items():
         definition = definitions.topic()[name]
-        served = definition.internal or any(synonym in SERVED for synonym, _ in definition.synonyms)
+        served = definition.internal or any(synonym in SUPPORTED_SETTINGS for synonym, _ in definition.synonyms)
         # the coordinator sets this, as Kafka's does, and never compresses its records
         served = served or (topic, name, value) == ("__transaction_state", "compression.type", "uncompressed")
         if not served and definition.parse(value) != definition.default:

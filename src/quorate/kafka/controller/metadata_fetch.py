@@ -10,7 +10,7 @@ from struct import Struct
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.metadata.snapshot import snapshot
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, Message, decode_request
@@ -42,7 +42,7 @@ class Feed:
     def __init__(
         self,
         env: Environment,
-        image: Image,
+        image: MetadataImage,
         leader: Callable[[], int],
         voters: Callable[[], Mapping[int, tuple[str, int]]],
     ) -> None:
@@ -88,7 +88,7 @@ class Feed:
     # ---- requests
 
     def _fetch(self, request: Request) -> None:
-        message = decode_request(request.header, request.frame, request.body)
+        message = decode_request(request.header, request.frame, request.body_offset)
         offset = -1
         for topic in message["topics"]:
             if topic["topic_id"] == TOPIC_ID or topic["topic"] == TOPIC:
@@ -127,7 +127,7 @@ class Feed:
                 partition["records"] = self._since(offset)
             else:
                 partition["snapshot_id"] = {"end_offset": image.offset + 1, "epoch": 0}
-        request.answer(
+        request.respond(
             {
                 "responses": [{"topic": TOPIC, "topic_id": TOPIC_ID, "partitions": [partition]}],
                 "node_endpoints": [
@@ -177,7 +177,7 @@ class Feed:
             )
         else:
             partition["error_code"] = ErrorCode.SNAPSHOT_NOT_FOUND
-        request.answer({"error_code": ErrorCode.NONE, "topics": [{"name": TOPIC, "partitions": [partition]}]})
+        request.respond({"error_code": ErrorCode.NONE, "topics": [{"name": TOPIC, "partitions": [partition]}]})
 
     def close(self) -> None:
         for waiting in self._waiting:

@@ -7,7 +7,7 @@ from typing import Any
 
 from quorate.kafka.controller.result_builder import Draft, duplicates, result
 from quorate.kafka.controller.topics import check_assignment
-from quorate.kafka.metadata.image import Topic
+from quorate.kafka.metadata.image import TopicImage
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
@@ -61,7 +61,7 @@ def _alter(draft: Draft, name: str, number: int, replicas: list[int] | None, may
     draft.change(topic, number, state, draft.rules(topic, state), **target)
 
 
-def _cancelled(draft: Draft, topic: Topic, number: int, state: PartitionState) -> dict[str, Any]:
+def _cancelled(draft: Draft, topic: TopicImage, number: int, state: PartitionState) -> dict[str, Any]:
     """Back to the replicas of before."""
     if not state.adding and not state.removing:
         raise KafkaError(ErrorCode.NO_REASSIGNMENT_IN_PROGRESS)

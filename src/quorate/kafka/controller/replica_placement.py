@@ -7,7 +7,7 @@ further with every partition. A fenced broker gets replicas, after those of its 
 from collections.abc import Iterable
 from random import Random
 
-from quorate.kafka.metadata.image import BrokerInfo
+from quorate.kafka.metadata.image import BrokerRegistration
 from quorate.kafka.protocol import ErrorCode, KafkaError
 
 
@@ -61,7 +61,7 @@ class _Rack:
 class Placer:
     """For the partitions of one request. Raises KafkaError (INVALID_REPLICATION_FACTOR) for more replicas than brokers."""
 
-    def __init__(self, brokers: Iterable[BrokerInfo], random: Random) -> None:
+    def __init__(self, brokers: Iterable[BrokerRegistration], random: Random) -> None:
         """``brokers``: all that are registered; those that shut down, or whose directories are all cordoned, get nothing."""
         self._random = random
         self._racks: dict[str, _Rack] = {}

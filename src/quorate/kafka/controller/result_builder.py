@@ -5,9 +5,9 @@ from random import Random
 from typing import Any
 
 from quorate.kafka.controller.partition_change import Election, Rules, change
-from quorate.kafka.metadata.image import BROKER, NO_LEADER, TOPIC, BrokerInfo, Image, Topic
+from quorate.kafka.metadata.image import BROKER, NO_LEADER, TOPIC, BrokerRegistration, MetadataImage, TopicImage
 from quorate.kafka.metadata.partition_state import MIGRATING, UNASSIGNED, PartitionState
-from quorate.kafka.metadata.replay import Record, change_record
+from quorate.kafka.metadata.replay import MetadataRecord, change_record
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 MIN_ISR = "min.insync.replicas"
@@ -23,13 +23,13 @@ class Draft:
     __slots__ = ("get", "has_session", "image", "random", "records")
 
     def __init__(
-        self, image: Image, random: Random, get: Callable[[str], Any], has_session: Callable[[int], bool]
+        self, image: MetadataImage, random: Random, get: Callable[[str], Any], has_session: Callable[[int], bool]
     ) -> None:
         self.image = image
         self.random = random
         self.get = get
         self.has_session = has_session
-        self.records: list[Record] = []
+        self.records: list[MetadataRecord] = []
 
     def add(self, name: str, message: Message) -> None:
         self.records.append((name, message))
@@ -49,17 +49,17 @@ class Draft:
                 return found
         return str(self.get(name))
 
-    def min_isr(self, topic: Topic, state: PartitionState) -> int:
+    def min_isr(self, topic: TopicImage, state: PartitionState) -> int:
         """A partition with fewer replicas than ``min.insync.replicas`` needs all of them. Kafka counts those of the topic's first partition, though its leaders count their own: where
         the numbers differ, replicas that have all that is committed would be eligible no more."""
         return min(int(self.topic_value(topic.name, MIN_ISR)), len(state.replicas))
 
-    def unclean(self, topic: Topic) -> bool:
+    def unclean(self, topic: TopicImage) -> bool:
         return self.topic_value(topic.name, UNCLEAN).lower() == "true"
 
     # ---- brokers
 
-    def broker(self, id_: int, epoch: int) -> BrokerInfo:
+    def broker(self, id_: int, epoch: int) -> BrokerRegistration:
         """Raises KafkaError (STALE_BROKER_EPOCH) unless this process is registered."""
         found = self.image.brokers.get(id_)
         if found is None:
@@ -81,7 +81,7 @@ class Draft:
 
     # ---- partitions
 
-    def partitions(self, where: Callable[[PartitionState], bool]) -> Iterator[tuple[Topic, int, PartitionState]]:
+    def partitions(self, where: Callable[[PartitionState], bool]) -> Iterator[tuple[TopicImage, int, PartitionState]]:
         for topic in self.image.topics.values():
             for number, state in enumerate(topic.partitions):
                 if where(state):
@@ -89,7 +89,7 @@ class Draft:
 
     def rules(
         self,
-        topic: Topic,
+        topic: TopicImage,
         state: PartitionState,
         election: Election | None = None,
         active: Callable[[int], bool] | None = None,
@@ -112,7 +112,7 @@ class Draft:
         )
 
     def change(
-        self, topic: Topic, number: int, state: PartitionState, rules: Rules, **target: Any
+        self, topic: TopicImage, number: int, state: PartitionState, rules: Rules, **target: Any
     ) -> PartitionState | None:
         """Record that the partition changes, as ``changes.change`` finds it. None if nothing does."""
         new = change(state, rules, **target)

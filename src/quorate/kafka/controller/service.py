@@ -21,11 +21,11 @@ from quorate.kafka.controller.dispatch import carry_out
 from quorate.kafka.controller.metadata_fetch import Feed
 from quorate.kafka.controller.node_ids import node_of
 from quorate.kafka.controller.result_builder import Draft
-from quorate.kafka.metadata.image import Delta, Image, MetadataListener
-from quorate.kafka.metadata.interfaces import Answered
+from quorate.kafka.metadata.image import MetadataDelta, MetadataImage, MetadataListener
+from quorate.kafka.metadata.interfaces import ResponseCallback
 from quorate.kafka.metadata.records import pack_entry, unpack_entry
-from quorate.kafka.metadata.replay import Record, replay
-from quorate.kafka.metadata.snapshot import Restorer, restore, snapshot
+from quorate.kafka.metadata.replay import MetadataRecord, replay
+from quorate.kafka.metadata.snapshot import SnapshotLoader, restore, snapshot
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 log = logging.getLogger(__name__)
@@ -36,7 +36,7 @@ _SNAPSHOT = bytes(4)
 _HELD_UP = 50 * MILLISECOND
 _LARGE = 1 << 16
 """Bytes of an entry that takes milliseconds to unpack, such as one with thousands of partitions: it is done once."""
-_NOTHING: tuple[bytes, list[Record]] = b"", []
+_NOTHING: tuple[bytes, list[MetadataRecord]] = b"", []
 PENDING_MAX = 10_000
 """Requests whose answers wait; more are refused until then."""
 
@@ -46,7 +46,7 @@ class _Batch:
 
     __slots__ = ("answers", "payload", "records")
 
-    def __init__(self, payload: bytes, records: list[Record], answers: list[Callable[[bool], None]]) -> None:
+    def __init__(self, payload: bytes, records: list[MetadataRecord], answers: list[Callable[[bool], None]]) -> None:
         self.payload = payload
         self.records = records
         self.answers = answers
@@ -69,7 +69,7 @@ class ControllerService:
         """``origin``: finds the snapshot that a new cluster begins with (``Origin.find``)."""
         self.env = env
         self.replica = replica
-        self.image = Image(cluster_id)
+        self.image = MetadataImage(cluster_id)
         self.listeners: list[MetadataListener] = []
         self.feed = Feed(env, self.image, lambda: node_of(replica.leader), voters)
         self._get = get
@@ -78,11 +78,11 @@ class ControllerService:
         self._origin = origin
         self._role_changed = role_changed
         self._sessions = Sessions(get("broker.session.timeout.ms") * MILLISECOND)
-        self.others: dict[Api, Callable[[Message, Answered], None]] = {}
+        self.others: dict[Api, Callable[[Message, ResponseCallback], None]] = {}
         """Requests that do not change the metadata, and who answers them on the leader."""
-        self._delta = Delta()
-        self._ahead: Image | None = None
-        self._records: list[Record] = []
+        self._delta = MetadataDelta()
+        self._ahead: MetadataImage | None = None
+        self._records: list[MetadataRecord] = []
         self._packed: list[bytes] = []
         """The same, as the log has them."""
         self._answers: list[Callable[[bool], None]] = []
@@ -110,7 +110,7 @@ class ControllerService:
     def leading(self) -> bool:
         return self._ahead is not None and self.replica.leading
 
-    def request(self, api: Api, message: Message, answered: Answered) -> None:
+    def request(self, api: Api, message: Message, answered: ResponseCallback) -> None:
         """``answered`` is called once, maybe at once: with NOT_CONTROLLER if this member does not lead, or stops leading before it is certain."""
         if self._ahead is None or not self.replica.leading:
             answered(KafkaError(ErrorCode.NOT_CONTROLLER))
@@ -127,7 +127,9 @@ class ControllerService:
         else:
             self._decide(lambda draft, request: carry_out(draft, api, request), message, answered)
 
-    def _decide(self, decide: Callable[[Draft, Message], Message], message: Message, answered: Answered) -> None:
+    def _decide(
+        self, decide: Callable[[Draft, Message], Message], message: Message, answered: ResponseCallback
+    ) -> None:
         draft = self._draft()
         answer: Message | KafkaError
         try:
@@ -161,7 +163,7 @@ class ControllerService:
             packed = pack_entry(draft.records)
             records = unpack_entry(packed)
             assert self._ahead is not None
-            replay(self._ahead, records, Delta())
+            replay(self._ahead, records, MetadataDelta())
             self._records += records
             self._packed.append(packed)
         if draft.records or self._records:
@@ -325,7 +327,7 @@ class ControllerService:
         else:
             self._take_over()
 
-    def _take_over(self) -> Image:
+    def _take_over(self) -> MetadataImage:
         self._ahead = ahead = self.image.copy()
         now = self.env.now()
         self._sessions.begin(now, ahead, self._missing)
@@ -340,7 +342,7 @@ class ControllerService:
         ahead = self._take_over()
         if origin:
             log.info("the metadata that Apache Kafka left is taken over")
-            ahead.become(restore(origin, self.image.cluster_id))
+            ahead.replace_with(restore(origin, self.image.cluster_id))
             payload = _SNAPSHOT + origin
             self._batches.append(_Batch(payload, [], []))
             self.replica.propose(payload)
@@ -369,7 +371,7 @@ class ControllerService:
 
     def flush(self) -> None:
         if self._delta:
-            delta, self._delta = self._delta, Delta()
+            delta, self._delta = self._delta, MetadataDelta()
             for listener in self.listeners:
                 listener.metadata_changed(self.image, delta)
         self.feed.flush()
@@ -382,17 +384,17 @@ class ControllerService:
     def snapshot(self) -> Iterator[bytes]:
         return snapshot(self.image.copy())
 
-    def restorer(self) -> Restorer:
-        return Restorer(self.image.cluster_id)
+    def restorer(self) -> SnapshotLoader:
+        return SnapshotLoader(self.image.cluster_id)
 
     def adopt(self, restorer: AnyRestorer) -> None:
-        assert isinstance(restorer, Restorer)
+        assert isinstance(restorer, SnapshotLoader)
         self._replace(restorer.image)
 
-    def _replace(self, image: Image) -> None:
-        self.image.become(image)
+    def _replace(self, image: MetadataImage) -> None:
+        self.image.replace_with(image)
         self.feed.replaced()
-        self._delta.everything = True
+        self._delta.is_snapshot = True
 
     # ---- listeners
 
@@ -401,8 +403,8 @@ class ControllerService:
 
         def begin() -> None:
             self.listeners.append(listener)
-            everything = Delta()
-            everything.everything = True
+            everything = MetadataDelta()
+            everything.is_snapshot = True
             listener.metadata_changed(self.image, everything)
 
         self.env.call_soon(begin)
@@ -414,12 +416,12 @@ class ControllerService:
         self._follow()
 
 
-def replay_entry(image: Image, payload: bytes) -> None:
+def replay_entry(image: MetadataImage, payload: bytes) -> None:
     """What an entry of the log does to an image that nobody listens to. Raises RemoteProtocolError, CorruptionError."""
     if payload.startswith(_SNAPSHOT):
-        image.become(restore(payload[len(_SNAPSHOT) :], image.cluster_id))
+        image.replace_with(restore(payload[len(_SNAPSHOT) :], image.cluster_id))
     else:
-        replay(image, unpack_entry(payload), Delta())
+        replay(image, unpack_entry(payload), MetadataDelta())
 
 
 class _Read:

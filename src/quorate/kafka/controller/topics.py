@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Sequence
 from quorate.kafka.controller.configs import creation_settings, effective_settings
 from quorate.kafka.controller.replica_placement import Placer
 from quorate.kafka.controller.result_builder import Draft, duplicates, result
-from quorate.kafka.metadata.image import TOPIC, Topic
+from quorate.kafka.metadata.image import TOPIC, TopicImage
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.metadata.replay import partition_record
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
@@ -240,7 +240,7 @@ def delete(draft: Draft, request: Message) -> Message:
     return {"responses": answers}
 
 
-def _to_delete(draft: Draft, name: str | None, topic_id: bytes, repeated: bool) -> Topic:
+def _to_delete(draft: Draft, name: str | None, topic_id: bytes, repeated: bool) -> TopicImage:
     image = draft.image
     if name is not None and topic_id != NO_ID:
         raise KafkaError(ErrorCode.INVALID_REQUEST, "You may not specify both topic name and topic id.")
@@ -279,7 +279,7 @@ def create_partitions(draft: Draft, request: Message) -> Message:
     return {"results": answers}
 
 
-def _added(draft: Draft, topic: Topic, wanted: Message, left: int) -> Iterable[PartitionState]:
+def _added(draft: Draft, topic: TopicImage, wanted: Message, left: int) -> Iterable[PartitionState]:
     there, count = len(topic.partitions), wanted["count"]
     if count == there:
         raise KafkaError(ErrorCode.INVALID_PARTITIONS, f"Topic already has {there} partition(s).")

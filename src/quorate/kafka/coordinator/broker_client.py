@@ -4,8 +4,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.kafka.metadata.image import Image
-from quorate.kafka.network.network_client import ServerConnection
+from quorate.kafka.metadata.image import MetadataImage
+from quorate.kafka.network.network_client import NodeConnection
 from quorate.kafka.protocol import Api, Message
 
 if TYPE_CHECKING:
@@ -15,14 +15,14 @@ Told = Callable[[Message | None], None]
 
 
 class Peers:
-    def __init__(self, env: Environment, config: "ServerConfig", image: Image, purpose: str) -> None:
+    def __init__(self, env: Environment, config: "ServerConfig", image: MetadataImage, purpose: str) -> None:
         """``purpose``: a part of the client id, for the other broker's log."""
         self._env = env
         self._image = image
         self._listener = config.inter_broker_listener
         self._client_id = f"broker-{config.node_id}-{purpose}"
         self._timeout: int = config.get("request.timeout.ms") * MILLISECOND
-        self._connections: dict[int, ServerConnection] = {}
+        self._connections: dict[int, NodeConnection] = {}
 
     def ask(self, broker: int, api: Api, version: int, message: Message, told: Told) -> None:
         """``told``, never called at once, gets the answer; None if there is none: the request may have been carried out or not."""
@@ -36,11 +36,11 @@ class Peers:
         if connection is None or connection.address != address:
             if connection is not None:
                 connection.abort()
-            connection = ServerConnection(self._env, address, self._client_id, self._ended, self._timeout)
+            connection = NodeConnection(self._env, address, self._client_id, self._ended, self._timeout)
             self._connections[broker] = connection
-        connection.ask(api, version, message, told)
+        connection.send_request(api, version, message, told)
 
-    def _ended(self, connection: ServerConnection) -> None:
+    def _ended(self, connection: NodeConnection) -> None:
         for broker, present in list(self._connections.items()):
             if present is connection:
                 del self._connections[broker]

@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterable
 from typing import Protocol
 
 from quorate.kafka.coordinator.internal_topics import InternalTopic, partition_of
-from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.protocol.errors import MALFORMED
+from quorate.kafka.protocol.errors import INVALID_REQUEST_MESSAGE
 
 GROUP = 0
 TRANSACTION = 1
@@ -20,7 +20,7 @@ _BATCHED = 4
 
 _TEXTS = {
     ErrorCode.COORDINATOR_NOT_AVAILABLE: "The coordinator is not available.",
-    ErrorCode.INVALID_REQUEST: MALFORMED,
+    ErrorCode.INVALID_REQUEST: INVALID_REQUEST_MESSAGE,
 }
 """Kafka's."""
 
@@ -38,7 +38,7 @@ class TopicCreator(Protocol):
 class Finder:
     """``topics``: by the type of the keys that they are for; each coordinator adds its own."""
 
-    def __init__(self, image: Image, creator: TopicCreator) -> None:
+    def __init__(self, image: MetadataImage, creator: TopicCreator) -> None:
         self.topics: dict[int, InternalTopic] = {}
         self._image = image
         self._creator = creator
@@ -67,7 +67,7 @@ class Finder:
         rows = [
             self._row(request, topic, key) for key in (message["coordinator_keys"] if batched else [message["key"]])
         ]
-        request.answer({"coordinators": rows} if batched else rows[0])
+        request.respond({"coordinators": rows} if batched else rows[0])
 
     def _row(self, request: Request, topic: InternalTopic | None, key: str) -> Message:
         row: Message = {"node_id": -1, "host": "", "port": -1}

@@ -10,9 +10,9 @@ from logging import getLogger
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.errors import RemoteProtocolError, StorageError
 from quorate.kafka.coordinator.writer import Commitment
-from quorate.kafka.log import Slice
+from quorate.kafka.log import FileSlice
 from quorate.kafka.protocol import KafkaError
-from quorate.kafka.protocol.batches import Batch, Record, batches, check_crc, records
+from quorate.kafka.protocol.batches import BatchHeader, Record, batches, check_crc, records
 from quorate.kafka.replication.replica import PartitionReplica
 
 log = getLogger(__name__)
@@ -34,7 +34,7 @@ class Loader:
         replica: PartitionReplica,
         buffer: int,
         begin: Callable[[], None],
-        replay: Callable[[Batch, Record], None],
+        replay: Callable[[BatchHeader, Record], None],
         loaded: Callable[[], None],
     ) -> None:
         """``buffer``: bytes that are read at a time."""
@@ -68,7 +68,7 @@ class Loader:
         else:
             self._replica.log.read(self._next, self._buffer, self._end, self._found)
 
-    def _found(self, found: Slice | KafkaError) -> None:
+    def _found(self, found: FileSlice | KafkaError) -> None:
         if self._stopped:
             return
         if isinstance(found, KafkaError):
@@ -86,7 +86,7 @@ class Loader:
         else:
             self._replay_some(self._records(data))
 
-    def _records(self, data: bytes) -> Iterator[tuple[Batch, Record]]:
+    def _records(self, data: bytes) -> Iterator[tuple[BatchHeader, Record]]:
         """Raises KafkaError."""
         for at, batch in batches(data):
             check_crc(data, at, batch)
@@ -94,7 +94,7 @@ class Loader:
                 yield batch, record
             self._next = batch.next_offset
 
-    def _replay_some(self, found: Iterator[tuple[Batch, Record]]) -> None:
+    def _replay_some(self, found: Iterator[tuple[BatchHeader, Record]]) -> None:
         if self._stopped:
             return
         try:

@@ -14,8 +14,8 @@ from quorate.kafka.coordinator.transaction.producer_ids import ProducerIds
 from quorate.kafka.coordinator.transaction.settings import TransactionSettings
 from quorate.kafka.coordinator.transaction.write_txn_markers import Marking
 from quorate.kafka.coordinator.transaction_verification import Admission
-from quorate.kafka.metadata.image import Delta, Image
-from quorate.kafka.metadata.interfaces import Metadata
+from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
+from quorate.kafka.metadata.interfaces import MetadataSource
 from quorate.kafka.network.request import Handler
 from quorate.kafka.protocol import Api
 from quorate.kafka.replication.replica_manager import Replicas
@@ -28,7 +28,7 @@ class Coordinators:
         self,
         env: Environment,
         config: ServerConfig,
-        metadata: Metadata,
+        metadata: MetadataSource,
         replicas: Replicas,
         broker_epoch: Callable[[], int],
         creator: TopicCreator,
@@ -59,7 +59,7 @@ class Coordinators:
             **self._marking.handlers(),
         }
 
-    def metadata_changed(self, image: Image, delta: Delta) -> None:
+    def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
         self.groups.metadata_changed(image, delta)
         self.transactions.metadata_changed(image, delta)
 

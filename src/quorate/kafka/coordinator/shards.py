@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Generic, Protocol, TypeVar
 
 from quorate.kafka.coordinator.internal_topics import InternalTopic, partition_of
-from quorate.kafka.metadata.image import Delta, Image
+from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.replication.replica import PartitionReplica
 from quorate.kafka.replication.replica_manager import Replicas
@@ -29,7 +29,7 @@ class Shards(Generic[S]):
     """``led`` has them by partition."""
 
     def __init__(
-        self, topic: InternalTopic, image: Image, replicas: Replicas, begin: Callable[[PartitionReplica], S]
+        self, topic: InternalTopic, image: MetadataImage, replicas: Replicas, begin: Callable[[PartitionReplica], S]
     ) -> None:
         """``begin`` makes the state of a partition that this broker leads since now."""
         self.led: dict[int, S] = {}
@@ -53,9 +53,9 @@ class Shards(Generic[S]):
             raise KafkaError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
         return shard
 
-    def metadata_changed(self, delta: Delta) -> None:
+    def metadata_changed(self, delta: MetadataDelta) -> None:
         """To be told after the replicas. A registration of this broker may be what gives it its replicas, so changes of brokers count too."""
-        if delta.everything or delta.brokers or delta.deleted or self._topic.name in delta.topics:
+        if delta.is_snapshot or delta.brokers or delta.deleted or self._topic.name in delta.topics:
             self.update()
 
     def update(self) -> None:

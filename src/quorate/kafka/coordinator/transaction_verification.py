@@ -11,7 +11,7 @@ from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka import replication
 from quorate.kafka.coordinator.broker_client import Peers, Turns
 from quorate.kafka.coordinator.internal_topics import STATE_TOPIC, partition_of
-from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.replication.replica import PartitionReplica
 
@@ -56,7 +56,7 @@ class _Question:
 
 
 class Admission:
-    def __init__(self, env: Environment, image: Image, peers: Peers, verify: bool) -> None:
+    def __init__(self, env: Environment, image: MetadataImage, peers: Peers, verify: bool) -> None:
         """``verify``: ``transaction.partition.verification.enable``."""
         self._env = env
         self._image = image
@@ -85,7 +85,7 @@ class Admission:
             decided(ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
             return
         known = replica.log.producers.states.get(producer_id)
-        if (known is not None and known.epoch == epoch and known.transaction >= 0) or not (add or self._verify):
+        if (known is not None and known.epoch == epoch and known.txn_first_offset >= 0) or not (add or self._verify):
             decided(ErrorCode.NONE)
             return
         self._waiting[key] = [(transactional_id, epoch, add, decided)]
@@ -179,4 +179,4 @@ class Admission:
 
 def _last_marker(replica: PartitionReplica, producer_id: int) -> int:
     known = replica.log.producers.states.get(producer_id)
-    return -1 if known is None else known.marker
+    return -1 if known is None else known.last_marker_offset

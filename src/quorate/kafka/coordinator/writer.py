@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.kafka.log import Appended
+from quorate.kafka.log import LogAppendInfo
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import Record, build
 from quorate.kafka.replication.replica import PartitionReplica, Unreplicated
@@ -98,7 +98,7 @@ class _Batch:
         self.writes = writes
         self.first_offset = -1
         """-1 until the batch is committed."""
-        self.late: Appended | None = None
+        self.late: LogAppendInfo | None = None
         """Where it is in the log, if the replicas did not have it in time."""
 
 
@@ -172,10 +172,10 @@ class Writer:
         self._under_way.append(batch)
         self._replica.append(data, -1, self._timeout, partial(self._ended, batch), client=False)
 
-    def _ended(self, batch: _Batch, result: Appended | KafkaError) -> None:
+    def _ended(self, batch: _Batch, result: LogAppendInfo | KafkaError) -> None:
         if self._closed:
             return
-        if isinstance(result, Appended):
+        if isinstance(result, LogAppendInfo):
             batch.first_offset = result.first_offset
             self._advance()
             return

@@ -22,25 +22,25 @@ An append is one write, and a recent batch is found without a read. Everything e
 """
 
 from quorate.kafka.log.directory import LogDirectory
-from quorate.kafka.log.leader_epoch_cache import LeaderEpochs
-from quorate.kafka.log.meta_properties import Identity, read_identity
-from quorate.kafka.log.partition import Appended, PartitionLog
-from quorate.kafka.log.producer_state import ProducerStates
-from quorate.kafka.log.reader import Slice
-from quorate.kafka.log.settings import LogSettings
-from quorate.kafka.log.timestamp_search import TimeOffset
+from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
+from quorate.kafka.log.meta_properties import MetaProperties, read_meta_properties
+from quorate.kafka.log.partition import LogAppendInfo, PartitionLog
+from quorate.kafka.log.producer_state import ProducerStateManager
+from quorate.kafka.log.reader import FileSlice
+from quorate.kafka.log.settings import LogConfig
+from quorate.kafka.log.timestamp_search import TimestampAndOffset
 from quorate.kafka.log.validation import ClientBatch
 
 __all__ = [
-    "Appended",
     "ClientBatch",
-    "Identity",
-    "LeaderEpochs",
+    "FileSlice",
+    "LeaderEpochCache",
+    "LogAppendInfo",
+    "LogConfig",
     "LogDirectory",
-    "LogSettings",
+    "MetaProperties",
     "PartitionLog",
-    "ProducerStates",
-    "Slice",
-    "TimeOffset",
-    "read_identity",
+    "ProducerStateManager",
+    "TimestampAndOffset",
+    "read_meta_properties",
 ]

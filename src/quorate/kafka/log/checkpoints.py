@@ -12,10 +12,10 @@ from quorate.kafka.log.file_names import TEMPORARY
 from quorate.kafka.log.volume import Steps, Volume
 
 
-class SmallFile:
+class CheckpointFile:
     """Written by way of a temporary file. Of contents that come while one is written, only the newest is written."""
 
-    __slots__ = ("_newest", "_next", "_overtaken", "_path", "_run", "_volume", "_waiting", "_writing")
+    __slots__ = ("_newest", "_next", "_path", "_run", "_superseded", "_volume", "_waiting", "_writing")
 
     def __init__(self, volume: Volume, path: str, run: Callable[[Steps], object] | None = None) -> None:
         """``run`` starts the steps that write the file; by default the volume does."""
@@ -26,7 +26,7 @@ class SmallFile:
         self._newest: bytes | None = None
         self._next: bytes | None = None
         self._writing = False
-        self._overtaken = False
+        self._superseded = False
 
     def save(self, content: bytes) -> None:
         """Beside other work; nothing if it was saved already."""
@@ -37,38 +37,38 @@ class SmallFile:
             self._writing = True
             self._run(self._save())
 
-    def saved(self, go_on: Callable[[Any], None]) -> None:
+    def saved(self, resume: Callable[[Any], None]) -> None:
         """A step: wait until the newest content is durable."""
         if self._writing:
-            self._waiting.append(go_on)
+            self._waiting.append(resume)
         else:
-            self._volume.disk.submit((), go_on)  # it may have been overtaken
+            self._volume.disk.submit((), resume)  # it may have been overtaken
 
     def _save(self) -> Steps:
         failed: StorageError | None = None
         try:
             while self._next is not None:
                 content, self._next = self._next, None
-                self._overtaken = False
-                yield from replace(self._volume, self._path, content, lambda: self._overtaken)
+                self._superseded = False
+                yield from replace(self._volume, self._path, content, lambda: self._superseded)
         except StorageError as error:
             failed = error
             self._volume.fail(error)
         finally:
             self._writing = False
             waiting, self._waiting = self._waiting, []
-            for go_on in waiting:
-                go_on(failed)
+            for resume in waiting:
+                resume(failed)
 
-    def overtake(self, content: bytes) -> tuple[str, bytes]:
-        """The content is written by another way at once (``first``): what is under way here must not replace it. Returns path and content."""
+    def supersede(self, content: bytes) -> tuple[str, bytes]:
+        """The content is written by another way at once (``write_barrier``): what is under way here must not replace it. Returns path and content."""
         self._newest = content
         self._next = None
-        self._overtaken = True
+        self._superseded = True
         return self._path, content
 
 
-def first(contents: Iterable[tuple[str, bytes]], folder: str = "") -> list[Operation]:
+def write_barrier(contents: Iterable[tuple[str, bytes]], folder: str = "") -> list[Operation]:
     """Operations by which files have these contents, durably, before what is submitted behind them is carried out. Everything waits for that."""
     operations: list[Operation] = []
     renames: list[Operation] = []
@@ -80,12 +80,12 @@ def first(contents: Iterable[tuple[str, bytes]], folder: str = "") -> list[Opera
     return [*operations, *renames, Sync(folder), Remove(TEMPORARY)]
 
 
-def replace(volume: Volume, path: str, content: bytes, overtaken: Callable[[], bool] = lambda: False) -> Steps:
-    """Afterwards the file is durable with this content; there is always one content or the other. Nothing else may be replacing it, unless ``overtaken`` tells."""
+def replace(volume: Volume, path: str, content: bytes, superseded: Callable[[], bool] = lambda: False) -> Steps:
+    """Afterwards the file is durable with this content; there is always one content or the other. Nothing else may be replacing it, unless ``superseded`` tells."""
     temporary = path + TEMPORARY
     yield volume.submit(Write(temporary, 0, [content]))
     yield volume.flush(temporary)
-    if overtaken():
+    if superseded():
         yield volume.submit(Remove(temporary))
         return
     yield volume.submit(Rename(temporary, path))

@@ -2,8 +2,8 @@
 
 from typing import NamedTuple
 
-from quorate.kafka.log.leader_epoch_cache import LeaderEpochs
-from quorate.kafka.log.segment import Segment
+from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
+from quorate.kafka.log.segment import LogSegment
 from quorate.kafka.protocol import ErrorCode, KafkaError
 
 
@@ -23,12 +23,12 @@ class Damage(NamedTuple):
         return f"{self.path} is damaged at byte {self.position}, offset {self.offset}: {self.reason}"
 
 
-class SetAside(NamedTuple):
+class SetAsideSegments(NamedTuple):
     """The segments that one repair has renamed, with the end offset and the leader epochs that the log had then."""
 
-    segments: list[Segment]
+    segments: list[LogSegment]
     end: int
-    epochs: LeaderEpochs
+    epochs: LeaderEpochCache
     compacted: bool
 
 

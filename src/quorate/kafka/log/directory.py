@@ -7,7 +7,7 @@ from typing import Any, Final
 from quorate.common.disk import LogDisk, Operation, Remove, Rename, Sync
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.errors import StorageError
-from quorate.kafka.log.checkpoints import SmallFile, first, pack_offsets, replace, unpack_offsets
+from quorate.kafka.log.checkpoints import CheckpointFile, pack_offsets, replace, unpack_offsets, write_barrier
 from quorate.kafka.log.cleaner.cleaner import clean_dirtiest
 from quorate.kafka.log.file_names import (
     CLEAN_SHUTDOWN,
@@ -27,23 +27,23 @@ from quorate.kafka.log.file_names import (
 )
 from quorate.kafka.log.integrity.salvage import salvage
 from quorate.kafka.log.integrity.scrubber import Scrubber
-from quorate.kafka.log.leader_epoch_cache import LeaderEpochs
-from quorate.kafka.log.loader import Known, load, pack_topic_id
+from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
+from quorate.kafka.log.loader import CheckpointedState, load, pack_topic_id
 from quorate.kafka.log.meta_properties import (
     PROPERTIES,
-    Identity,
+    MetaProperties,
     pack_clean_shutdown,
-    pack_identity,
+    pack_meta_properties,
     read_clean_shutdown,
 )
 from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.producer_state import ProducerStates
+from quorate.kafka.log.producer_state import ProducerStateManager
 from quorate.kafka.log.retention import delete_old_segments
 from quorate.kafka.log.schedule import DEFAULT_SCHEDULE, Schedule
-from quorate.kafka.log.segment import Segment
-from quorate.kafka.log.settings import FOREVER, LogSettings
+from quorate.kafka.log.segment import LogSegment
+from quorate.kafka.log.settings import FOREVER, LogConfig
 from quorate.kafka.log.truncation import discard_later
-from quorate.kafka.log.volume import Run, Step, Steps, Volume
+from quorate.kafka.log.volume import Step, Steps, Task, Volume
 
 log = getLogger(__name__)
 
@@ -71,8 +71,8 @@ class LogDirectory:
         self,
         env: Environment,
         disk: LogDisk,
-        identity: Identity,
-        settings: Callable[[str], LogSettings],
+        identity: MetaProperties,
+        settings: Callable[[str], LogConfig],
         failed: Callable[[str], None],
         *,
         confirm: Callable[[Callable[[], None]], None] = lambda done: done(),
@@ -98,25 +98,25 @@ class LogDirectory:
         self._env = env
         self._confirm = confirm
         self._volume = Volume(env, disk, failed)
-        self._volume.checkpoint_first = self._checkpoint_first
-        self._volume.started = self._save_start_offsets
+        self._volume.checkpoint_barrier = self._checkpoint_barrier
+        self._volume.on_start_offset_change = self._save_start_offsets
         self._settings = settings
         self._schedule = schedule
         self._volume.producer_expiration_ms = schedule.producer_expiration
         self._clean = clean
         self._salvage = salvage
-        self._high_watermarks = SmallFile(self._volume, HIGH_WATERMARKS)
-        self._recovery_points = SmallFile(self._volume, RECOVERY_POINTS)
-        self._start_offsets = SmallFile(self._volume, START_OFFSETS)
-        self._cleaned_offsets = SmallFile(self._volume, CLEANED_OFFSETS)
-        self._metadata_offset = SmallFile(self._volume, METADATA_OFFSET)
-        self._topic_ids_file = SmallFile(self._volume, TOPIC_IDS)
+        self._high_watermarks = CheckpointFile(self._volume, HIGH_WATERMARKS)
+        self._recovery_points = CheckpointFile(self._volume, RECOVERY_POINTS)
+        self._start_offsets = CheckpointFile(self._volume, START_OFFSETS)
+        self._cleaned_offsets = CheckpointFile(self._volume, CLEANED_OFFSETS)
+        self._metadata_offset = CheckpointFile(self._volume, METADATA_OFFSET)
+        self._topic_ids_file = CheckpointFile(self._volume, TOPIC_IDS)
         self.scrubber = Scrubber(self._volume, self.logs, schedule.scrub_rate)
         self._deleted: list[tuple[PartitionLog, str]] = []
         """Logs that were deleted or set aside in this turn of the loop, with the new names of their folders."""
         self._outdated = False
         """The checkpoints name logs that ``forget_missing`` has dropped in this turn of the loop."""
-        self._opening: Run | None = None
+        self._opening: Task | None = None
         self._opened = False
 
     @property
@@ -168,7 +168,7 @@ class LogDirectory:
             Remove(CLEAN_SHUTDOWN), *[Remove(name) for name in names if name.endswith(TEMPORARY)], Sync("")
         )
         if PROPERTIES not in names:
-            yield from replace(volume, PROPERTIES, pack_identity(self.identity, self._env.wall_ms()))
+            yield from replace(volume, PROPERTIES, pack_meta_properties(self.identity, self._env.wall_ms()))
         recovery_points, starts, high_watermarks, cleaned = (
             self._read_offsets(name) for name in (RECOVERY_POINTS, START_OFFSETS, HIGH_WATERMARKS, CLEANED_OFFSETS)
         )
@@ -184,7 +184,7 @@ class LogDirectory:
             elif name.endswith(STRAY):
                 log.info("%s was set aside earlier; remove the folder when its records are not needed", name)
             elif key is not None and key[0] != _METADATA_TOPIC:
-                known = Known(
+                known = CheckpointedState(
                     epoch is not None and key in recovery_points,
                     recovery_points.get(key, 0),
                     starts.get(key, 0),
@@ -196,7 +196,7 @@ class LogDirectory:
                     yield from salvage(loaded)
                 lowered = lowered or loaded.recovery_point < known.recovery_point
         if lowered:
-            yield volume.submit(*self._checkpoint_first())
+            yield volume.submit(*self._checkpoint_barrier())
 
     def _read_offsets(self, name: str) -> Offsets:
         disk = self._volume.disk
@@ -228,9 +228,9 @@ class LogDirectory:
             return
         self._delete()
         try:
-            yield volume.together([partition.close() for partition in self.logs.values()])
-            yield volume.submit(*self._checkpoint_first())
-            yield volume.submit(*first([self._metadata_offset.overtake(self._pack_metadata_offset())]))
+            yield volume.gather([partition.close() for partition in self.logs.values()])
+            yield volume.submit(*self._checkpoint_barrier())
+            yield volume.submit(*write_barrier([self._metadata_offset.supersede(self._pack_metadata_offset())]))
             yield from replace(volume, CLEAN_SHUTDOWN, pack_clean_shutdown(broker_epoch))
         except StorageError as error:
             volume.fail(error)
@@ -248,9 +248,21 @@ class LogDirectory:
             raise volume.failure()
         self._delete()
         settings = self._settings(topic)
-        segment = Segment(folder_of(topic, partition), 0, settings.index_interval_bytes)
+        segment = LogSegment(folder_of(topic, partition), 0, settings.index_interval_bytes)
         made = PartitionLog(
-            volume, topic, partition, topic_id, settings, [segment], 0, 0, 0, 0, LeaderEpochs(), ProducerStates(), []
+            volume,
+            topic,
+            partition,
+            topic_id,
+            settings,
+            [segment],
+            0,
+            0,
+            0,
+            0,
+            LeaderEpochCache(),
+            ProducerStateManager(),
+            [],
         )
         made.create(pack_topic_id(topic_id))
         self.logs[topic, partition] = made
@@ -261,7 +273,7 @@ class LogDirectory:
         """The metadata has this log's topic id. The checkpoints keep a copy, which outlasts the loss of the folder."""
         self._topic_ids[partition.topic, partition.partition] = int.from_bytes(partition.topic_id)
 
-    def misses(self, key: tuple[str, int], topic_id: bytes) -> bool:
+    def is_missing(self, key: tuple[str, int], topic_id: bytes) -> bool:
         """Whether the partition is in ``missing``, and its log was not of another topic id."""
         number = int.from_bytes(topic_id)
         return key in self.missing and self._topic_ids.get(key, number) == number
@@ -307,7 +319,7 @@ class LogDirectory:
         outdated, self._outdated = self._outdated, False
         if volume.error is not None or not (deleted or outdated):
             return
-        operations = self._checkpoint_first()
+        operations = self._checkpoint_barrier()
         for partition, name in deleted:
             operations.append(Rename(partition.folder, name))
             if name.endswith(DELETE):
@@ -351,14 +363,14 @@ class LogDirectory:
     def _save_start_offsets(self) -> None:
         self._start_offsets.save(self._pack("start_offset"))
 
-    def _checkpoint_first(self) -> list[Operation]:
-        return first(
+    def _checkpoint_barrier(self) -> list[Operation]:
+        return write_barrier(
             [
-                self._topic_ids_file.overtake(self._pack_topic_ids()),
-                self._high_watermarks.overtake(self._pack_high_watermarks()),
-                self._recovery_points.overtake(self._pack("recovery_point")),
-                self._start_offsets.overtake(self._pack("start_offset")),
-                self._cleaned_offsets.overtake(self._pack_cleaned()),
+                self._topic_ids_file.supersede(self._pack_topic_ids()),
+                self._high_watermarks.supersede(self._pack_high_watermarks()),
+                self._recovery_points.supersede(self._pack("recovery_point")),
+                self._start_offsets.supersede(self._pack("start_offset")),
+                self._cleaned_offsets.supersede(self._pack_cleaned()),
             ]
         )
 
@@ -376,7 +388,7 @@ class LogDirectory:
         That is the time before the wait: a process that is paused afterwards must not apply them to a later time.
         """
         now = self._env.wall_ms()
-        yield lambda go_on: self._confirm(lambda: go_on(None))
+        yield lambda resume: self._confirm(lambda: resume(None))
         return now
 
     def _retain(self) -> Steps:

@@ -14,8 +14,8 @@ from typing import Any
 
 from quorate.common.disk import Allocate, MakeFolder, Operation, Piece, Remove, Sync, Write
 from quorate.errors import StorageError
-from quorate.kafka.log.checkpoints import SmallFile, first, pack_epochs, replace
-from quorate.kafka.log.damage import Damage, SetAside
+from quorate.kafka.log.checkpoints import CheckpointFile, pack_epochs, replace, write_barrier
+from quorate.kafka.log.damage import Damage, SetAsideSegments
 from quorate.kafka.log.file_names import (
     ABORTED,
     EPOCHS,
@@ -26,12 +26,12 @@ from quorate.kafka.log.file_names import (
     WRITTEN_EPOCH,
     path_of,
 )
-from quorate.kafka.log.leader_epoch_cache import LeaderEpochs
+from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
 from quorate.kafka.log.manifest import Manifest, pack_evidence, pack_manifest, summarize
-from quorate.kafka.log.producer_state import ProducerStates
-from quorate.kafka.log.segment import FULL, INDEX_ENTRY, MOST_OFFSETS, UNKNOWN, UNSAVED, Segment
-from quorate.kafka.log.settings import FOREVER, LogSettings
-from quorate.kafka.log.volume import Result, Run, Step, Steps, Volume
+from quorate.kafka.log.producer_state import ProducerStateManager
+from quorate.kafka.log.segment import FULL, INDEX_ENTRY, RELATIVE_OFFSET_MAX, UNKNOWN, UNSAVED, LogSegment
+from quorate.kafka.log.settings import FOREVER, LogConfig
+from quorate.kafka.log.volume import Result, Step, Steps, Task, Volume
 
 logger = getLogger(__name__)
 
@@ -42,25 +42,23 @@ class LogFiles:
     __slots__ = (
         "_aged_to",
         "_credible_epoch",
-        "_ends",
+        "_empty",
         "_flush_to",
         "_flushing",
-        "_loose",
         "_next_flush",
+        "_pending_ends",
         "_reported",
         "_settings",
         "_syncing",
-        "_unused",
+        "_tasks",
+        "_unsynced_paths",
         "_wait_for_flush",
-        "_works",
-        "changed",
-        "changing",
+        "active_segment",
         "cleaned_offset",
         "closing",
         "compacting",
-        "cuts",
         "damage",
-        "damage_found",
+        "deleted",
         "durable_offset",
         "end_offset",
         "epochs",
@@ -69,20 +67,22 @@ class LogFiles:
         "flushed_at",
         "folder",
         "gaps_end",
-        "gone",
+        "generation",
         "high_watermark",
         "manifest",
+        "modified",
+        "on_change",
+        "on_damage",
         "producers",
         "recovery_point",
         "rewriting",
-        "segment",
         "segment_bytes",
         "segments",
         "set_aside",
         "snapshots",
         "start_offset",
-        "synced",
-        "touched",
+        "swapping",
+        "syncs_each_append",
         "truncation",
         "unresolved",
         "volume",
@@ -96,20 +96,20 @@ class LogFiles:
         self,
         volume: Volume,
         folder: str,
-        settings: LogSettings,
-        segments: list[Segment],
+        settings: LogConfig,
+        segments: list[LogSegment],
         start_offset: int,
         end_offset: int,
         recovery_point: int,
         high_watermark: int,
-        epochs: LeaderEpochs,
-        producers: ProducerStates,
+        epochs: LeaderEpochCache,
+        producers: ProducerStateManager,
         snapshots: list[int],
     ) -> None:
         self.volume = volume
         self.folder = folder
         self.segments = segments
-        self.segment = segments[-1]
+        self.active_segment = segments[-1]
         """The one that is appended to."""
         self.start_offset = start_offset
         """The log start offset."""
@@ -126,19 +126,19 @@ class LogFiles:
         self.producers = producers
         self.snapshots = snapshots
         """Offsets of the producer snapshots that there are."""
-        self.changed: Callable[[], None] = lambda: None
+        self.on_change: Callable[[], None] = lambda: None
         """Set by the replica. Called, never from within a call to the log, when ``written_offset`` or ``durable_offset`` has grown."""
         self.flushed_at = 0
         """When ``flush.ms`` made it sync last."""
-        self.touched = True
+        self.modified = True
         """Whether the files lack something that a clean stop leaves."""
-        self.cuts = 0
+        self.generation = 0
         """Grows when positions in files become other ones, so that who looked them up has to do so again."""
-        self.changing: Segment | None = None
+        self.swapping: LogSegment | None = None
         """This compacted segment is taking the place of others: until that is done, files cannot be told by their names."""
         self.compacting = False
         """Its segments are being read for a compaction, and none must be deleted because of its age."""
-        self.gone = False
+        self.deleted = False
         """It was deleted, and its folder has another name."""
         self.closing = False
         self.cleaned_offset = -1
@@ -163,56 +163,56 @@ class LogFiles:
         """If not -1, records were lost from the end, and offsets before this one must not be given to new records."""
         self.unresolved: Damage | None = None
         """The offsets whose transactions may have had their markers in a damaged range."""
-        self.damage_found: Callable[[], None] = lambda: None
+        self.on_damage: Callable[[], None] = lambda: None
         """Set by the replica. Called, never from within a call to the log, when ``damage`` has changed."""
-        self.set_aside: list[SetAside] = []
+        self.set_aside: list[SetAsideSegments] = []
         """The segments that repairs have set aside since this process began."""
-        self.truncation: Run | None = None
+        self.truncation: Task | None = None
         """Set while a truncation or a repair reads the files. Nothing else may append meanwhile."""
-        self.manifest = SmallFile(volume, f"{folder}/{MANIFEST}", self.run)
+        self.manifest = CheckpointFile(volume, f"{folder}/{MANIFEST}", self.run)
         self._reported: set[tuple[str, int]] = set()
         self._aged_to = 0
-        self._works: list[Run] = []
+        self._tasks: list[Task] = []
         """What writes to the folder beside appends."""
-        self._ends: deque[int] = deque()
+        self._pending_ends: deque[int] = deque()
         """Of the appends that the disk has not confirmed: where the log ends after each."""
-        self._unused = not any(segment.size for segment in segments)
+        self._empty = not any(segment.size for segment in segments)
         """It has no records yet. Its names are not synced before the first ones come, as thousands of idle partitions would keep the disk busy."""
         # a process that was killed may not have synced the evidence for its batches
-        self._loose = self._names(end_offset) if self._unused else [(0, f"{folder}/{WRITTEN_EPOCH}")]
+        self._unsynced_paths = self._auxiliary_paths(end_offset) if self._empty else [(0, f"{folder}/{WRITTEN_EPOCH}")]
         """Files and folders that have to be synced before the log is durable beyond an offset."""
         self._syncing = False
         self._flushing = False
         self._flush_to = recovery_point
         self._wait_for_flush: list[Callable[[Any], None]] = []
-        self.synced = settings.flush_messages == 1
+        self.syncs_each_append = settings.flush_messages == 1
         self.configure(settings)
 
     @property
-    def settings(self) -> LogSettings:
+    def settings(self) -> LogConfig:
         """May be replaced by others while running."""
         return self._settings
 
     @settings.setter
-    def settings(self, settings: LogSettings) -> None:
+    def settings(self, settings: LogConfig) -> None:
         self.configure(settings)
 
-    def configure(self, settings: LogSettings) -> None:
+    def configure(self, settings: LogConfig) -> None:
         self._settings = settings
         self.segment_bytes = settings.segment_bytes
-        if settings.flush_messages == 1 and not self.synced:
+        if settings.flush_messages == 1 and not self.syncs_each_append:
             # a broker that does not know its topics yet opens their logs with other settings
             self.durable_offset = min(self.durable_offset, self.recovery_point)
-            self._loose += self._names(self.durable_offset)
+            self._unsynced_paths += self._auxiliary_paths(self.durable_offset)
             if not self._syncing:
                 self._syncing = True
                 self.run(self._sync())
-        self.synced = settings.flush_messages == 1
+        self.syncs_each_append = settings.flush_messages == 1
         self._next_flush = self.end_offset + settings.flush_messages
         """A topic that asks for a sync now and then, and waits for none, gets the next one at this offset."""
-        self.segment.roll_time = UNKNOWN
+        self.active_segment.roll_time = UNKNOWN
         for segment in self.segments:
-            segment.interval = settings.index_interval_bytes
+            segment.index_interval = settings.index_interval_bytes
 
     @property
     def size(self) -> int:
@@ -223,20 +223,20 @@ class LogFiles:
         """Index of the segment that has the offset."""
         return max(bisect_right(self.segments, offset, key=_base) - 1, 0)
 
-    def following(self, segment: Segment) -> int:
+    def next_base_offset(self, segment: LogSegment) -> int:
         """The first offset of the next segment; for the last segment, the end of the log."""
-        number = self.segment_of(segment.base) + 1
-        return self.segments[number].base if number < len(self.segments) else self.end_offset
+        number = self.segment_of(segment.base_offset) + 1
+        return self.segments[number].base_offset if number < len(self.segments) else self.end_offset
 
-    def raise_start(self, offset: int) -> None:
+    def increment_start_offset(self, offset: int) -> None:
         """Move the log start offset up to ``offset``."""
         if offset > self.start_offset:
             self.start_offset = offset
-            self.epochs.cut_start(offset)
+            self.epochs.truncate_from_start(offset)
             if self.damage is not None and self.damage.end <= offset:
                 self.damage = None
             self._drop_unresolved()
-            self.volume.started()
+            self.volume.on_start_offset_change()
             self.save_manifest()
 
     # ---- damage
@@ -270,7 +270,7 @@ class LogFiles:
             return self.end_offset
         if self._settings.compact:
             return self.start_offset
-        return max(self.segments[self.segment_of(self.damage.offset)].base, self.start_offset)
+        return max(self.segments[self.segment_of(self.damage.offset)].base_offset, self.start_offset)
 
     def report(self, damage: Damage) -> None:
         """Record damage that a reader has found. Each place is logged once."""
@@ -281,26 +281,26 @@ class LogFiles:
             logger.error("%s", damage)
         if self.damage is None or damage.offset < self.damage.offset:
             self.damage = damage
-            self.volume.env.call_soon(lambda: self.damage_found())
+            self.volume.env.call_soon(lambda: self.on_damage())
 
-    def report_unresolved(self, first: int, end: int) -> None:
+    def report_unresolved(self, write_barrier: int, end: int) -> None:
         """Record that markers may be lost for the transactions between these offsets. The caller saves the manifest."""
         if self.unresolved is not None:
-            first, end = min(first, self.unresolved.offset), max(end, self.unresolved.end)
+            write_barrier, end = min(write_barrier, self.unresolved.offset), max(end, self.unresolved.end)
         reason = f"transaction markers may be lost, so the outcome of the records before offset {end} is unknown"
-        path = path_of(self.folder, self.segments[self.segment_of(first)].base, ABORTED)
-        self.unresolved = Damage(path, 0, first, end, reason)
+        path = path_of(self.folder, self.segments[self.segment_of(write_barrier)].base_offset, ABORTED)
+        self.unresolved = Damage(path, 0, write_barrier, end, reason)
         self.report(self.unresolved)
         self._drop_unresolved()
 
     def _drop_unresolved(self) -> None:
         if self.unresolved is not None and self.unresolved.end <= self.start_offset:
             self.producers.close_before(self.unresolved.end)
-            self.unresolved, self.touched = None, True
+            self.unresolved, self.modified = None, True
 
     def report_incomplete(self, reason: str, expected_end: int = 0) -> None:
         """Record that the log is shorter than it was. The caller saves the manifest."""
-        segment = self.segment
+        segment = self.active_segment
         logger.error("%s ends at byte %d, offset %d, but %s", segment.path, segment.size, self.end_offset, reason)
         self.expected_end = max(expected_end, self.end_offset)
 
@@ -339,32 +339,32 @@ class LogFiles:
 
     # ---- work beside appends
 
-    def run(self, steps: Steps) -> Run:
+    def run(self, steps: Steps) -> Task:
         """Take steps that write to the folder: they end when the log is deleted."""
         begun = self.volume.run(steps)  # which may run others
-        self._works = [work for work in (*self._works, begun) if not work.over]
+        self._tasks = [work for work in (*self._tasks, begun) if not work.done]
         return begun
 
-    def work(self, steps: Generator[Step, Any, Result]) -> Step:
+    def run_as_step(self, steps: Generator[Step, Any, Result]) -> Step:
         """A step: as ``run``, with the result of the steps; None if the log was deleted."""
 
-        def report_result(go_on: Callable[[Any], None]) -> Steps:
+        def report_result(resume: Callable[[Any], None]) -> Steps:
             result: Result | None = None
             try:
                 result = yield from steps
             finally:
-                go_on(result)
+                resume(result)
 
-        def begin(go_on: Callable[[Any], None]) -> None:
-            self.run(report_result(go_on))
+        def begin(resume: Callable[[Any], None]) -> None:
+            self.run(report_result(resume))
 
         return begin
 
     def retire(self) -> None:
         """The log is deleted: nothing must be written to its folder any more."""
-        self.gone = True
-        self.changed = self.damage_found = lambda: None
-        for work in self._works:
+        self.deleted = True
+        self.on_change = self.on_damage = lambda: None
+        for work in self._tasks:
             work.stop()
 
     # ---- writing
@@ -375,32 +375,32 @@ class LogFiles:
             [
                 MakeFolder(self.folder),
                 Write(f"{self.folder}/{METADATA}", 0, [metadata]),
-                Allocate(self.segment.path, 0),
+                Allocate(self.active_segment.path, 0),
             ],
             self.volume.check,
         )
 
     def write(self, path: str, position: int, *content: Piece) -> None:
         """Write batches up to the present ``end_offset``."""
-        self.touched = True
-        self._ends.append(self.end_offset)
+        self.modified = True
+        self._pending_ends.append(self.end_offset)
         if self.epochs.latest != self.written_epoch:
             self.record_evidence()
         self.volume.disk.submit([Write(path, position, content)], self._written)
-        if self._unused:
-            self._unused = False
+        if self._empty:
+            self._empty = False
             # an empty manifest says that the log is ours
             self.volume.disk.submit([Allocate(f"{self.folder}/{MANIFEST}", 0)], self.volume.check)
-            self.run(self._settle())
+            self.run(self._sync_new_paths())
 
     def record_evidence(self) -> None:
         """Write a new epoch or gap ahead of its batch, so that recovery can tell it from a flipped bit."""
         self.written_epoch, self.written_epoch_start = self.epochs.latest, self.epochs.latest_start
         path = f"{self.folder}/{WRITTEN_EPOCH}"
         self.volume.disk.submit([Write(path, 0, [self._pack_evidence()])], self.volume.check)
-        self._loose.append((self.written_offset, path))
-        if not (self.synced or self._unused):
-            self.run(self._settle())
+        self._unsynced_paths.append((self.written_offset, path))
+        if not (self.syncs_each_append or self._empty):
+            self.run(self._sync_new_paths())
 
     def allow_rewrite(self, end: int) -> Steps:
         """Make it durable that neither gaps before the offset ``end`` nor changed segment sizes are damage."""
@@ -416,35 +416,35 @@ class LogFiles:
     def _pack_evidence(self) -> bytes:
         return pack_evidence(self.written_epoch, self.written_epoch_start, self.gaps_end)
 
-    def _settle(self) -> Steps:
+    def _sync_new_paths(self) -> Steps:
         # without its topic's id a log is removed, with all that it has got since
-        yield from self._tighten(self.end_offset + 1)
+        yield from self._sync_paths(self.end_offset + 1)
 
     def _written(self, error: StorageError | None) -> None:
         if error is not None:
             self.volume.fail(error)
             return
-        self.written_offset = self._ends.popleft()
-        if not self.synced:
+        self.written_offset = self._pending_ends.popleft()
+        if not self.syncs_each_append:
             self.durable_offset = self.written_offset
             if self.written_offset >= self._next_flush:
                 self.flush_written()
         elif not self._syncing:
             self._syncing = True
             self.run(self._sync())
-        self.changed()
+        self.on_change()
 
     def _sync(self) -> Steps:
         while self.durable_offset < self.written_offset:
-            end, cuts = self.written_offset, self.cuts
-            first = self.segment_of(self.durable_offset)
-            for path in [segment.path for segment in self.segments[first:] if segment.base < end]:
+            end, generation = self.written_offset, self.generation
+            write_barrier = self.segment_of(self.durable_offset)
+            for path in [segment.path for segment in self.segments[write_barrier:] if segment.base_offset < end]:
                 yield self.volume.flush(path)
-            if self._loose:
-                yield from self._tighten(end)
-            if cuts == self.cuts:
+            if self._unsynced_paths:
+                yield from self._sync_paths(end)
+            if generation == self.generation:
                 self.durable_offset = end
-                self.changed()
+                self.on_change()
         self._syncing = False
 
     def flush_written(self) -> None:
@@ -453,28 +453,30 @@ class LogFiles:
         self.run(self._flush_written())
 
     def _flush_written(self) -> Steps:
-        yield self.volume.flush(self.segment.path)
+        yield self.volume.flush(self.active_segment.path)
 
-    def _names(self, offset: int) -> list[tuple[int, str]]:
+    def _auxiliary_paths(self, offset: int) -> list[tuple[int, str]]:
         """All that the log needs beside its segments."""
         paths = (f"{self.folder}/{METADATA}", f"{self.folder}/{WRITTEN_EPOCH}", self.folder, "")
         return [(offset, path) for path in paths]
 
-    def _tighten(self, end: int) -> Steps:
+    def _sync_paths(self, end: int) -> Steps:
         """Make the names durable that the log needs before ``end``."""
-        loose = [name for name in self._loose if name[0] < end]
-        if loose:
+        unsynced = [name for name in self._unsynced_paths if name[0] < end]
+        if unsynced:
             yield self.volume.submit()  # a flush does not wait for the queue, where these names may still be
-        for _, path in loose:
+        for _, path in unsynced:
             yield self.volume.flush(path)
         # the same name may have come again, for what was made meanwhile
-        self._loose = [name for name in self._loose if not any(name is tight for tight in loose)]
+        self._unsynced_paths = [
+            name for name in self._unsynced_paths if not any(name is synced_path for synced_path in unsynced)
+        ]
 
     # ---- segments
 
-    def room_for(self, first: int, last: int, size: int, time: int) -> Segment:
+    def maybe_roll(self, write_barrier: int, last: int, size: int, time: int) -> LogSegment:
         """The segment for the next batch, if it is not plain that the present one has room: offsets, bytes, highest time in ms."""
-        segment = self.segment
+        segment = self.active_segment
         while True:
             if segment.size == 0:
                 segment.first_time = time
@@ -484,18 +486,18 @@ class LogFiles:
                 start = time if segment.first_time < 0 else segment.first_time
                 longest = min(settings.segment_ms, settings.max_compaction_lag_ms if settings.compact else FOREVER)
                 segment.roll_time = start + longest - jitter
-            if last - segment.base <= MOST_OFFSETS and (
+            if last - segment.base_offset <= RELATIVE_OFFSET_MAX and (
                 segment.size == 0 or (segment.size + size <= self.segment_bytes and time <= segment.roll_time)
             ):
                 return segment
             # without a gap to the segment before, also where the leader's log has one: recovery takes gaps for damage
-            if last - self.end_offset <= MOST_OFFSETS:
+            if last - self.end_offset <= RELATIVE_OFFSET_MAX:
                 segment = self.roll(self.end_offset)
             else:
-                self.written_from = first
-                segment = self.roll(first)
+                self.written_from = write_barrier
+                segment = self.roll(write_barrier)
 
-    def largest_time(self, segment: Segment) -> int:
+    def largest_time(self, segment: LogSegment) -> int:
         """The segment's highest timestamp (ms) or, if no batch has one, the modification time of its file.
 
         This is LogSegment.largestTimestamp. A file that cannot be examined counts as new, so nothing expires by it.
@@ -506,17 +508,17 @@ class LogFiles:
         except StorageError:
             return self.volume.env.wall_ms()
 
-    def roll(self, base: int) -> Segment:
+    def roll(self, base: int) -> LogSegment:
         """Begin a new segment; what is in the others gets synced."""
-        self.touched = True
-        operations = self.segment.finish()
-        segment = Segment(self.folder, base, self._settings.index_interval_bytes)
+        self.modified = True
+        operations = self.active_segment.finish()
+        segment = LogSegment(self.folder, base, self._settings.index_interval_bytes)
         operations += self.snapshot(base)
         operations.append(Allocate(segment.path, 0))
         self.volume.disk.submit(operations, self.volume.check)
         self.segments.append(segment)
-        self.segment = segment
-        self._loose.append((base, self.folder))
+        self.active_segment = segment
+        self._unsynced_paths.append((base, self.folder))
         self.flush_to(base)
         return segment
 
@@ -528,44 +530,48 @@ class LogFiles:
         self.snapshots.append(offset)
         return [Remove(path), Write(path, 0, [self.producers.pack()])]
 
-    def condense(self) -> None:
+    def index_recent(self) -> None:
         """The present segment knows many recent batches. Those that the disk has not confirmed stay recent: they cannot be looked for in the file."""
-        segment = self.segment
-        lasts = segment.lasts
-        segment.condense(min(len(lasts) // 2, bisect_left(lasts, self.written_offset)))
-        if (segment.saved + len(segment.offsets)) * INDEX_ENTRY.size >= self._settings.segment_index_bytes:
+        segment = self.active_segment
+        lasts = segment.last_offsets
+        segment.index_oldest(min(len(lasts) // 2, bisect_left(lasts, self.written_offset)))
+        if (
+            segment.saved_entries + len(segment.index_offsets)
+        ) * INDEX_ENTRY.size >= self._settings.segment_index_bytes:
             segment.roll_time = FULL
-        if len(segment.offsets) >= UNSAVED:
+        if len(segment.index_offsets) >= UNSAVED:
             self.volume.disk.submit(segment.save(), self.volume.check)
 
     def age(self) -> None:
         """Called every few seconds. Batches from before the last call are no longer recent, so reads verify them."""
         self.producers.last_stable_offset(self.high_watermark)  # a follower forgets its finished transactions here
-        segment = self.segment
-        if segment.lasts:
-            segment.condense(bisect_left(segment.lasts, min(self._aged_to, self.written_offset)))
-            if len(segment.offsets) >= UNSAVED:
+        segment = self.active_segment
+        if segment.last_offsets:
+            segment.index_oldest(bisect_left(segment.last_offsets, min(self._aged_to, self.written_offset)))
+            if len(segment.index_offsets) >= UNSAVED:
                 self.volume.disk.submit(segment.save(), self.volume.check)
         self._aged_to = self.written_offset
 
     # ---- cut
 
-    def ended(self, end: int) -> list[Operation]:
+    def end_truncated(self, end: int) -> list[Operation]:
         """The last segment has been cut: the log ends at ``end``. Operations that must come before the cut."""
-        self.touched = True
-        self.segment = self.segments[-1]
+        self.modified = True
+        self.active_segment = self.segments[-1]
         self.end_offset = end
         self.written_offset = min(self.written_offset, end)
         self.durable_offset = min(self.durable_offset, end)
-        self._ends = deque([min(each, end) for each in self._ends])
+        self._pending_ends = deque([min(each, end) for each in self._pending_ends])
         self.high_watermark = min(self.high_watermark, end)
         if self.written_epoch_start >= end:
             self.written_epoch = -1  # the next write records where its epoch begins now
         # if the cut were lost with the power, a later segment would not continue the log
-        self._loose = [(min(offset, end), path) for offset, path in self._loose if path != self.segment.path]
-        self._loose.append((end, self.segment.path))
-        self.cuts += 1
-        base = self.segment.base
+        self._unsynced_paths = [
+            (min(offset, end), path) for offset, path in self._unsynced_paths if path != self.active_segment.path
+        ]
+        self._unsynced_paths.append((end, self.active_segment.path))
+        self.generation += 1
+        base = self.active_segment.base_offset
         lowered = base < max(self.recovery_point, self.cleaned_offset) or end < max(
             self.start_offset, self.written_from, self.epochs_from
         )
@@ -579,26 +585,28 @@ class LogFiles:
         return [
             Write(path, 0, [self._pack_evidence()]),
             Sync(path),
-            *self._checkpoint_first(),
+            *self._checkpoint_barrier(),
         ]
 
-    def restarted(self, start: int) -> list[Operation]:
+    def fully_truncated(self, start: int) -> list[Operation]:
         """There is one empty segment. Operations that must come before that."""
-        self.touched = True
-        self.segment = self.segments[-1]
+        self.modified = True
+        self.active_segment = self.segments[-1]
         self.end_offset = self.written_offset = self.durable_offset = start
-        self._ends = deque([start] * len(self._ends))
+        self._pending_ends = deque([start] * len(self._pending_ends))
         self.high_watermark = start
-        self._loose.append((start, self.folder))
-        self.cuts += 1
+        self._unsynced_paths.append((start, self.folder))
+        self.generation += 1
         self.start_offset, self.written_epoch = start, -1
         self.recovery_point = self._flush_to = self.written_from = self.epochs_from = 0
         self.cleaned_offset, self.damage, self.unresolved = -1, None, None
-        return self._checkpoint_first()
+        return self._checkpoint_barrier()
 
-    def _checkpoint_first(self) -> list[Operation]:
+    def _checkpoint_barrier(self) -> list[Operation]:
         """Corrects the manifest and the checkpoints, before a cut makes them promise more than the log has."""
-        return self.volume.checkpoint_first() + first([self.manifest.overtake(self._pack_manifest())], self.folder)
+        return self.volume.checkpoint_barrier() + write_barrier(
+            [self.manifest.supersede(self._pack_manifest())], self.folder
+        )
 
     # ---- the recovery point
 
@@ -609,18 +617,18 @@ class LogFiles:
             self._flushing = True
             self.run(self._flush())
 
-    def flushed(self, offset: int, go_on: Callable[[Any], None]) -> None:
+    def wait_flushed(self, offset: int, resume: Callable[[Any], None]) -> None:
         """A step: as ``flush_to``, until that is done."""
-        self._wait_for_flush.append(go_on)
+        self._wait_for_flush.append(resume)
         self.flush_to(offset)
 
     def _flush(self) -> Steps:
         failed: StorageError | None = None
         try:
             while self.recovery_point < self._flush_to:
-                target, cuts = self._flush_to, self.cuts
+                target, generation = self._flush_to, self.generation
                 yield from self._flush_before(target)
-                if cuts == self.cuts:
+                if generation == self.generation:
                     self.recovery_point = target
                     self.save_manifest()
                     yield self.manifest.saved
@@ -631,28 +639,28 @@ class LogFiles:
             # also if the log was deleted meanwhile
             self._flushing = False
             waiting, self._wait_for_flush = self._wait_for_flush, []
-            for go_on in waiting:
-                go_on(failed)
+            for resume in waiting:
+                resume(failed)
 
     def _flush_before(self, target: int) -> Steps:
         volume = self.volume
         yield volume.submit()  # so all that was handed over is carried out
         for segment in self.segments[self.segment_of(self.recovery_point) :]:
-            if segment.base < target:
+            if segment.base_offset < target:
                 for suffix in SEGMENT_FILES:
-                    yield volume.flush(path_of(self.folder, segment.base, suffix))
+                    yield volume.flush(path_of(self.folder, segment.base_offset, suffix))
         yield volume.flush(path_of(self.folder, target, SNAPSHOT))
         yield from self.save_epochs()
         yield volume.flush(self.folder)
-        yield from self._tighten(target)
+        yield from self._sync_paths(target)
 
-    def harden(self) -> Steps:
+    def flush_all(self) -> Steps:
         """Sync all that was appended so far, while the log goes on."""
-        yield partial(self.flushed, self.segment.base)
+        yield partial(self.wait_flushed, self.active_segment.base_offset)
         yield self.volume.submit()
-        yield self.volume.flush(self.segment.path)
+        yield self.volume.flush(self.active_segment.path)
         yield from self.save_epochs()
-        yield from self._tighten(self.end_offset + 1)
+        yield from self._sync_paths(self.end_offset + 1)
 
     def save_epochs(self) -> Steps:
         if not self.epochs.saved:
@@ -663,22 +671,22 @@ class LogFiles:
         """Make everything durable, and the indexes whole, so that the next start has nothing to recover."""
         self.closing = True
         self.cancel_truncation()
-        if not self.touched or not (self.end_offset or self.cuts):
+        if not self.modified or not (self.end_offset or self.generation):
             yield self.manifest.saved
             return  # a log that never had a record has nothing to lose
-        yield self.volume.submit(*self.segment.finish(), *self.snapshot(self.end_offset))
-        yield partial(self.flushed, self.segment.base)
+        yield self.volume.submit(*self.active_segment.finish(), *self.snapshot(self.end_offset))
+        yield partial(self.wait_flushed, self.active_segment.base_offset)
         for suffix in SEGMENT_FILES:
-            yield self.volume.flush(path_of(self.folder, self.segment.base, suffix))
+            yield self.volume.flush(path_of(self.folder, self.active_segment.base_offset, suffix))
         yield self.volume.flush(path_of(self.folder, self.end_offset, SNAPSHOT))
         yield from self.save_epochs()
-        yield from self._tighten(self.end_offset + 1)
+        yield from self._sync_paths(self.end_offset + 1)
         yield self.volume.flush(self.folder)
-        self.recovery_point = self.segment.base
+        self.recovery_point = self.active_segment.base_offset
         self.rewriting = self.rewriting and self.compacting
         self.save_manifest()
         yield self.manifest.saved
 
 
-def _base(segment: Segment) -> int:
-    return segment.base
+def _base(segment: LogSegment) -> int:
+    return segment.base_offset

@@ -3,7 +3,7 @@
 from bisect import bisect_right
 
 
-class LeaderEpochs:
+class LeaderEpochCache:
     """Epochs and their first offsets both grow. Kept in ``leader-epoch-checkpoint``.
 
     ``saved``: whether the file has them as they are. It need not: what it lacks is in the batches that recovery reads.
@@ -65,7 +65,7 @@ class LeaderEpochs:
         at = bisect_right(self._starts, offset)
         return self._starts[at] if at < len(self._starts) else default
 
-    def cut_end(self, end: int) -> None:
+    def truncate_from_end(self, end: int) -> None:
         """The log ends at ``end`` now: epochs that begin there or later are gone."""
         while self._starts and self._starts[-1] >= end:
             self._epochs.pop()
@@ -73,7 +73,7 @@ class LeaderEpochs:
             self.saved = False
         self.latest = self._epochs[-1] if self._epochs else -1
 
-    def cut_start(self, start: int) -> None:
+    def truncate_from_start(self, start: int) -> None:
         """The log starts at ``start`` now; the epoch of that offset begins there."""
         gone = bisect_right(self._starts, start) - 1
         if gone >= 0 and (gone or self._starts[0] != start):

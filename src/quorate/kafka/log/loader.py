@@ -38,25 +38,25 @@ from quorate.kafka.log.file_names import (
     folder_of,
     path_of,
 )
-from quorate.kafka.log.leader_epoch_cache import LeaderEpochs
-from quorate.kafka.log.manifest import Manifest, Summary, unpack_evidence, unpack_manifest
+from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
+from quorate.kafka.log.manifest import Manifest, SegmentSummary, unpack_evidence, unpack_manifest
 from quorate.kafka.log.meta_properties import id_from, id_text
 from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.producer_state import ProducerStates
+from quorate.kafka.log.producer_state import ProducerStateManager
 from quorate.kafka.log.reader import missing
-from quorate.kafka.log.recovery import Recovery
-from quorate.kafka.log.scanner import Scan, file_size, first_time, reopen, restore_producers
-from quorate.kafka.log.segment import INDEX_ENTRY, TIME_ENTRY, Segment
-from quorate.kafka.log.settings import LogSettings
+from quorate.kafka.log.recovery import LogRecovery
+from quorate.kafka.log.scanner import SegmentScanner, file_size, first_time, reopen, restore_producers
+from quorate.kafka.log.segment import INDEX_ENTRY, TIME_ENTRY, LogSegment
+from quorate.kafka.log.settings import LogConfig
 from quorate.kafka.log.transaction_index import ENTRY_SIZE as ABORTED_ENTRY_SIZE
 from quorate.kafka.log.volume import Step, Steps, Volume
 
 log = getLogger(__name__)
 
-_NOWHERE: Final = 1 << 63
+_UNBOUNDED: Final = 1 << 63
 
 
-class Known(NamedTuple):
+class CheckpointedState(NamedTuple):
     """A log's entries in the directory's checkpoints. These have no checksums, so the manifest takes precedence."""
 
     clean: bool
@@ -69,32 +69,32 @@ class Known(NamedTuple):
 
 
 def load(
-    volume: Volume, topic: str, partition: int, settings: LogSettings, known: Known
+    volume: Volume, topic: str, partition: int, settings: LogConfig, known: CheckpointedState
 ) -> Generator[Step, Any, PartitionLog]:
     """Open the log, and repair its files where a crash explains their state. Raises StorageError."""
     folder = folder_of(topic, partition)
     names = volume.disk.list(folder)
     if any(name.endswith((CLEANED, SWAP, TEMPORARY)) for name in names):
-        yield from _end_what_was_begun(volume, folder, names)
+        yield from _complete_interrupted_swaps(volume, folder, names)
         names = volume.disk.list(folder)
     file_epochs = _read_epochs(volume, folder)
     stored = _read_manifest(volume, folder)
     manifest = stored or Manifest(
-        known.start_offset, known.recovery_point, known.cleaned, _NOWHERE, epochs=tuple(file_epochs or ())
+        known.start_offset, known.recovery_point, known.cleaned, _UNBOUNDED, epochs=tuple(file_epochs or ())
     )
     bases = _bases(names, LOG)
     start = yield from _start_offset(volume, folder, manifest, known, names, bases)
-    segments = [Segment(folder, base, settings.index_interval_bytes) for base in bases]
-    snapshots, epochs = _bases(names, SNAPSHOT), LeaderEpochs([*manifest.epochs])
-    synced = _NOWHERE if known.clean else manifest.recovery_point
+    segments = [LogSegment(folder, base, settings.index_interval_bytes) for base in bases]
+    snapshots, epochs = _bases(names, SNAPSHOT), LeaderEpochCache([*manifest.epochs])
+    synced = _UNBOUNDED if known.clean else manifest.recovery_point
     trusted = 0
     if stored is not None or file_epochs is not None:
         trusted = yield from _open_synced(volume, segments, stored, synced)
     manifest = _with_gaps_checked(volume, manifest, known, segments[trusted:])
     evidence = volume.disk.read(f"{folder}/{WRITTEN_EPOCH}") if WRITTEN_EPOCH in names else b""
-    written_epoch, epoch_start, gaps_end = unpack_evidence(evidence) or (-1, 0, _NOWHERE)
+    written_epoch, epoch_start, gaps_end = unpack_evidence(evidence) or (-1, 0, _UNBOUNDED)
     dense_from = max(gaps_end, manifest.written_from, manifest.cleaned_offset, known.cleaned)
-    recovery = Recovery(
+    recovery = LogRecovery(
         volume, segments, snapshots, epochs, synced, manifest.written_from, dense_from, manifest.epochs_from
     )
     if trusted < len(segments):
@@ -103,13 +103,13 @@ def load(
         recovery.producers = yield from restore_producers(
             volume, segments, snapshots, segments[-1].end, recovery.damages
         )
-    recovery_point = min(synced, segments[min(trusted, len(segments) - 1)].base) if segments else start
+    recovery_point = min(synced, segments[min(trusted, len(segments) - 1)].base_offset) if segments else start
     if not segments or segments[-1].end < start:
         recovery.drop(0)
         recovery.operations += [Remove(path_of(folder, snapshot, SNAPSHOT)) for snapshot in snapshots]
         recovery.operations.append(Allocate(path_of(folder, start, LOG), 0))
-        recovery.producers, recovery_point = ProducerStates(), start
-        segments.append(Segment(folder, start, settings.index_interval_bytes))
+        recovery.producers, recovery_point = ProducerStateManager(), start
+        segments.append(LogSegment(folder, start, settings.index_interval_bytes))
         snapshots.clear()
     end = segments[-1].end
     operations = recovery.operations + _remove_unused(folder, names, bases, segments, snapshots)
@@ -122,9 +122,9 @@ def load(
             yield volume.flush(path)
     if 0 <= (yield from first_time(volume, segments[0])) < volume.env.wall_ms() - volume.producer_expiration_ms:
         recovery.producers.forgotten = True  # one that was silent since then would be in no snapshot
-    start = max(start, segments[0].base)
-    epochs.cut_end(end)
-    epochs.cut_start(start)
+    start = max(start, segments[0].base_offset)
+    epochs.truncate_from_end(end)
+    epochs.truncate_from_start(start)
     epochs.saved = epochs.entries() == (file_epochs or [])
     loaded = PartitionLog(
         volume,
@@ -142,14 +142,14 @@ def load(
         snapshots,
     )
     loaded.written_epoch, loaded.written_epoch_start = written_epoch, epoch_start
-    loaded.gaps_end = end if gaps_end == _NOWHERE else gaps_end
+    loaded.gaps_end = end if gaps_end == _UNBOUNDED else gaps_end
     loaded.written_from = min(manifest.written_from, end)
     loaded.rewriting = manifest.rewriting
     loaded.epochs_from = min(manifest.epochs_from, end)
-    loaded.cleaned_offset = min(manifest.cleaned_offset, segments[-1].base)
-    loaded.touched = trusted < len(segments) or bool(operations) or stored is None or not epochs.saved
+    loaded.cleaned_offset = min(manifest.cleaned_offset, segments[-1].base_offset)
+    loaded.modified = trusted < len(segments) or bool(operations) or stored is None or not epochs.saved
     _report(loaded, manifest, known, recovery)
-    yield from _settle(loaded, manifest, stored is None, names)
+    yield from _finish_load(loaded, manifest, stored is None, names)
     return loaded
 
 
@@ -158,7 +158,7 @@ def _bases(names: list[str], suffix: str) -> list[int]:
 
 
 def _start_offset(
-    volume: Volume, folder: str, manifest: Manifest, known: Known, names: list[str], bases: list[int]
+    volume: Volume, folder: str, manifest: Manifest, known: CheckpointedState, names: list[str], bases: list[int]
 ) -> Generator[Step, Any, int]:
     """The log start offset. If the first segments are lost, an empty one takes their place in ``bases``.
 
@@ -178,7 +178,9 @@ def _start_offset(
     return start
 
 
-def _with_gaps_checked(volume: Volume, manifest: Manifest, known: Known, segments: list[Segment]) -> Manifest:
+def _with_gaps_checked(
+    volume: Volume, manifest: Manifest, known: CheckpointedState, segments: list[LogSegment]
+) -> Manifest:
     """Lower ``written_from`` to the first listed segment that is missing or short, or it would pass for a gap.
 
     The cleaner also removes segments, but it rewrites the one before them. After a crash during a pass of the
@@ -187,36 +189,38 @@ def _with_gaps_checked(volume: Volume, manifest: Manifest, known: Known, segment
     sizes_hold = known.clean or not manifest.rewriting
     summaries = {summary.base: summary for summary in manifest.segments}
     for segment, following in pairwise(segments):
-        summary, size = summaries.get(segment.base), volume.disk.size(segment.path)
+        summary, size = summaries.get(segment.base_offset), volume.disk.size(segment.path)
         if size and summary is not None:
-            lost = size == summary.size and summary.end in summaries and summary.end < following.base
+            lost = size == summary.size and summary.end in summaries and summary.end < following.base_offset
             lost = lost or (sizes_hold and size < summary.size)
         else:  # ``_start_offset`` puts an empty file in the place of a lost first segment
-            lost = not size and any(each.size and each.base <= segment.base < each.end for each in manifest.segments)
-        if lost and segment.base < manifest.written_from:
+            lost = not size and any(
+                each.size and each.base <= segment.base_offset < each.end for each in manifest.segments
+            )
+        if lost and segment.base_offset < manifest.written_from:
             epochs_from = max(manifest.epochs_from, manifest.written_from)
-            return manifest._replace(written_from=segment.base, epochs_from=epochs_from)
+            return manifest._replace(written_from=segment.base_offset, epochs_from=epochs_from)
     return manifest
 
 
 def _open_synced(
-    volume: Volume, segments: list[Segment], manifest: Manifest | None, synced: int
+    volume: Volume, segments: list[LogSegment], manifest: Manifest | None, synced: int
 ) -> Generator[Step, Any, int]:
     """Open segments from their indexes, up to the first one that has to be read in full. Returns its number."""
     summaries = {summary.base: summary for summary in manifest.segments} if manifest else {}
     for number, segment in enumerate(segments):
-        following = segments[number + 1].base if number + 1 < len(segments) else _NOWHERE
+        following = segments[number + 1].base_offset if number + 1 < len(segments) else _UNBOUNDED
         if following > synced:
             return number
-        opened = Segment(segment.folder, segment.base, segment.interval)
-        summary = summaries.get(segment.base)
+        opened = LogSegment(segment.folder, segment.base_offset, segment.index_interval)
+        summary = summaries.get(segment.base_offset)
         problem = yield from _open_segment(volume, opened, following, summary)
-        if not problem and summary is not None and summary.end < following < _NOWHERE and summary.end in summaries:
+        if not problem and summary is not None and summary.end < following < _UNBOUNDED and summary.end in summaries:
             problem = "the next segment is missing"
         if problem or (manifest is not None and summary is None):
             if problem and opened.size:
                 # after a crash, the cleaner may have replaced the segment just before
-                level = WARNING if synced == _NOWHERE else INFO
+                level = WARNING if synced == _UNBOUNDED else INFO
                 log.log(level, "%s: %s; the log is read from this segment on", segment.path, problem)
             return number
         segments[number] = opened
@@ -224,10 +228,10 @@ def _open_synced(
 
 
 def _open_segment(
-    volume: Volume, segment: Segment, following: int, summary: Summary | None
+    volume: Volume, segment: LogSegment, following: int, summary: SegmentSummary | None
 ) -> Generator[Step, Any, str]:
     """Fill in a new ``segment`` without reading all of it. Returns why it cannot be trusted; empty if it can."""
-    folder, base = segment.folder, segment.base
+    folder, base = segment.folder, segment.base_offset
     segment.size = size = volume.disk.size(segment.path)
     if not all(volume.disk.exists(path_of(folder, base, suffix)) for suffix in (INDEX, TIME_INDEX)):
         return "an index is missing"
@@ -240,7 +244,7 @@ def _open_segment(
             return f"it has {size} bytes, expected {summary.size}"
         if (entries, times, segment.aborted_crc) != (summary.index_entries, summary.time_entries, summary.aborted_crc):
             return "an index differs from the manifest"
-    if following == _NOWHERE:
+    if following == _UNBOUNDED:
         try:
             yield from reopen(volume, segment, size)
         except DamageError as error:
@@ -249,9 +253,9 @@ def _open_segment(
             return f"it ends at offset {segment.end}, expected {summary.end}"
         if summary is not None and segment.highest_time()[0] != summary.max_time:
             return "the time index differs from the manifest"
-        if segment.saved != entries:
+        if segment.saved_entries != entries:
             return "the index disagrees with the log"
-        segment.condense(len(segment.lasts))
+        segment.index_oldest(len(segment.last_offsets))
         segment.restore_times(times)
     elif summary is not None:
         segment.recent_from = summary.end
@@ -267,7 +271,7 @@ def _open_segment(
 
 
 def _remove_unused(
-    folder: str, names: list[str], bases: list[int], segments: list[Segment], snapshots: list[int]
+    folder: str, names: list[str], bases: list[int], segments: list[LogSegment], snapshots: list[int]
 ) -> list[Operation]:
     """Removes indexes without a segment, and the snapshots that no later start needs."""
     operations: list[Operation] = []
@@ -276,28 +280,30 @@ def _remove_unused(
         if name.endswith((INDEX, TIME_INDEX, ABORTED)) and (base := base_of(name)) is not None and base not in present:
             operations.append(Remove(f"{folder}/{name}"))
     end = segments[-1].end
-    useful = {segment.base for segment in segments} | {max([each for each in snapshots if each <= end], default=end)}
+    useful = {segment.base_offset for segment in segments} | {
+        max([each for each in snapshots if each <= end], default=end)
+    }
     for snapshot in [snapshot for snapshot in snapshots if snapshot not in useful]:
         snapshots.remove(snapshot)
         operations.append(Remove(path_of(folder, snapshot, SNAPSHOT)))
     return operations
 
 
-def _report(loaded: PartitionLog, manifest: Manifest, known: Known, recovery: Recovery) -> None:
+def _report(loaded: PartitionLog, manifest: Manifest, known: CheckpointedState, recovery: LogRecovery) -> None:
     """Tell the log of its damage, and whether it is shorter than it was."""
     for damage in recovery.damages:
         loaded.report(damage)
     for segment, following in pairwise(loaded.segments):
-        if loaded.written_from <= segment.end < following.base:
-            loaded.report(missing(segment, segment.end, following.base))
+        if loaded.written_from <= segment.end < following.base_offset:
+            loaded.report(missing(segment, segment.end, following.base_offset))
     # valid batches prove nothing here: a copy from before a compaction has records whose tombstones are gone
-    synced = _NOWHERE if known.clean else 0 if manifest.rewriting else manifest.recovery_point
+    synced = _UNBOUNDED if known.clean else 0 if manifest.rewriting else manifest.recovery_point
     summaries = {summary.base: summary for summary in manifest.segments if summary.base < synced}
     for segment in loaded.segments:
-        summary = summaries.get(segment.base)
+        summary = summaries.get(segment.base_offset)
         if summary is not None and segment.end == summary.end and segment.size != summary.size:
             reason = f"the file was replaced: it has {segment.size} bytes, expected {summary.size}"
-            loaded.report(Damage(segment.path, 0, segment.base, segment.end, reason))
+            loaded.report(Damage(segment.path, 0, segment.base_offset, segment.end, reason))
     for first, end in (*recovery.unresolved, manifest.unresolved):
         if first < min(end, loaded.end_offset):
             loaded.report_unresolved(first, end)
@@ -313,11 +319,11 @@ def _report(loaded: PartitionLog, manifest: Manifest, known: Known, recovery: Re
         loaded.report_incomplete("records may be missing from its end", expected)
 
 
-def _settle(loaded: PartitionLog, manifest: Manifest, adopted: bool, names: list[str]) -> Steps:
+def _finish_load(loaded: PartitionLog, manifest: Manifest, adopted: bool, names: list[str]) -> Steps:
     """Save in the manifest what this start has found. Only then remove the files of deleted segments."""
     volume = loaded.volume
-    if loaded.recovery_point < loaded.segment.base:
-        yield partial(loaded.flushed, loaded.segment.base)
+    if loaded.recovery_point < loaded.active_segment.base_offset:
+        yield partial(loaded.wait_flushed, loaded.active_segment.base_offset)
     elif (
         loaded.damaged
         or (adopted and loaded.end_offset)
@@ -330,7 +336,7 @@ def _settle(loaded: PartitionLog, manifest: Manifest, adopted: bool, names: list
         yield volume.submit(*[Remove(f"{loaded.folder}/{name}") for name in deleted])
 
 
-def _end_what_was_begun(volume: Volume, folder: str, names: list[str]) -> Steps:
+def _complete_interrupted_swaps(volume: Volume, folder: str, names: list[str]) -> Steps:
     """Remove what was to be removed. Compacted segments that were whole take their place, and those they were made of go."""
     unfinished = min([base_of(name) or 0 for name in names if name.endswith(CLEANED)], default=None)
     swaps = []
@@ -345,13 +351,13 @@ def _end_what_was_begun(volume: Volume, folder: str, names: list[str]) -> Steps:
         begin = min([base_of(name) or 0 for name in replaced])
         end = begin
         for name in replaced:
-            segment = Segment(folder, base_of(name) or 0, 0)
+            segment = LogSegment(folder, base_of(name) or 0, 0)
             segment.path += SWAP
-            scan = Scan(volume, segment, volume.disk.size(segment.path))
+            scan = SegmentScanner(volume, segment, volume.disk.size(segment.path))
             while scan.position < scan.end:
                 with suppress(DamageError):  # recovery reports it when the file has its final name
                     yield from scan.next()
-            end = max(end, scan.following)
+            end = max(end, scan.next_offset)
         for name in names:
             base = base_of(name)
             if name.endswith((*SEGMENT_FILES, SNAPSHOT)) and base is not None and begin <= base < end:

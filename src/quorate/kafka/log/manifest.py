@@ -9,14 +9,14 @@ import json
 from struct import Struct
 from typing import Final, NamedTuple
 
-from quorate.kafka.log.segment import Segment
+from quorate.kafka.log.segment import LogSegment
 from quorate.kafka.protocol.checksum import crc32c
 
 _VERSION: Final = 0
 _EVIDENCE: Final = Struct(">iqq")
 
 
-class Summary(NamedTuple):
+class SegmentSummary(NamedTuple):
     """One segment. ``size`` is in bytes, ``end`` is the offset after its last batch, ``max_time`` is in ms."""
 
     base: int
@@ -45,20 +45,20 @@ class Manifest(NamedTuple):
     """From the first offset up to the second, the outcome of transactions is unknown: their markers may be lost."""
     epochs: tuple[tuple[int, int], ...] = ()
     """Leader epochs, each with its first offset."""
-    segments: tuple[Summary, ...] = ()
+    segments: tuple[SegmentSummary, ...] = ()
     epochs_from: int = 0
     """The leader epochs of batches before this offset are not verified, and later ones may be lower."""
     rewriting: bool = False
     """Compaction or salvage may have replaced segments since, so their sizes may differ from ``segments``."""
 
 
-def summarize(segment: Segment) -> Summary:
-    return Summary(
-        segment.base,
+def summarize(segment: LogSegment) -> SegmentSummary:
+    return SegmentSummary(
+        segment.base_offset,
         segment.size,
         segment.end,
         *segment.highest_time(),
-        segment.saved,
+        segment.saved_entries,
         segment.saved_times,
         segment.aborted_crc,
     )
@@ -93,5 +93,5 @@ def unpack_manifest(content: bytes) -> Manifest | None:
         return None
     fields["unresolved"] = tuple(fields["unresolved"])
     fields["epochs"] = tuple(map(tuple, fields["epochs"]))
-    fields["segments"] = tuple(Summary(*row) for row in fields["segments"])
+    fields["segments"] = tuple(SegmentSummary(*row) for row in fields["segments"])
     return Manifest(**fields)

@@ -12,7 +12,7 @@ from quorate.kafka.log.file_names import CLEAN_SHUTDOWN
 PROPERTIES: Final = "meta.properties"
 
 
-class Identity:
+class MetaProperties:
     """``cluster_id``: text, as in the file. ``directory_id``: 16 bytes (the file has them as 22 characters of URL-safe Base64)."""
 
     __slots__ = ("cluster_id", "directory_id", "node_id")
@@ -23,7 +23,7 @@ class Identity:
         self.directory_id = directory_id
 
 
-def read_identity(disk: Disk) -> Identity | None:
+def read_meta_properties(disk: Disk) -> MetaProperties | None:
     """None if the directory was never formatted. Raises StorageError, UsageError for a file that makes no sense."""
     if not disk.exists(PROPERTIES):
         return None
@@ -38,14 +38,14 @@ def read_identity(disk: Disk) -> Identity | None:
         )
     try:
         directory = id_from(values["directory.id"])
-        return Identity(int(values["node.id"]), values["cluster.id"], directory)
+        return MetaProperties(int(values["node.id"]), values["cluster.id"], directory)
     except KeyError as error:
         raise UsageError(f"{PROPERTIES}: {error.args[0]} is missing") from None
     except ValueError as error:
         raise UsageError(f"{PROPERTIES}: {error}") from None
 
 
-def pack_identity(identity: Identity, now_ms: int) -> bytes:
+def pack_meta_properties(identity: MetaProperties, now_ms: int) -> bytes:
     date = datetime.fromtimestamp(now_ms // 1000, UTC).strftime("%a %b %d %H:%M:%S UTC %Y")
     return (
         f"#\n#{date}\nnode.id={identity.node_id}\ndirectory.id={id_text(identity.directory_id)}\n"

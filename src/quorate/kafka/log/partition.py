@@ -13,38 +13,38 @@ from quorate.kafka.log import truncation
 from quorate.kafka.log.damage import Damage
 from quorate.kafka.log.file_names import folder_of
 from quorate.kafka.log.files import LogFiles
-from quorate.kafka.log.leader_epoch_cache import LeaderEpochs
-from quorate.kafka.log.producer_state import ProducerStates, read_marker
-from quorate.kafka.log.reader import NOTHING, Slice, find, missing
+from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
+from quorate.kafka.log.producer_state import ProducerStateManager, read_marker
+from quorate.kafka.log.reader import EMPTY_SLICE, FileSlice, find, missing
 from quorate.kafka.log.scanner import read_set_aside
-from quorate.kafka.log.segment import MOST_OFFSETS, RECENT, Segment
-from quorate.kafka.log.settings import LogSettings
-from quorate.kafka.log.timestamp_search import TimeOffset, first_since, highest, search
+from quorate.kafka.log.segment import RECENT, RELATIVE_OFFSET_MAX, LogSegment
+from quorate.kafka.log.settings import LogConfig
+from quorate.kafka.log.timestamp_search import TimestampAndOffset, first_since, highest, search
 from quorate.kafka.log.transaction_index import pack_aborted
 from quorate.kafka.log.validation import ClientBatch
 from quorate.kafka.log.volume import Steps, Volume
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import (
     HEADER,
-    PLACE,
+    LOG_FIELDS,
     TRANSACTIONAL,
-    Batch,
+    BatchHeader,
     batches,
     check_crc,
-    place,
     read_batch,
+    set_log_fields,
 )
 from quorate.kafka.protocol.bounds import check_offset
 from quorate.kafka.protocol.varints import Data
 
 logger = getLogger(__name__)
 
-_PLACED: Final = PLACE.size
+_LOG_FIELDS_SIZE: Final = LOG_FIELDS.size
 _unpack_header: Final = HEADER.unpack_from
-_pack_place: Final = PLACE.pack
+_pack_log_fields: Final = LOG_FIELDS.pack
 
 
-class Appended:
+class LogAppendInfo:
     """Offsets given to appended batches. ``log_append_time``: milliseconds, -1 if the topic keeps the clients' times. ``duplicate``: they had been
     appended before, and the offsets are those of then."""
 
@@ -75,14 +75,14 @@ class PartitionLog(LogFiles):
         topic: str,
         partition: int,
         topic_id: bytes,
-        settings: LogSettings,
-        segments: list[Segment],
+        settings: LogConfig,
+        segments: list[LogSegment],
         start_offset: int,
         end_offset: int,
         recovery_point: int,
         high_watermark: int,
-        epochs: LeaderEpochs,
-        producers: ProducerStates,
+        epochs: LeaderEpochCache,
+        producers: ProducerStateManager,
         snapshots: list[int],
     ) -> None:
         self.topic = topic
@@ -117,7 +117,7 @@ class PartitionLog(LogFiles):
 
     def append_as_leader(
         self, data: Data | ClientBatch, leader_epoch: int, now_ms: int, *, client: bool = True
-    ) -> Appended:
+    ) -> LogAppendInfo:
         """Validate batches, give them offsets and append them.
 
         ``client``: they are a producer's, one batch, validated as Kafka does; else the broker's own, which may be control batches, and are only numbered.
@@ -127,7 +127,7 @@ class PartitionLog(LogFiles):
             raise self.volume.failure()
         if not client:
             assert not isinstance(data, ClientBatch)
-            return self._append_own(data, leader_epoch)
+            return self._append_internal(data, leader_epoch)
         batch = data if isinstance(data, ClientBatch) else ClientBatch(data, self._settings, self.folder, now_ms)
         view = batch.result(now_ms)
         size = len(view)
@@ -143,33 +143,37 @@ class PartitionLog(LogFiles):
                     producer, producer_epoch, sequence, last_sequence, self.start_offset, outdated=outdated
                 )
                 if known is not None:
-                    return Appended(known[2], known[3], known[4], self.start_offset, True)
-            if state is not None and state.transaction >= 0 and not attributes & TRANSACTIONAL:
+                    return LogAppendInfo(known[2], known[3], known[4], self.start_offset, True)
+            if state is not None and state.txn_first_offset >= 0 and not attributes & TRANSACTIONAL:
                 raise KafkaError(ErrorCode.INVALID_TXN_STATE)
         first = self.end_offset
         last = first + delta
-        segment = self.segment
-        if time > segment.roll_time or segment.size + size > self.segment_bytes or last - segment.base > MOST_OFFSETS:
-            segment = self.room_for(first, last, size, time)
+        segment = self.active_segment
+        if (
+            time > segment.roll_time
+            or segment.size + size > self.segment_bytes
+            or last - segment.base_offset > RELATIVE_OFFSET_MAX
+        ):
+            segment = self.maybe_roll(first, last, size, time)
         if leader_epoch != self.epochs.latest:
             self.epochs.assign(leader_epoch, first)
         position = segment.size
         segment.add(last, size, time)
         self.end_offset = last + 1
-        self.write(segment.path, position, _pack_place(first, length, leader_epoch), view[_PLACED:])
+        self.write(segment.path, position, _pack_log_fields(first, length, leader_epoch), view[_LOG_FIELDS_SIZE:])
         if producer >= 0:
             transactional = attributes & TRANSACTIONAL != 0
             self.producers.add(producer, producer_epoch, sequence, first, last, time, transactional)
-        if len(segment.lasts) > RECENT:
-            self.condense()
-        return Appended(first, last, now_ms if self._settings.log_append_time else -1, self.start_offset)
+        if len(segment.last_offsets) > RECENT:
+            self.index_recent()
+        return LogAppendInfo(first, last, now_ms if self._settings.log_append_time else -1, self.start_offset)
 
-    def _append_own(self, data: Data, leader_epoch: int) -> Appended:
+    def _append_internal(self, data: Data, leader_epoch: int) -> LogAppendInfo:
         copy = bytearray(data)
         first = following = self.end_offset
         found = []
         for at, batch in batches(copy):
-            place(copy, at, following, leader_epoch)
+            set_log_fields(copy, at, following, leader_epoch)
             batch.base_offset = following
             batch.leader_epoch = leader_epoch
             following = batch.next_offset
@@ -177,7 +181,7 @@ class PartitionLog(LogFiles):
         if not found:
             raise KafkaError(ErrorCode.INVALID_RECORD, "there is no batch to append")
         self._store(copy, found)
-        return Appended(first, following - 1, -1, self.start_offset)
+        return LogAppendInfo(first, following - 1, -1, self.start_offset)
 
     def append_as_follower(self, data: Data, leader_epoch: int) -> None:
         """Append batches of the leader, which have their offsets. Offsets that compaction has left out may be missing.
@@ -188,7 +192,7 @@ class PartitionLog(LogFiles):
         if self.volume.error is not None:
             raise self.volume.failure()
         following = self.end_offset
-        found: list[tuple[int, Batch]] = []
+        found: list[tuple[int, BatchHeader]] = []
         for at, batch in batches(data):
             if batch.leader_epoch > leader_epoch:
                 break
@@ -211,28 +215,28 @@ class PartitionLog(LogFiles):
             # DeleteRecords has put the leader's start in the middle of a batch, and our log, which is empty, begins there
             start = self.start_offset
             truncation.truncate_fully(self, found[0][1].base_offset)
-            self.raise_start(start)
+            self.increment_start_offset(start)
         self._store(data, found)
 
-    def _store(self, data: Data, found: list[tuple[int, Batch]]) -> None:
+    def _store(self, data: Data, found: list[tuple[int, BatchHeader]]) -> None:
         """Append batches that have their places; those that go to one segment are written at once."""
         view = memoryview(data)
         begin = end = found[0][0]
-        writing: Segment | None = None
+        writing: LogSegment | None = None
         position = 0
         for at, batch in found:
-            segment = self.segment
+            segment = self.active_segment
             size, last, time = batch.size, batch.last_offset, batch.max_timestamp
             if (
                 time > segment.roll_time
                 or segment.size + size > self.segment_bytes
-                or last - segment.base > MOST_OFFSETS
+                or last - segment.base_offset > RELATIVE_OFFSET_MAX
             ):
                 if writing is not None:
                     # before a segment ends all of it must be on its way, because it is synced then
                     self.write(writing.path, position, view[begin:end])
                     writing = None
-                segment = self.room_for(batch.base_offset, last, size, time)
+                segment = self.maybe_roll(batch.base_offset, last, size, time)
             if batch.base_offset > self.end_offset:
                 self.producers.forgotten = True  # the gap may have held the last batch of an expired producer
             if batch.base_offset > max(self.end_offset, self.gaps_end):
@@ -250,8 +254,8 @@ class PartitionLog(LogFiles):
             end = at + size
             if aborted is not None:
                 self.volume.disk.submit([segment.add_aborted(pack_aborted([aborted]))], self.volume.check)
-            if len(segment.lasts) > RECENT:
-                self.condense()
+            if len(segment.last_offsets) > RECENT:
+                self.index_recent()
         if writing is not None:
             self.write(writing.path, position, view[begin:end])
 
@@ -262,7 +266,7 @@ class PartitionLog(LogFiles):
         offset: int,
         max_bytes: int,
         below: int,
-        done: Callable[[Slice | KafkaError], None],
+        done: Callable[[FileSlice | KafkaError], None],
         *,
         at_least_one: bool = True,
     ) -> None:
@@ -274,7 +278,7 @@ class PartitionLog(LogFiles):
         if self.volume.error is not None:
             done(self.volume.failure())
             return
-        if self.gone:
+        if self.deleted:
             done(KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
             return
         if not self.start_offset <= offset <= self.end_offset:
@@ -282,21 +286,21 @@ class PartitionLog(LogFiles):
             return
         below = min(below, self.written_offset)
         if offset >= below:
-            done(NOTHING)
+            done(EMPTY_SLICE)
             return
-        segment = self.segment
+        segment = self.active_segment
         if offset < segment.recent_from:
             self.volume.run(find(self, offset, max_bytes, below, done, at_least_one))
             return
         positions = segment.positions
-        position = positions[bisect_left(segment.lasts, offset)]
+        position = positions[bisect_left(segment.last_offsets, offset)]
         stop = segment.size if below == self.end_offset else segment.find(below)
         if stop > position + max_bytes:
             stop = positions[bisect_right(positions, position + max_bytes) - 1]
             if stop == position and at_least_one:
                 stop = segment.find_end(position)
         if stop <= position:
-            done(NOTHING)
+            done(EMPTY_SLICE)
             return
         try:
             file = self.volume.disk.file(segment.path)
@@ -304,13 +308,13 @@ class PartitionLog(LogFiles):
             self.volume.fail(error)
             done(self.volume.failure())
         else:
-            done(Slice(file, position, stop - position, segment.end_before(stop)))
+            done(FileSlice(file, position, stop - position, segment.end_before(stop)))
 
-    def offset_for_time(self, timestamp: int, done: Callable[[TimeOffset | KafkaError], None]) -> None:
+    def offset_for_time(self, timestamp: int, done: Callable[[TimestampAndOffset | KafkaError], None]) -> None:
         """The first record whose time is ``timestamp`` or later."""
         self.volume.run(search(self, lambda: first_since(self, timestamp, self.start_offset), done))
 
-    def max_timestamp(self, done: Callable[[TimeOffset | KafkaError], None]) -> None:
+    def max_timestamp(self, done: Callable[[TimestampAndOffset | KafkaError], None]) -> None:
         """The record with the highest time."""
         self.volume.run(search(self, lambda: highest(self), done))
 
@@ -325,8 +329,10 @@ class PartitionLog(LogFiles):
             raise self.volume.failure()
         self.cancel_truncation()
         if offset >= self.end_offset:
-            self.epochs.cut_end(self.end_offset)  # an epoch that began here as a leader, but without any record
-        elif offset < self.segments[0].base:
+            self.epochs.truncate_from_end(
+                self.end_offset
+            )  # an epoch that began here as a leader, but without any record
+        elif offset < self.segments[0].base_offset:
             self.truncate_fully(offset)
         else:
             truncation.truncate(self, offset)
@@ -348,7 +354,10 @@ class PartitionLog(LogFiles):
         epoch, offset = next((entry for entry in self.epochs.entries() if entry[0] > highest), (-1, self.end_offset))
         credible = self.epochs.epoch_of(offset - 1)
         # in earlier segments, compaction may have removed the batch that began the epoch
-        if self.segment.base <= first < offset and self.epochs.epoch_of(first) < self.written_epoch <= current:
+        if (
+            self.active_segment.base_offset <= first < offset
+            and self.epochs.epoch_of(first) < self.written_epoch <= current
+        ):
             epoch, offset, credible = self.epochs.epoch_of(first), first, self.written_epoch
         if offset >= self.end_offset:
             return
@@ -379,7 +388,7 @@ class PartitionLog(LogFiles):
         except (KafkaError, StorageError) as error:
             logger.warning("%s: offset %d cannot be taken from the files set aside: %s", self.folder, offset, error)
         self.truncation, self._refilled_at = None, offset
-        self.changed()
+        self.on_change()
 
     def discard_set_aside(self) -> None:
         """The replica is in sync again: delete the files that ``repair`` has set aside, if it has their records."""
@@ -404,7 +413,7 @@ class PartitionLog(LogFiles):
         self.expected_end = -1
         logger.error("%s: no replica has the lost records; the log continues at offset %d", self.folder, expected)
         if expected > end:
-            short = self.segment
+            short = self.active_segment
             self.end_offset = self.written_offset = self.durable_offset = expected
             self.roll(expected)
             self.report(missing(short, end, expected))
@@ -427,4 +436,4 @@ class PartitionLog(LogFiles):
             raise self.volume.failure()
         if offset > self.high_watermark:
             raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE)
-        self.raise_start(offset)
+        self.increment_start_offset(offset)

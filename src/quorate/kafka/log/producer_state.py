@@ -10,16 +10,16 @@ from typing import Final, NamedTuple
 
 from quorate.kafka.log.schedule import DEFAULT_SCHEDULE
 from quorate.kafka.protocol import ErrorCode, KafkaError
-from quorate.kafka.protocol.batches import Batch, records
+from quorate.kafka.protocol.batches import BatchHeader, records
 from quorate.kafka.protocol.checksum import crc32c
 from quorate.kafka.protocol.varints import Data
 
 EXPIRATION_MS: Final = DEFAULT_SCHEDULE.producer_expiration
 """The default of producer.id.expiration.ms: a producer that was silent for so long is forgotten."""
-KEPT: Final = 1000
+PRODUCERS_RETAINED: Final = 1000
 """So many producers, those that wrote last, outlive a restart whatever the clocks say. Kafka forgets them all when a broker's clock is set a day ahead, and then takes their batches twice."""
 
-_RETAINED: Final = 5
+_BATCHES_RETAINED: Final = 5
 _HALF: Final = 1 << 30
 """Sequence numbers go round; of two, the one that is less than so many steps behind comes first."""
 _HEAD: Final = Struct(">hIi")
@@ -33,11 +33,11 @@ _ABORT: Final = 0
 _COMMIT: Final = 1
 
 
-Appendage = tuple[int, int, int, int, int]
+BatchMetadata = tuple[int, int, int, int, int]
 """One batch of a producer: first and last sequence number, first and last offset, its highest timestamp (ms)."""
 
 
-class Aborted(NamedTuple):
+class AbortedTxn(NamedTuple):
     """An aborted transaction, as the transaction index has it. ``last_offset``: of its marker. ``last_stable_offset``: at that moment."""
 
     producer_id: int
@@ -46,7 +46,7 @@ class Aborted(NamedTuple):
     last_stable_offset: int
 
 
-class Marker(NamedTuple):
+class EndTxnMarker(NamedTuple):
     """The end of a transaction, as its control batch has it."""
 
     abort: bool
@@ -54,7 +54,7 @@ class Marker(NamedTuple):
     timestamp: int
 
 
-def read_marker(data: Data, at: int, batch: Batch) -> Marker | None:
+def read_marker(data: Data, at: int, batch: BatchHeader) -> EndTxnMarker | None:
     """None if the control batch at ``at`` is of another kind, or compaction has emptied it."""
     record = next(records(data, at, batch, batch.size), None)
     if record is None or record.key is None or len(record.key) < _MARKER.size:
@@ -62,38 +62,38 @@ def read_marker(data: Data, at: int, batch: Batch) -> Marker | None:
     kind: int = _MARKER.unpack_from(record.key)[1]
     if kind not in (_ABORT, _COMMIT) or record.value is None or len(record.value) < _COORDINATOR.size:
         return None
-    return Marker(kind == _ABORT, _COORDINATOR.unpack_from(record.value)[1], record.timestamp)
+    return EndTxnMarker(kind == _ABORT, _COORDINATOR.unpack_from(record.value)[1], record.timestamp)
 
 
-class Producer:
+class ProducerStateEntry:
     """``next_sequence``: the only one that follows. ``transaction``: first offset of the open transaction, -1 if there is none."""
 
     __slots__ = (
         "batches",
-        "begun",
+        "contiguous_from",
         "coordinator_epoch",
         "epoch",
-        "marker",
+        "idle_since",
+        "last_marker_offset",
         "next_sequence",
-        "silent_since",
         "timestamp",
-        "transaction",
+        "txn_first_offset",
     )
 
     def __init__(self, epoch: int) -> None:
         self.epoch = epoch
         self.next_sequence = 0
-        self.begun = 0
+        self.contiguous_from = 0
         """From this sequence number on the log got every batch; the ones before it may never have come."""
-        self.batches: deque[Appendage] = deque(maxlen=_RETAINED)
+        self.batches: deque[BatchMetadata] = deque(maxlen=_BATCHES_RETAINED)
         self.timestamp = -1
         """Of its last batch or marker: a client's or a coordinator's time."""
-        self.silent_since = -1
+        self.idle_since = -1
         """When it was first seen to have written nothing since the look before; -1: it may have."""
         self.coordinator_epoch = -1
-        self.marker = -1
+        self.last_marker_offset = -1
         """The offset of its last marker; -1 if this process has seen none."""
-        self.transaction = -1
+        self.txn_first_offset = -1
 
     def may_be_outdated(self, gaps_end: int, expired_ms: int) -> bool:
         """Whether compaction may have removed its later batches, which it does once the producer has expired.
@@ -101,16 +101,16 @@ class Producer:
         The log has no gaps from the offset ``gaps_end`` on. Timestamps up to ``expired_ms`` count as expired.
         """
         last_offset = self.batches[-1][3] if self.batches else -1
-        return last_offset < gaps_end and self.timestamp <= expired_ms and self.transaction < 0
+        return last_offset < gaps_end and self.timestamp <= expired_ms and self.txn_first_offset < 0
 
-    def renew(self, epoch: int) -> None:
+    def update_epoch(self, epoch: int) -> None:
         if epoch != self.epoch:
             self.epoch = epoch
-            self.next_sequence = self.begun = 0
+            self.next_sequence = self.contiguous_from = 0
             self.batches.clear()
 
 
-class ProducerStates:
+class ProducerStateManager:
     """``states``: by producer id."""
 
     __slots__ = ("_completed", "_open", "forgotten", "last_marker", "states")
@@ -120,7 +120,7 @@ class ProducerStates:
         """Whether producers may be missing: they expired here, or the leader compacted their batches away."""
         self.last_marker = -1
         """No transaction marker is behind this offset; -1 if none is known."""
-        self.states: dict[int, Producer] = {}
+        self.states: dict[int, ProducerStateEntry] = {}
         self._open: dict[int, int] = {}
         """First offset of each open transaction, in their order: its producer."""
         self._completed: dict[int, int] = {}
@@ -130,7 +130,7 @@ class ProducerStates:
 
     def check(
         self, producer_id: int, epoch: int, first: int, last: int, log_start: int, *, outdated: bool = False
-    ) -> Appendage | None:
+    ) -> BatchMetadata | None:
         """A client sends a batch with sequence numbers ``first`` to ``last``: the batch of the log that it repeats, None if it is new.
 
         A producer that is not known may begin anywhere if it can have been forgotten, with its records or for its silence. Else its first batch is missing, which was
@@ -153,7 +153,7 @@ class ProducerStates:
             skipped = (first - state.next_sequence) & 0x7FFFFFFF
             if skipped and not (outdated and skipped < _HALF):
                 passed = (state.next_sequence - 1 - last) & 0x7FFFFFFF < _HALF and not (
-                    state.begun and (state.begun - 1 - last) & 0x7FFFFFFF < _HALF
+                    state.contiguous_from and (state.contiguous_from - 1 - last) & 0x7FFFFFFF < _HALF
                 )
                 raise KafkaError(
                     ErrorCode.DUPLICATE_SEQUENCE_NUMBER if passed else ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
@@ -177,21 +177,21 @@ class ProducerStates:
         """A batch of data was appended."""
         state = self.states.get(producer_id)
         if state is None:
-            state = self.states[producer_id] = Producer(epoch)
+            state = self.states[producer_id] = ProducerStateEntry(epoch)
         elif state.epoch != epoch:
-            state.renew(epoch)
+            state.update_epoch(epoch)
         if first_sequence != state.next_sequence:
-            state.begun = first_sequence
+            state.contiguous_from = first_sequence
         last = (first_sequence + last_offset - first_offset) & 0x7FFFFFFF
         state.batches.append((first_sequence, last, first_offset, last_offset, timestamp))
         state.next_sequence = (last + 1) & 0x7FFFFFFF
         state.timestamp = timestamp
-        state.silent_since = -1
-        if transactional and state.transaction < 0:
-            state.transaction = first_offset
+        state.idle_since = -1
+        if transactional and state.txn_first_offset < 0:
+            state.txn_first_offset = first_offset
             self._open[first_offset] = producer_id
 
-    def add_batch(self, data: Data, at: int, batch: Batch) -> Aborted | None:
+    def add_batch(self, data: Data, at: int, batch: BatchHeader) -> AbortedTxn | None:
         """A batch that is in the log already, as followers and recovery see it: an aborted transaction that it ends."""
         if batch.producer_id < 0:
             return None
@@ -208,20 +208,20 @@ class ProducerStates:
         )
         return None
 
-    def _end_transaction(self, data: Data, at: int, batch: Batch) -> Aborted | None:
+    def _end_transaction(self, data: Data, at: int, batch: BatchHeader) -> AbortedTxn | None:
         marker = read_marker(data, at, batch)
         if marker is None:
             return None
         producer_id = batch.producer_id
         state = self.states.get(producer_id)
         if state is None:
-            state = self.states[producer_id] = Producer(batch.producer_epoch)
-        state.renew(batch.producer_epoch)
+            state = self.states[producer_id] = ProducerStateEntry(batch.producer_epoch)
+        state.update_epoch(batch.producer_epoch)
         state.coordinator_epoch = marker.coordinator_epoch
-        state.marker = self.last_marker = batch.last_offset
+        state.last_marker_offset = self.last_marker = batch.last_offset
         state.timestamp = marker.timestamp
-        state.silent_since = -1
-        first, state.transaction = state.transaction, -1
+        state.idle_since = -1
+        first, state.txn_first_offset = state.txn_first_offset, -1
         if first < 0:
             return None
         self._open.pop(first, None)
@@ -229,7 +229,7 @@ class ProducerStates:
         return (
             None
             if not marker.abort
-            else Aborted(producer_id, first, batch.last_offset, self.first_open(batch.next_offset))
+            else AbortedTxn(producer_id, first, batch.last_offset, self.first_open(batch.next_offset))
         )
 
     # ---- transactions
@@ -254,20 +254,20 @@ class ProducerStates:
             state = self.states[producer_id]
             if first < offset and not (state.batches and state.batches[-1][3] >= offset):
                 del self._open[first]
-                state.transaction = -1
+                state.txn_first_offset = -1
 
     def restored(self, offset: int) -> None:
         """These states are those of the snapshot at ``offset``, which does not say where the markers are."""
         if any(state.coordinator_epoch >= 0 or not state.batches for state in self.states.values()):
             self.last_marker = offset - 1
 
-    def can_cut(self, end: int) -> bool:
+    def can_truncate(self, end: int) -> bool:
         """Whether the states at the offset ``end`` follow from these. If not, they must be read from the files."""
         return self.last_marker < end and all(
             not state.batches or state.batches[0][3] < end for state in self.states.values()
         )
 
-    def cut_end(self, end: int) -> None:
+    def truncate_from_end(self, end: int) -> None:
         """The log ends at ``end`` now, and ``can_cut`` has allowed that."""
         for state in self.states.values():
             batches = state.batches
@@ -276,23 +276,23 @@ class ProducerStates:
                     batches.pop()
                 _, last, _, _, state.timestamp = batches[-1]
                 state.next_sequence = (last + 1) & 0x7FFFFFFF
-                if state.transaction >= end:
-                    del self._open[state.transaction]
-                    state.transaction = -1
+                if state.txn_first_offset >= end:
+                    del self._open[state.txn_first_offset]
+                    state.txn_first_offset = -1
 
     def expire(self, now_ms: int, expiration_ms: int = EXPIRATION_MS) -> None:
         """Forget who is silent for too long; to be called from time to time. ``now_ms``: of a clock that nobody sets."""
         silent = []
         for producer_id, state in self.states.items():
-            if state.silent_since < 0:
-                state.silent_since = now_ms
-            elif state.silent_since <= now_ms - expiration_ms and state.transaction < 0:
+            if state.idle_since < 0:
+                state.idle_since = now_ms
+            elif state.idle_since <= now_ms - expiration_ms and state.txn_first_offset < 0:
                 silent.append(producer_id)
         self._forget(silent)
 
     def expire_restored(self, wall_ms: int, expiration_ms: int) -> None:
-        """Forget who was silent for too long before a restart, if more than ``KEPT`` have written since."""
-        if len(self.states) <= KEPT:
+        """Forget who was silent for too long before a restart, if more than ``PRODUCERS_RETAINED`` have written since."""
+        if len(self.states) <= PRODUCERS_RETAINED:
             return
         newest = sorted(
             self.states, key=lambda each: self.states[each].batches[-1][3] if self.states[each].batches else -1
@@ -300,9 +300,9 @@ class ProducerStates:
         self._forget(
             [
                 producer_id
-                for producer_id in newest[:-KEPT]
+                for producer_id in newest[:-PRODUCERS_RETAINED]
                 if self.states[producer_id].timestamp <= wall_ms - expiration_ms
-                and self.states[producer_id].transaction < 0
+                and self.states[producer_id].txn_first_offset < 0
             ]
         )
 
@@ -321,8 +321,8 @@ class ProducerStates:
         """
         entries = [_ENTRY.pack(-1, -1, -1, -1, 0, -1, -1, -1)] if self.forgotten else []
         for producer_id, state in self.states.items():
-            if state.begun:
-                entries.append(_ENTRY.pack(producer_id, state.epoch, state.begun, -1, 0, -1, -1, -1))
+            if state.contiguous_from:
+                entries.append(_ENTRY.pack(producer_id, state.epoch, state.contiguous_from, -1, 0, -1, -1, -1))
             if state.batches:
                 _, last, first_offset, last_offset, _ = state.batches[-1]
                 known = (last, last_offset, last_offset - first_offset)
@@ -330,36 +330,36 @@ class ProducerStates:
                 known = (-1, -1, 0)
             entries.append(
                 _ENTRY.pack(
-                    producer_id, state.epoch, *known, state.timestamp, state.coordinator_epoch, state.transaction
+                    producer_id, state.epoch, *known, state.timestamp, state.coordinator_epoch, state.txn_first_offset
                 )
             )
         content = _HEAD.pack(1, 0, len(entries)) + b"".join(entries)
         return _HEAD.pack(1, crc32c(content[_CRC_END:]), len(entries)) + content[_HEAD.size :]
 
 
-def unpack_producers(content: bytes, now_ms: int, expiration_ms: int = EXPIRATION_MS) -> ProducerStates | None:
+def unpack_producers(content: bytes, now_ms: int, expiration_ms: int = EXPIRATION_MS) -> ProducerStateManager | None:
     """The producers that were not silent for too long; None if the file is damaged."""
     if len(content) < _HEAD.size:
         return None
     version, crc, count = _HEAD.unpack_from(content)
     if version != 1 or crc != crc32c(content[_CRC_END:]) or len(content) != _HEAD.size + count * _ENTRY.size:
         return None
-    found = ProducerStates()
+    found = ProducerStateManager()
     for producer_id, epoch, sequence, offset, delta, timestamp, coordinator, transaction in _ENTRY.iter_unpack(
         content[_HEAD.size :]
     ):
         if producer_id < 0:
             found.forgotten = True
             continue
-        state = found.states.setdefault(producer_id, Producer(epoch))
+        state = found.states.setdefault(producer_id, ProducerStateEntry(epoch))
         if offset >= 0:
             state.batches.append(((sequence - delta) & 0x7FFFFFFF, sequence, offset - delta, offset, timestamp))
             state.next_sequence = (sequence + 1) & 0x7FFFFFFF
         elif sequence > 0:
-            state.begun = sequence
+            state.contiguous_from = sequence
         state.timestamp = timestamp
         state.coordinator_epoch = coordinator
-        state.transaction = transaction
+        state.txn_first_offset = transaction
         if transaction >= 0:
             found._open[transaction] = producer_id
     found._open = dict(sorted(found._open.items()))

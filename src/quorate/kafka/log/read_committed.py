@@ -6,33 +6,33 @@ from typing import Any
 
 from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.reader import Slice, read_aborted, steady
+from quorate.kafka.log.reader import FileSlice, read_aborted, retry_until_stable
 from quorate.kafka.log.transaction_index import unpack_aborted
 from quorate.kafka.log.volume import Step, Steps
 from quorate.kafka.protocol import KafkaError
 
-Aborted = list[tuple[int, int]]
+AbortedTransactions = list[tuple[int, int]]
 """Producer id and first offset."""
 
 
 def read_committed(
     log: PartitionLog,
-    aborted: Aborted,
+    aborted: AbortedTransactions,
     offset: int,
     max_bytes: int,
     below: int,
-    done: Callable[[Slice | KafkaError], None],
+    done: Callable[[FileSlice | KafkaError], None],
     *,
     at_least_one: bool = True,
 ) -> None:
     """As ``PartitionLog.read``. Before ``done`` is called, ``aborted`` gets every aborted transaction to which the batches may belong; maybe later ones, too."""
 
-    def found(part: Slice | KafkaError) -> None:
+    def found(part: FileSlice | KafkaError) -> None:
         segments = log.segments[log.segment_of(offset) :]
         if isinstance(part, KafkaError) or not part.length or not any(segment.aborted for segment in segments):
             done(part)
         else:
-            log.volume.run(_tell(log, aborted, offset, part, done))
+            log.volume.run(_add_aborted(log, aborted, offset, part, done))
 
     unresolved = log.unresolved
     if unresolved is not None and offset < unresolved.end:
@@ -43,23 +43,23 @@ def read_committed(
     log.read(offset, max_bytes, below, found, at_least_one=at_least_one)
 
 
-def _tell(
+def _add_aborted(
     log: PartitionLog,
-    aborted: Aborted,
+    aborted: AbortedTransactions,
     offset: int,
-    part: Slice,
-    done: Callable[[Slice | KafkaError], None],
+    part: FileSlice,
+    done: Callable[[FileSlice | KafkaError], None],
 ) -> Steps:
     try:
-        aborted += yield from steady(log, partial(_look, log, offset, part.end))
+        aborted += yield from retry_until_stable(log, partial(_collect_aborted, log, offset, part.end))
     except KafkaError as error:
         done(error)
     else:
         done(part)
 
 
-def _look(log: PartitionLog, offset: int, end: int) -> Generator[Step, Any, Aborted]:
-    found: Aborted = []
+def _collect_aborted(log: PartitionLog, offset: int, end: int) -> Generator[Step, Any, AbortedTransactions]:
+    found: AbortedTransactions = []
     complete = False
 
     def take(entries: bytes) -> None:

@@ -1,6 +1,6 @@
 """Finds batches in the files of a running log.
 
-Recent batches are found in memory (``segment``). For older ones, the index says where to begin, and a ``Scan``
+Recent batches are found in memory (``segment``). For older ones, the index says where to begin, and a ``SegmentScanner``
 verifies every batch before it is handed out. Index entries are hints: each is compared with the log before use.
 """
 
@@ -15,8 +15,8 @@ from quorate.errors import StorageError
 from quorate.kafka.log.damage import Damage, DamageError
 from quorate.kafka.log.file_names import ABORTED, INDEX, TIME_INDEX, path_of
 from quorate.kafka.log.files import LogFiles
-from quorate.kafka.log.scanner import CHUNK, Scan, index_batch
-from quorate.kafka.log.segment import INDEX_ENTRY, Segment, unpack_index
+from quorate.kafka.log.scanner import CHUNK, SegmentScanner, index_batch
+from quorate.kafka.log.segment import INDEX_ENTRY, LogSegment, unpack_index
 from quorate.kafka.log.transaction_index import ENTRY_SIZE
 from quorate.kafka.log.volume import Result, Step, Steps
 from quorate.kafka.protocol import ErrorCode, KafkaError
@@ -32,7 +32,7 @@ _ATTEMPTS: Final = 3
 _ABORTED_CHUNK: Final = 4096 * ENTRY_SIZE
 
 
-class Slice:
+class FileSlice:
     """Whole batches as they are in ``file``, ``length`` bytes from ``position``. ``end`` is the offset after them.
 
     If ``length`` is 0, there are none, and ``file`` is not to be used.
@@ -55,24 +55,26 @@ class _NoFile:
         return None
 
 
-NOTHING: Final = Slice(_NoFile(), 0, 0)
+EMPTY_SLICE: Final = FileSlice(_NoFile(), 0, 0)
 
 
-def steady(log: LogFiles, look: Callable[[], Generator[Step, Any, Result]]) -> Generator[Step, Any, Result]:
+def retry_until_stable(
+    log: LogFiles, attempt: Callable[[], Generator[Step, Any, Result]]
+) -> Generator[Step, Any, Result]:
     """Repeat a search in the files until no segment was cut, compacted or deleted during it.
 
     Raises:
         KafkaError: a DamageError has been reported to the log.
     """
-    while not log.gone:
-        cuts = log.cuts
+    while not log.deleted:
+        generation = log.generation
         try:
-            if log.changing:
+            if log.swapping:
                 yield log.volume.submit()  # comes back when what was submitted before is done
                 continue
-            found = yield from look()
+            found = yield from attempt()
         except (StorageError, KafkaError) as error:
-            if cuts != log.cuts or log.gone:
+            if generation != log.generation or log.deleted:
                 continue
             if isinstance(error, DamageError):
                 log.report(error.damage)
@@ -80,7 +82,7 @@ def steady(log: LogFiles, look: Callable[[], Generator[Step, Any, Result]]) -> G
                 raise
             log.volume.fail(error)
             raise log.volume.failure() from None
-        if cuts == log.cuts:
+        if generation == log.generation:
             return found
     raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
 
@@ -90,30 +92,32 @@ def find(
     offset: int,
     max_bytes: int,
     below: int,
-    done: Callable[[Slice | KafkaError], None],
+    done: Callable[[FileSlice | KafkaError], None],
     at_least_one: bool,
 ) -> Steps:
     """As PartitionLog.read, for batches that are not recent."""
-    found: Slice | KafkaError
+    found: FileSlice | KafkaError
     try:
-        found = yield from steady(log, lambda: verified(log, offset, max_bytes, below, at_least_one))
+        found = yield from retry_until_stable(log, lambda: read_verified(log, offset, max_bytes, below, at_least_one))
     except KafkaError as error:
         found = error
     done(found)
 
 
-def verified(log: LogFiles, offset: int, max_bytes: int, below: int, at_least_one: bool) -> Generator[Step, Any, Slice]:
+def read_verified(
+    log: LogFiles, offset: int, max_bytes: int, below: int, at_least_one: bool
+) -> Generator[Step, Any, FileSlice]:
     """Verified batches as for PartitionLog.read. They end before any damage.
 
     Raises:
         DamageError: ``offset`` is in a damaged or missing part of the log.
     """
-    if offset < log.segments[0].base:
+    if offset < log.segments[0].base_offset:
         raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE)
     below = min(below, log.written_offset)
     for number in range(log.segment_of(offset), len(log.segments)):
         segment = log.segments[number]
-        if segment.base >= below:
+        if segment.base_offset >= below:
             break
         scan = yield from seek(log, segment, offset, max_bytes)
         if scan.batch is None:
@@ -129,29 +133,29 @@ def verified(log: LogFiles, offset: int, max_bytes: int, below: int, at_least_on
             stop = error.damage.position  # the next read begins there, and reports it
         if stop <= position:
             break
-        return Slice(log.volume.disk.file(segment.path), position, stop - position, scan.following)
-    return NOTHING
+        return FileSlice(log.volume.disk.file(segment.path), position, stop - position, scan.next_offset)
+    return EMPTY_SLICE
 
 
-def scan_of(log: LogFiles, segment: Segment) -> Scan:
+def scan_of(log: LogFiles, segment: LogSegment) -> SegmentScanner:
     """A scan from the beginning of one of the log's segments, which checks batches against all that the log knows."""
-    scan = Scan(log.volume, segment, limit=log.following(segment))
+    scan = SegmentScanner(log.volume, segment, limit=log.next_base_offset(segment))
     scan.epochs, scan.written_from = log.epochs, max(log.written_from, log.epochs_from)
     scan.dense_from = max(log.gaps_end, log.written_from, log.cleaned_offset)
     return scan
 
 
-def check_end(log: LogFiles, segment: Segment, scan: Scan) -> None:
+def check_end(log: LogFiles, segment: LogSegment, scan: SegmentScanner) -> None:
     """Raises DamageError if records are missing after a scan that has reached the end of its segment."""
-    if log.written_from <= scan.following < scan.limit > log.start_offset and segment is not log.segment:
-        raise DamageError(missing(segment, scan.following, scan.limit))
+    if log.written_from <= scan.next_offset < scan.limit > log.start_offset and segment is not log.active_segment:
+        raise DamageError(missing(segment, scan.next_offset, scan.limit))
 
 
-def missing(segment: Segment, offset: int, end: int) -> Damage:
+def missing(segment: LogSegment, offset: int, end: int) -> Damage:
     return Damage(segment.path, segment.size, offset, end, f"offsets {offset} to {end - 1} are missing")
 
 
-def seek(log: LogFiles, segment: Segment, offset: int, wanted: int = 0) -> Generator[Step, Any, Scan]:
+def seek(log: LogFiles, segment: LogSegment, offset: int, wanted: int = 0) -> Generator[Step, Any, SegmentScanner]:
     """A scan whose ``batch`` is the first one of the segment that reaches ``offset``; None if there is none.
 
     That batch must be written. ``wanted`` is how many bytes the caller will read from there.
@@ -159,79 +163,81 @@ def seek(log: LogFiles, segment: Segment, offset: int, wanted: int = 0) -> Gener
     Raises:
         DamageError: the offset is in a damaged part. Damage before it is reported, and skipped.
     """
-    cuts = log.cuts
+    generation = log.generation
     try:
-        offsets, positions = yield from _index(log, segment, offset - segment.base)
+        offsets, positions = yield from _index(log, segment, offset - segment.base_offset)
     except StorageError:
         offsets = positions = _EMPTY  # if the whole directory has failed, the scan finds that out
     scan = scan_of(log, segment)
     scan.chunk = min(scan.chunk + wanted, CHUNK)
-    at = bisect_left(offsets, offset - segment.base)
-    entries = [(positions[each], segment.base + offsets[each]) for each in range(max(at - _ATTEMPTS, 0), at)]
+    at = bisect_left(offsets, offset - segment.base_offset)
+    entries = [(positions[each], segment.base_offset + offsets[each]) for each in range(max(at - _ATTEMPTS, 0), at)]
     entries = [entry for entry in entries if entry[1] < offset]  # a damaged index is not sorted
     if at < len(offsets) and positions[at] - (entries[-1][0] if entries else 0) > _FAR:
         # a large batch has an entry of its own
         near = scan_of(log, segment)
-        if (yield from near.begin_at(positions[at], segment.base + offsets[at])) and near.following <= offset:
+        if (yield from near.begin_at(positions[at], segment.base_offset + offsets[at])) and near.next_offset <= offset:
             near.chunk, scan, entries = scan.chunk, near, []
     for position, last_offset in reversed(entries):
         if (yield from scan.begin_at(position, last_offset)):
             break
-        if cuts == log.cuts:
+        if generation == log.generation:
             index_mismatch(log, segment, INDEX, last_offset)
     while True:
         try:
             yield from scan.next()
             yield from scan.advance(offset, scan.end)
         except DamageError as error:
-            if error.damage.end > offset or cuts != log.cuts:
+            if error.damage.end > offset or generation != log.generation:
                 raise
             log.report(error.damage)
         if scan.batch is not None or scan.position >= scan.end:
             return scan
 
 
-def _index(log: LogFiles, segment: Segment, relative: int) -> Generator[Step, Any, tuple["array[int]", "array[int]"]]:
+def _index(
+    log: LogFiles, segment: LogSegment, relative: int
+) -> Generator[Step, Any, tuple["array[int]", "array[int]"]]:
     """Offsets and positions of index entries, of which one is near the offset."""
     volume = log.volume
-    while segment.unsettled:
+    while segment.pending_rewrites:
         yield volume.submit()
-    if not segment.saved or (segment.offsets and segment.offsets[0] < relative):
-        return segment.offsets[:], segment.spots[:]
+    if not segment.saved_entries or (segment.index_offsets and segment.index_offsets[0] < relative):
+        return segment.index_offsets[:], segment.index_positions[:]
     found = volume.indexes.get(segment)
-    if found is not None and (len(found[0]) >= segment.saved or found[0][-1] >= relative):
+    if found is not None and (len(found[0]) >= segment.saved_entries or found[0][-1] >= relative):
         volume.indexes.move_to_end(segment)
         return found
-    path = path_of(segment.folder, segment.base, INDEX)
+    path = path_of(segment.folder, segment.base_offset, INDEX)
     if not volume.disk.exists(path):
         return _EMPTY, _EMPTY  # its first entries are still to be carried out
-    content = yield volume.read(path, 0, segment.saved * INDEX_ENTRY.size)
+    content = yield volume.read(path, 0, segment.saved_entries * INDEX_ENTRY.size)
     found = unpack_index(content)
-    if found[0] and not segment.unsettled:
-        volume.keep(segment, *found)
+    if found[0] and not segment.pending_rewrites:
+        volume.cache_index(segment, *found)
     return found
 
 
-def index_mismatch(log: LogFiles, segment: Segment, suffix: str, offset: int) -> None:
+def index_mismatch(log: LogFiles, segment: LogSegment, suffix: str, offset: int) -> None:
     """An index entry disagrees with the log: rebuild the segment's offset and time indexes in the background."""
     if not segment.reindexed:
         segment.reindexed = True
-        path = path_of(segment.folder, segment.base, suffix)
+        path = path_of(segment.folder, segment.base_offset, suffix)
         logger.warning("%s: the entry for offset %d disagrees with the log; the indexes are rebuilt", path, offset)
         log.run(_reindex(log, segment))
 
 
-def _reindex(log: LogFiles, segment: Segment) -> Steps:
+def _reindex(log: LogFiles, segment: LogSegment) -> Steps:
     volume = log.volume
     yield volume.pause
-    if segment is log.segment and segment.size and not log.closing:
+    if segment is log.active_segment and segment.size and not log.closing:
         log.roll(log.end_offset)
     yield volume.submit()
 
-    def rebuild() -> Generator[Step, Any, Segment | None]:
+    def rebuild() -> Generator[Step, Any, LogSegment | None]:
         if segment not in log.segments[:-1]:
             return None
-        rebuilt = Segment(segment.folder, segment.base, segment.interval)
+        rebuilt = LogSegment(segment.folder, segment.base_offset, segment.index_interval)
         scan = scan_of(log, segment)
         while scan.position < scan.end:
             try:
@@ -243,30 +249,30 @@ def _reindex(log: LogFiles, segment: Segment) -> Steps:
         return rebuilt
 
     try:
-        rebuilt = yield from steady(log, rebuild)
+        rebuilt = yield from retry_until_stable(log, rebuild)
     except KafkaError:
         return
     if rebuilt is None or log.closing:
         return
-    stale = [Remove(path_of(segment.folder, segment.base, suffix)) for suffix in (INDEX, TIME_INDEX)]
+    stale = [Remove(path_of(segment.folder, segment.base_offset, suffix)) for suffix in (INDEX, TIME_INDEX)]
     operations = rebuilt.finish()
-    segment.restore(rebuilt.saved, 0, rebuilt.saved_times, rebuilt.max_time, rebuilt.max_time_offset)
-    segment.unsettled += 1
+    segment.restore(rebuilt.saved_entries, 0, rebuilt.saved_times, rebuilt.max_time, rebuilt.max_time_offset)
+    segment.pending_rewrites += 1
     yield volume.submit(*stale, *operations)
-    volume.forget(segment)
-    segment.unsettled -= 1
+    volume.evict_index(segment)
+    segment.pending_rewrites -= 1
     log.save_manifest()
 
 
-def read_aborted(log: LogFiles, segment: Segment, take: Callable[[bytes], object]) -> Steps:
+def read_aborted(log: LogFiles, segment: LogSegment, take: Callable[[bytes], object]) -> Steps:
     """Call ``take`` with the segment's transaction index, in pieces of whole entries.
 
     Raises:
         DamageError: the file fails its checksum. What ``take`` got must not be used.
     """
-    volume, path = log.volume, path_of(segment.folder, segment.base, ABORTED)
+    volume, path = log.volume, path_of(segment.folder, segment.base_offset, ABORTED)
     size, expected = segment.aborted * ENTRY_SIZE, segment.aborted_crc
-    if size and (segment.unsettled or not volume.disk.exists(path) or volume.disk.size(path) < size):
+    if size and (segment.pending_rewrites or not volume.disk.exists(path) or volume.disk.size(path) < size):
         yield volume.submit()  # the last entries may be on their way
     crc = 0
     for position in range(0, size if volume.disk.exists(path) else 0, _ABORTED_CHUNK):
@@ -274,4 +280,6 @@ def read_aborted(log: LogFiles, segment: Segment, take: Callable[[bytes], object
         crc = crc32c(content, crc)
         take(content)
     if crc != expected:
-        raise DamageError(Damage(path, 0, segment.base, log.following(segment), "the file fails its checksum"))
+        raise DamageError(
+            Damage(path, 0, segment.base_offset, log.next_base_offset(segment), "the file fails its checksum")
+        )

@@ -12,20 +12,20 @@ from typing import Any, Final
 from quorate.common.disk import Operation, Remove, Rename, Truncate, Write
 from quorate.kafka.log.damage import Damage, DamageError
 from quorate.kafka.log.file_names import ABORTED, INDEX, SNAPSHOT, TIME_INDEX, damaged_path, path_of
-from quorate.kafka.log.leader_epoch_cache import LeaderEpochs
-from quorate.kafka.log.producer_state import ProducerStates
-from quorate.kafka.log.scanner import CHUNK, Scan, index_batch, read_snapshot, restore_producers
-from quorate.kafka.log.segment import Segment
+from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
+from quorate.kafka.log.producer_state import ProducerStateManager
+from quorate.kafka.log.scanner import CHUNK, SegmentScanner, index_batch, read_snapshot, restore_producers
+from quorate.kafka.log.segment import LogSegment
 from quorate.kafka.log.transaction_index import pack_aborted
 from quorate.kafka.log.volume import Step, Steps, Volume
-from quorate.kafka.protocol.batches import HEADER_SIZE, LENGTH_END, PLACE, Batch
+from quorate.kafka.protocol.batches import HEADER_SIZE, LENGTH_END, LOG_FIELDS, BatchHeader
 
 log = getLogger(__name__)
 
 _SECTOR: Final = 512
 
 
-class Recovery:
+class LogRecovery:
     """The recovery of one log. It changes ``segments``, ``snapshots`` and ``epochs`` in place.
 
     ``synced``: the data before this offset were durable, so no crash explains a fault in them. ``written_from``: from
@@ -36,9 +36,9 @@ class Recovery:
     def __init__(
         self,
         volume: Volume,
-        segments: list[Segment],
+        segments: list[LogSegment],
         snapshots: list[int],
-        epochs: LeaderEpochs,
+        epochs: LeaderEpochCache,
         synced: int,
         written_from: int,
         dense_from: int,
@@ -54,7 +54,7 @@ class Recovery:
         self._epochs_from = epochs_from
         self._epoch_is_new = False
         """Whether only the batch that was read last has the latest epoch."""
-        self.producers = ProducerStates()
+        self.producers = ProducerStateManager()
         self.operations: list[Operation] = []
         """The changes to the files, for the caller to submit."""
         self.damages: list[Damage] = []
@@ -68,8 +68,8 @@ class Recovery:
     def run(self, first: int) -> Steps:
         """Read the segments from the number ``first`` on."""
         segments, snapshots = self._segments, self._snapshots
-        base, folder = segments[first].base, segments[first].folder
-        self._epochs.cut_end(base)
+        base, folder = segments[first].base_offset, segments[first].folder
+        self._epochs.truncate_from_end(base)
         for snapshot in [snapshot for snapshot in snapshots if snapshot > max(base, self._synced)]:
             snapshots.remove(snapshot)
             self.operations.append(Remove(path_of(folder, snapshot, SNAPSHOT)))
@@ -79,11 +79,13 @@ class Recovery:
         for number in range(first, len(segments)):
             segment = segments[number]
             if number > first:
-                if segment.base > self._synced and not (yield from self._continues(segments[number - 1], segment)):
+                if segment.base_offset > self._synced and not (
+                    yield from self._continues(segments[number - 1], segment)
+                ):
                     self.drop(number)
                     break
-                if self._written_from <= segments[number - 1].end < segment.base:
-                    self._skipped(segment.base)
+                if self._written_from <= segments[number - 1].end < segment.base_offset:
+                    self._skipped(segment.base_offset)
                 yield from self._begin(segment)
             if not (yield from self._read(number)):
                 self.drop(number + 1)
@@ -91,9 +93,9 @@ class Recovery:
         for segment in segments[first:-1]:
             self.operations += segment.finish()
 
-    def _begin(self, segment: Segment) -> Steps:
+    def _begin(self, segment: LogSegment) -> Steps:
         """Continue with the segment's snapshot if that was synced: compaction or damage may have removed batches."""
-        folder, base = segment.folder, segment.base
+        folder, base = segment.folder, segment.base_offset
         saved = (yield from read_snapshot(self._volume, folder, base)) if base in self._snapshots else None
         if saved is not None:
             self.producers = saved
@@ -103,22 +105,25 @@ class Recovery:
         path = path_of(folder, base, SNAPSHOT)
         self.operations += Remove(path), Write(path, 0, [self.producers.pack()])
 
-    def _continues(self, before: Segment, segment: Segment) -> Generator[Step, Any, bool]:
+    def _continues(self, before: LogSegment, segment: LogSegment) -> Generator[Step, Any, bool]:
         """Whether an unsynced segment belongs behind the one before it.
 
         A loss of power can take the end of the earlier segment, or bring back a segment that was truncated away.
         """
-        if segment.base < before.end or max(self._written_from, self._synced) <= before.end < segment.base:
+        if (
+            segment.base_offset < before.end
+            or max(self._written_from, self._synced) <= before.end < segment.base_offset
+        ):
             return False
         header = yield self._volume.read(segment.path, 0, HEADER_SIZE)
-        return len(header) < HEADER_SIZE or not 0 <= PLACE.unpack_from(header)[2] < self._epochs.latest
+        return len(header) < HEADER_SIZE or not 0 <= LOG_FIELDS.unpack_from(header)[2] < self._epochs.latest
 
     def _read(self, number: int) -> Generator[Step, Any, bool]:
         """Read one segment. Returns False if the log ends in it."""
         segment, last = self._segments[number], number + 1 == len(self._segments)
         size = self._volume.disk.size(segment.path)
-        bounded = not last and self._segments[number + 1].base <= self._synced
-        scan = Scan(self._volume, segment, size, self._segments[number + 1].base if bounded else None)
+        bounded = not last and self._segments[number + 1].base_offset <= self._synced
+        scan = SegmentScanner(self._volume, segment, size, self._segments[number + 1].base_offset if bounded else None)
         if bounded:
             scan.dense_from = self._dense_from
         aborted = []
@@ -127,26 +132,26 @@ class Recovery:
             try:
                 yield from scan.next()
             except DamageError as error:
-                whole = yield from self._invalid(error.damage, scan, last)
+                whole = yield from self._handle_invalid(error.damage, scan, last)
                 if not whole:
                     size = error.damage.position
             if (batch := scan.batch) is not None:
-                skips = scan.position == segment.size and batch.base_offset > scan.following >= self._dense_from
+                skips = scan.position == segment.size and batch.base_offset > scan.next_offset >= self._dense_from
                 if skips:
                     # no later batch contradicts this offset, so the scan could not tell that it is wrong
                     reason = f"the batch claims offset {batch.base_offset}"
-                    log.error("%s", Damage(segment.path, scan.position, scan.following, batch.next_offset, reason))
+                    log.error("%s", Damage(segment.path, scan.position, scan.next_offset, batch.next_offset, reason))
                     self.tail_damaged = True
-                    yield from self._cut(segment.path, scan.position, size, keep=True)
+                    yield from self._truncate(segment.path, scan.position, size, keep=True)
                     whole, size = False, scan.position
                     break
                 index_batch(segment, scan.position, batch)
                 self._note_epoch(scan, batch)
                 if (ended := self.producers.add_batch(scan.data, scan.at, batch)) is not None:
                     aborted.append(ended)
-        segment.condense(len(segment.lasts))
+        segment.index_oldest(len(segment.last_offsets))
         segment.size = size
-        paths = [path_of(segment.folder, segment.base, suffix) for suffix in (INDEX, TIME_INDEX, ABORTED)]
+        paths = [path_of(segment.folder, segment.base_offset, suffix) for suffix in (INDEX, TIME_INDEX, ABORTED)]
         self.operations += map(Remove, paths)
         if aborted:
             self.operations.append(segment.add_aborted(pack_aborted(aborted)))
@@ -157,29 +162,29 @@ class Recovery:
         if (first := self.producers.first_open(end)) < end:
             self.unresolved.append((first, end))
 
-    def _note_epoch(self, scan: Scan, batch: Batch) -> None:
+    def _note_epoch(self, scan: SegmentScanner, batch: BatchHeader) -> None:
         epochs, epoch = self._epochs, batch.leader_epoch
         was_new, self._epoch_is_new = self._epoch_is_new, epoch > epochs.latest
         if epoch in (epochs.latest, -1):
             return
         if epoch > epochs.latest or (epoch >= 0 and batch.base_offset <= self._epochs_from):
-            epochs.assign(epoch, batch.base_offset if epochs.latest >= 0 else scan.following)
+            epochs.assign(epoch, batch.base_offset if epochs.latest >= 0 else scan.next_offset)
             return
         # the CRC does not cover the epoch: either this batch has a wrong one, or the only batch of the latest
         offset, reason = batch.base_offset, f"leader epoch {epoch} follows epoch {epochs.latest}"
         if was_new and epoch >= max(epochs.epoch_of(epochs.latest_start - 1), 0):
             offset = epochs.latest_start
-            epochs.cut_end(offset)
+            epochs.truncate_from_end(offset)
             epochs.assign(epoch, offset)
         self.damages.append(Damage(scan.path, scan.position, offset, batch.next_offset, reason))
 
-    def _invalid(self, damage: Damage, scan: Scan, last: bool) -> Generator[Step, Any, bool]:
+    def _handle_invalid(self, damage: Damage, scan: SegmentScanner, last: bool) -> Generator[Step, Any, bool]:
         """Handle an invalid batch; ``scan`` is at the next valid one. Returns whether recovery continues."""
         final = scan.position == scan.end
         start = damage.position
         length = min(scan.position - start, CHUNK) + _SECTOR
         data = yield self._volume.read(damage.path, start, length - (start + length) % _SECTOR)
-        short = len(data) < HEADER_SIZE or start + LENGTH_END + PLACE.unpack_from(data)[1] > scan.end
+        short = len(data) < HEADER_SIZE or start + LENGTH_END + LOG_FIELDS.unpack_from(data)[1] > scan.end
         interrupted = final and (short or data.endswith(bytes(2)))
         torn = damage.offset >= self._synced and (interrupted or _has_blank_sector(data, start))
         if not torn and not (final and last):
@@ -191,10 +196,10 @@ class Recovery:
         else:
             log.error("%s", damage)
             self.tail_damaged = True
-        yield from self._cut(damage.path, start, scan.end, keep=not (torn and final))
+        yield from self._truncate(damage.path, start, scan.end, keep=not (torn and final))
         return False
 
-    def _cut(self, path: str, start: int, end: int, *, keep: bool) -> Steps:
+    def _truncate(self, path: str, start: int, end: int, *, keep: bool) -> Steps:
         """End the file at the byte ``start``. With ``keep``, the bytes up to ``end`` are set aside."""
         self.operations.append(Truncate(path, start))
         if not keep:
@@ -211,7 +216,9 @@ class Recovery:
     def drop(self, number: int) -> None:
         """End the log before the segment ``number``. The segments from there on are set aside."""
         for segment in self._segments[number:]:
-            self.operations += [Remove(path_of(segment.folder, segment.base, x)) for x in (INDEX, TIME_INDEX, ABORTED)]
+            self.operations += [
+                Remove(path_of(segment.folder, segment.base_offset, x)) for x in (INDEX, TIME_INDEX, ABORTED)
+            ]
             if self._volume.disk.size(segment.path):
                 self.lost = True
                 target = damaged_path(segment.path, self._volume.env.wall_ms())

@@ -5,7 +5,7 @@ from logging import getLogger
 
 from quorate.kafka.log.file_names import DELETED
 from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.segment import Segment
+from quorate.kafka.log.segment import LogSegment
 from quorate.kafka.log.truncation import remove
 
 log = getLogger(__name__)
@@ -14,7 +14,8 @@ log = getLogger(__name__)
 def delete_old_segments(partition: PartitionLog, now_ms: int) -> None:
     """What lies before the log's start goes always; what is too old, or too much, where ``cleanup.policy`` is known to have ``delete``."""
     _delete(
-        partition, lambda segment, following: following <= partition.start_offset and segment is not partition.segment
+        partition,
+        lambda segment, following: following <= partition.start_offset and segment is not partition.active_segment,
     )
     settings = partition.settings
     if not (settings.delete and settings.known):
@@ -22,7 +23,7 @@ def delete_old_segments(partition: PartitionLog, now_ms: int) -> None:
     excess = partition.size - settings.retention_bytes
     if settings.retention_bytes >= 0 and excess > 0:
 
-        def too_much(segment: Segment, following: int) -> bool:
+        def too_much(segment: LogSegment, following: int) -> bool:
             nonlocal excess
             excess -= segment.size
             return excess >= 0
@@ -33,7 +34,7 @@ def delete_old_segments(partition: PartitionLog, now_ms: int) -> None:
         _delete(partition, lambda segment, following: _newest(partition, segment, following) < oldest)
 
 
-def _newest(partition: PartitionLog, segment: Segment, following: int) -> int:
+def _newest(partition: PartitionLog, segment: LogSegment, following: int) -> int:
     """The highest timestamp (ms) before ``following``. Lost records count as being as new as the next segment."""
     newest = partition.largest_time(segment)
     if segment.end < following:
@@ -41,13 +42,13 @@ def _newest(partition: PartitionLog, segment: Segment, following: int) -> int:
     return newest
 
 
-def _delete(partition: PartitionLog, wanted: Callable[[Segment, int], bool]) -> None:
+def _delete(partition: PartitionLog, wanted: Callable[[LogSegment, int], bool]) -> None:
     """``wanted`` is asked of each segment and the offset that follows it, from the oldest on, until it says no."""
     segments = partition.segments
-    gone: list[Segment] = []
+    gone: list[LogSegment] = []
     for number, segment in enumerate(segments):
-        following = segments[number + 1].base if number + 1 < len(segments) else partition.end_offset
-        if following > partition.high_watermark or (segment is partition.segment and segment.size == 0):
+        following = segments[number + 1].base_offset if number + 1 < len(segments) else partition.end_offset
+        if following > partition.high_watermark or (segment is partition.active_segment and segment.size == 0):
             break
         if not wanted(segment, following):
             break
@@ -56,7 +57,7 @@ def _delete(partition: PartitionLog, wanted: Callable[[Segment, int], bool]) -> 
         return
     if len(gone) == len(segments):
         partition.roll(partition.end_offset)
-    log.info("%s: %d segments are deleted, from offset %d on", partition.folder, len(gone), gone[0].base)
-    start = partition.segments[len(gone)].base
+    log.info("%s: %d segments are deleted, from offset %d on", partition.folder, len(gone), gone[0].base_offset)
+    start = partition.segments[len(gone)].base_offset
     partition.volume.disk.submit(remove(partition, gone, DELETED), partition.volume.check)
-    partition.raise_start(start)
+    partition.increment_start_offset(start)

@@ -1,4 +1,4 @@
-"""Reads a segment's file batch by batch, and verifies each one. All code that reads old batches uses ``Scan``."""
+"""Reads a segment's file batch by batch, and verifies each one. All code that reads old batches uses ``SegmentScanner``."""
 
 import re
 from bisect import bisect_left
@@ -8,13 +8,13 @@ from logging import getLogger
 from typing import Any, Final
 
 from quorate.errors import StorageError
-from quorate.kafka.log.damage import Damage, DamageError, SetAside
+from quorate.kafka.log.damage import Damage, DamageError, SetAsideSegments
 from quorate.kafka.log.file_names import INDEX, SNAPSHOT, TIME_INDEX, path_of
-from quorate.kafka.log.leader_epoch_cache import LeaderEpochs
-from quorate.kafka.log.producer_state import ProducerStates, unpack_producers
-from quorate.kafka.log.segment import MOST_OFFSETS, RECENT, TIME_ENTRY, Segment, unpack_index
+from quorate.kafka.log.leader_epoch_cache import LeaderEpochCache
+from quorate.kafka.log.producer_state import ProducerStateManager, unpack_producers
+from quorate.kafka.log.segment import RECENT, RELATIVE_OFFSET_MAX, TIME_ENTRY, LogSegment, unpack_index
 from quorate.kafka.log.volume import Step, Steps, Volume
-from quorate.kafka.protocol.batches import CRC_FROM, HEADER, HEADER_SIZE, LENGTH_END, MAGIC_AT, PREFIX, Batch
+from quorate.kafka.protocol.batches import CRC_FROM, HEADER, HEADER_SIZE, LENGTH_END, MAGIC_AT, PREFIX, BatchHeader
 from quorate.kafka.protocol.checksum import crc32c
 
 log = getLogger(__name__)
@@ -27,7 +27,7 @@ _CANDIDATE: Final = re.compile(rb"\x02(?<=\x00.{16})", re.DOTALL)
 """The magic byte of a possible batch, 16 bytes after the first byte of its offset."""
 
 
-class Scan:
+class SegmentScanner:
     """Goes through a segment from ``position`` to ``end`` (bytes).
 
     After each ``yield from next()``, ``batch`` is the header of the batch at ``at`` in ``data``, and ``position`` is
@@ -47,29 +47,29 @@ class Scan:
         "dense_from",
         "end",
         "epochs",
-        "following",
         "limit",
+        "next_offset",
         "path",
         "position",
         "written_from",
     )
 
-    def __init__(self, volume: Volume, segment: Segment, end: int | None = None, limit: int | None = None) -> None:
+    def __init__(self, volume: Volume, segment: LogSegment, end: int | None = None, limit: int | None = None) -> None:
         self._volume = volume
         self.path = segment.path
         self.position = 0
         self.end = segment.size if end is None else end
-        self.following = segment.base
+        self.next_offset = segment.base_offset
         """The offset after the batches before ``position``."""
-        self.limit = segment.base + MOST_OFFSETS + 1 if limit is None else limit
-        self.epochs: LeaderEpochs | None = None
+        self.limit = segment.base_offset + RELATIVE_OFFSET_MAX + 1 if limit is None else limit
+        self.epochs: LeaderEpochCache | None = None
         self.written_from = 0
         self.dense_from = self.limit
         self.chunk = _FIRST_CHUNK
         """Bytes that the next read asks for."""
         self.data = b""
         self.at = 0
-        self.batch: Batch | None = None
+        self.batch: BatchHeader | None = None
 
     def next(self, stop: int | None = None) -> Steps:
         """Go to the next batch. A batch that ends beyond the byte ``stop`` is not read, and ``batch`` is None.
@@ -77,7 +77,7 @@ class Scan:
         Raises:
             DamageError: no valid batch begins here. The next call continues after the damage.
         """
-        self._pass()
+        self._skip_batch()
         if self.position >= self.end:
             return
         if len(self.data) - self.at < HEADER_SIZE:
@@ -88,9 +88,9 @@ class Scan:
         problem = self._header_problem(self.data, self.at, self.position)
         if not problem and stop is not None and self.position + batch.size > stop:
             return
-        if not problem and not (yield from self._is_whole(batch)):
+        if not problem and not (yield from self._crc_matches(batch)):
             problem = "the batch fails its checksum"
-        if not problem and batch.base_offset > self.following and (yield from self._overlaps_next(batch)):
+        if not problem and batch.base_offset > self.next_offset and (yield from self._overlaps_next(batch)):
             problem = f"the batch claims offset {batch.base_offset}, which overlaps the next batch"
         if not problem and self.epochs is not None and batch.base_offset >= self.written_from:
             expected = self.epochs.epoch_of(batch.base_offset)
@@ -98,8 +98,8 @@ class Scan:
                 problem = f"the batch has leader epoch {batch.leader_epoch}, expected {expected}"
         if problem:
             yield from self._fail(problem, batch.size)
-        if self.dense_from <= self.following < batch.base_offset:
-            first, self.following = self.following, batch.base_offset
+        if self.dense_from <= self.next_offset < batch.base_offset:
+            first, self.next_offset = self.next_offset, batch.base_offset
             reason = f"offsets {first} to {batch.base_offset - 1} are missing"
             raise DamageError(Damage(self.path, self.position, first, batch.base_offset, reason))
         self.batch = batch
@@ -120,26 +120,26 @@ class Scan:
         """
         while self.batch is not None and self.batch.last_offset < below:
             epoch = self.batch.leader_epoch
-            self._pass()
-            self._pass_ordinary(epoch, below, stop)
-            if self.following >= below or self.position >= stop:
+            self._skip_batch()
+            self._skip_contiguous(epoch, below, stop)
+            if self.next_offset >= below or self.position >= stop:
                 return
             yield from self.next(stop)
 
-    def _pass(self) -> None:
+    def _skip_batch(self) -> None:
         batch = self.batch
         if batch is not None:
             self.position += batch.size
             self.at += batch.size
-            self.following = batch.next_offset
+            self.next_offset = batch.next_offset
             self.batch = None
 
-    def _pass_ordinary(self, epoch: int, below: int, stop: int) -> None:
+    def _skip_contiguous(self, epoch: int, below: int, stop: int) -> None:
         """Verify the buffered batches that continue the offsets and the epoch, without an object for each."""
         if self.epochs is not None:
-            below = min(below, self.epochs.next_start(self.following - 1, below))
+            below = min(below, self.epochs.next_start(self.next_offset - 1, below))
         below = min(below, self.limit)
-        view, at, following = memoryview(self.data), self.at, self.following
+        view, at, following = memoryview(self.data), self.at, self.next_offset
         end = min(len(view), at + stop - self.position)
         last, unpack = end - HEADER_SIZE, PREFIX.unpack_from
         while at <= last:
@@ -151,7 +151,7 @@ class Scan:
                 break
             at, following = after, offset + delta + 1
         self.position += at - self.at
-        self.at, self.following = at, following
+        self.at, self.next_offset = at, following
 
     def _read(self, position: int, length: int) -> Generator[Step, Any, bytes]:
         """While the log runs, a segment that cannot be read in a folder that still exists is damage."""
@@ -160,7 +160,7 @@ class Scan:
         except StorageError as error:
             if self.epochs is None or not self._volume.disk.exists(self.path.rpartition("/")[0]):
                 raise
-            damage = Damage(self.path, self.position, self.following, self.limit, f"it cannot be read: {error}")
+            damage = Damage(self.path, self.position, self.next_offset, self.limit, f"it cannot be read: {error}")
             self.position, self.data, self.at = self.end, b"", 0
             raise DamageError(damage) from None
         return data
@@ -178,13 +178,11 @@ class Scan:
             return f"the batch has magic {magic}, expected 2"
         if not HEADER_SIZE <= size <= left:
             return f"the batch claims {size} bytes, expected {HEADER_SIZE} to {left}"
-        if not self.following <= offset <= offset + delta < self.limit:
-            return (
-                f"the batch claims offsets {offset} to {offset + delta}, expected {self.following} to {self.limit - 1}"
-            )
+        if not self.next_offset <= offset <= offset + delta < self.limit:
+            return f"the batch claims offsets {offset} to {offset + delta}, expected {self.next_offset} to {self.limit - 1}"
         return ""
 
-    def _is_whole(self, batch: Batch) -> Generator[Step, Any, bool]:
+    def _crc_matches(self, batch: BatchHeader) -> Generator[Step, Any, bool]:
         """Whether its CRC is right. A wrong length must not make us take memory for it."""
         if self.at + batch.size > len(self.data) and (self.at or len(self.data) < CHUNK):
             yield from self._fill(batch.size)
@@ -202,7 +200,7 @@ class Scan:
             position += len(data)
         return crc
 
-    def _overlaps_next(self, batch: Batch) -> Generator[Step, Any, bool]:
+    def _overlaps_next(self, batch: BatchHeader) -> Generator[Step, Any, bool]:
         """Compaction leaves gaps between batches. After a damaged offset, the next batch is inside the gap."""
         after = self.at + batch.size
         header = self.data[after : after + HEADER_SIZE]
@@ -210,13 +208,13 @@ class Scan:
             header = yield from self._read(self.position + batch.size, HEADER_SIZE)
         if len(header) < HEADER_SIZE or header[MAGIC_AT] != 2:
             return False
-        return self.following < _header(header, 0).base_offset < batch.next_offset
+        return self.next_offset < _header(header, 0).base_offset < batch.next_offset
 
     def _fail(self, reason: str, size: int) -> Steps:
         """Move to the next valid batch, or to the end, and raise DamageError. ``size`` is what the header claims."""
         position = self.position
         found = None
-        if size >= HEADER_SIZE and (yield from self._batch_at(position + size)) == self.following + self._count():
+        if size >= HEADER_SIZE and (yield from self._batch_at(position + size)) == self.next_offset + self._count():
             found = position + size  # only the content is damaged, so nothing inside it is taken for a batch
         start = position + 1
         while found is None and start + HEADER_SIZE <= self.end:
@@ -231,7 +229,7 @@ class Scan:
             start += len(data) - HEADER_SIZE + 1
         end = self.limit if found is None else (yield from self._batch_at(found))
         self.position, self.data, self.at = self.end if found is None else found, b"", 0
-        raise DamageError(Damage(self.path, position, self.following, end, reason))
+        raise DamageError(Damage(self.path, position, self.next_offset, end, reason))
 
     def _count(self) -> int:
         """How many offsets the header at ``position`` claims."""
@@ -262,36 +260,36 @@ class Scan:
             batch.last_offset < last_offset and batch.base_offset >= self.written_from
         ):
             return False
-        self.position, self.following, self.data, self.at = position, batch.base_offset, data, 0
+        self.position, self.next_offset, self.data, self.at = position, batch.base_offset, data, 0
         return True
 
 
-def _header(data: bytes, at: int) -> Batch:
+def _header(data: bytes, at: int) -> BatchHeader:
     offset, length, epoch, _, *rest = HEADER.unpack_from(data, at)
-    return Batch(offset, length + LENGTH_END, epoch, *rest)
+    return BatchHeader(offset, length + LENGTH_END, epoch, *rest)
 
 
-def index_batch(segment: Segment, position: int, batch: Batch) -> None:
+def index_batch(segment: LogSegment, position: int, batch: BatchHeader) -> None:
     """Add a batch of the file to the segment's indexes. Damaged bytes may lie between it and the batch before."""
     if position != segment.size:
-        segment.condense(len(segment.lasts))
+        segment.index_oldest(len(segment.last_offsets))
         segment.size = position
     if not position:
         segment.first_time = batch.max_timestamp
     segment.add(batch.last_offset, batch.size, batch.max_timestamp)
-    if len(segment.lasts) > RECENT:
-        segment.condense(RECENT // 2)
+    if len(segment.last_offsets) > RECENT:
+        segment.index_oldest(RECENT // 2)
 
 
-def read_set_aside(volume: Volume, old: SetAside, offset: int) -> Generator[Step, Any, bytes]:
+def read_set_aside(volume: Volume, old: SetAsideSegments, offset: int) -> Generator[Step, Any, bytes]:
     """Some valid batches that begin exactly at ``offset`` and have no gap; empty if there are none.
 
     Nothing is taken from a compacted log: it may have records whose tombstones or markers the leader has dropped.
     """
-    segment = next((segment for segment in reversed(old.segments) if segment.base <= offset), None)
+    segment = next((segment for segment in reversed(old.segments) if segment.base_offset <= offset), None)
     if segment is None or old.compacted or offset >= old.end:
         return b""
-    scan = Scan(volume, segment, limit=old.end)
+    scan = SegmentScanner(volume, segment, limit=old.end)
     scan.epochs = old.epochs
     start = stop = 0
     with suppress(DamageError):
@@ -305,7 +303,7 @@ def read_set_aside(volume: Volume, old: SetAside, offset: int) -> Generator[Step
     return data
 
 
-def read_snapshot(volume: Volume, folder: str, offset: int) -> Generator[Step, Any, ProducerStates | None]:
+def read_snapshot(volume: Volume, folder: str, offset: int) -> Generator[Step, Any, ProducerStateManager | None]:
     """The producers' states at ``offset``; None if the snapshot is missing or damaged."""
     path = path_of(folder, offset, SNAPSHOT)
     if not volume.disk.exists(path):
@@ -320,24 +318,24 @@ def read_snapshot(volume: Volume, folder: str, offset: int) -> Generator[Step, A
 
 
 def restore_producers(
-    volume: Volume, segments: list[Segment], snapshots: Iterable[int], end: int, damages: list[Damage]
-) -> Generator[Step, Any, ProducerStates]:
+    volume: Volume, segments: list[LogSegment], snapshots: Iterable[int], end: int, damages: list[Damage]
+) -> Generator[Step, Any, ProducerStateManager]:
     """The producers' states at the offset ``end``, from the newest of ``snapshots`` up to there and the batches since.
 
     Damaged batches are skipped, and appended to ``damages``.
     """
-    found: ProducerStates | None = None
+    found: ProducerStateManager | None = None
     start = 0
     for snapshot in sorted([snapshot for snapshot in snapshots if snapshot <= end], reverse=True):
         if (found := (yield from read_snapshot(volume, segments[0].folder, snapshot))) is not None:
             start = snapshot
             break
-    found = found or ProducerStates()
+    found = found or ProducerStateManager()
     for segment in segments:
-        if segment.base >= end or segment.end <= start:
+        if segment.base_offset >= end or segment.end <= start:
             continue
-        scan = Scan(volume, segment)
-        while scan.position < scan.end and scan.following < end:
+        scan = SegmentScanner(volume, segment)
+        while scan.position < scan.end and scan.next_offset < end:
             try:
                 yield from scan.next()
             except DamageError as error:
@@ -347,17 +345,17 @@ def restore_producers(
     return found
 
 
-def reopen(volume: Volume, segment: Segment, size: int, start: int = 0) -> Steps:
+def reopen(volume: Volume, segment: LogSegment, size: int, start: int = 0) -> Steps:
     """Make a new ``segment`` ready for appends, from its index files and the end of its first ``size`` bytes.
 
     Index entries beyond ``size`` do not count. Raises DamageError for damage from the offset ``start`` on.
     """
     offsets, positions = unpack_index((yield from _read_all(volume, segment, INDEX)))
     saved = bisect_left(positions, size)
-    scan = Scan(volume, segment, size)
-    if saved and not (yield from scan.begin_at(positions[saved - 1], segment.base + offsets[saved - 1])):
+    scan = SegmentScanner(volume, segment, size)
+    if saved and not (yield from scan.begin_at(positions[saved - 1], segment.base_offset + offsets[saved - 1])):
         saved = 0
-    segment.recent_from = scan.following
+    segment.recent_from = scan.next_offset
     segment.size = scan.position
     content = (yield from _read_all(volume, segment, TIME_INDEX)) if saved else b""
     times = bisect_left(
@@ -366,29 +364,29 @@ def reopen(volume: Volume, segment: Segment, size: int, start: int = 0) -> Steps
         key=lambda number: TIME_ENTRY.unpack_from(content, number * TIME_ENTRY.size)[1],
     )
     newest, relative = TIME_ENTRY.unpack_from(content, (times - 1) * TIME_ENTRY.size) if times else (-1, 0)
-    segment.restore(saved, scan.position, times, newest, segment.base + relative)
+    segment.restore(saved, scan.position, times, newest, segment.base_offset + relative)
     yield from scan.next_from(start)
     while scan.batch is not None:
         index_batch(segment, scan.position, scan.batch)
         yield from scan.next_from(start)
-    if saved and segment.lasts:
-        segment.condense(1)  # a gap may precede the indexed batch, so ``recent_from`` is exact only behind it
+    if saved and segment.last_offsets:
+        segment.index_oldest(1)  # a gap may precede the indexed batch, so ``recent_from`` is exact only behind it
     segment.first_time = yield from first_time(volume, segment)
 
 
-def first_time(volume: Volume, segment: Segment) -> Generator[Step, Any, int]:
+def first_time(volume: Volume, segment: LogSegment) -> Generator[Step, Any, int]:
     """The highest timestamp (ms) in the header of the segment's first batch; -1 if there is none."""
     header = yield volume.read(segment.path, 0, min(HEADER_SIZE, segment.size))
     return _header(header, 0).max_timestamp if len(header) == HEADER_SIZE else -1
 
 
-def file_size(volume: Volume, segment: Segment, suffix: str) -> int:
+def file_size(volume: Volume, segment: LogSegment, suffix: str) -> int:
     """Bytes in one of the segment's files; 0 if it is missing."""
-    path = path_of(segment.folder, segment.base, suffix)
+    path = path_of(segment.folder, segment.base_offset, suffix)
     return volume.disk.size(path) if volume.disk.exists(path) else 0
 
 
-def _read_all(volume: Volume, segment: Segment, suffix: str) -> Generator[Step, Any, bytes]:
+def _read_all(volume: Volume, segment: LogSegment, suffix: str) -> Generator[Step, Any, bytes]:
     size = file_size(volume, segment, suffix)
-    content: bytes = (yield volume.read(path_of(segment.folder, segment.base, suffix), 0, size)) if size else b""
+    content: bytes = (yield volume.read(path_of(segment.folder, segment.base_offset, suffix), 0, size)) if size else b""
     return content

@@ -24,7 +24,7 @@ RECENT: Final = 512
 """Batches known each by itself, at most. When there are more, half of them go."""
 UNSAVED: Final = 512
 """Index entries that may wait in memory."""
-MOST_OFFSETS: Final = 0x7FFFFFFF
+RELATIVE_OFFSET_MAX: Final = 0x7FFFFFFF
 """Indexes have offsets as int32, relative to the segment's first."""
 UNKNOWN: Final = -1
 FULL: Final = -2
@@ -32,7 +32,7 @@ INDEX_ENTRY: Final = Struct(">ii")
 TIME_ENTRY: Final = Struct(">qi")
 
 
-class Segment:
+class LogSegment:
     """``base``: no offset in it is lower. ``folder``: of the partition. ``interval``: bytes between index entries. Positions and sizes are bytes of the ``.log`` file."""
 
     __slots__ = (
@@ -40,53 +40,53 @@ class Segment:
         "_last_time",
         "aborted",
         "aborted_crc",
-        "base",
+        "base_offset",
         "first_time",
         "folder",
-        "interval",
-        "lasts",
+        "index_interval",
+        "index_offsets",
+        "index_positions",
+        "last_offsets",
         "max_time",
         "max_time_offset",
-        "offsets",
         "path",
+        "pending_rewrites",
         "positions",
         "recent_from",
         "reindexed",
         "roll_time",
-        "saved",
+        "saved_entries",
         "saved_times",
         "size",
-        "spots",
         "times",
         "unsaved_times",
-        "unsettled",
     )
 
     def __init__(self, folder: str, base: int, interval: int) -> None:
         self.folder = folder
-        self.base = base
+        self.base_offset = base
         self.path = path_of(folder, base, LOG)
-        self.interval = interval
+        self.index_interval = interval
         self.size = 0
         self.first_time = -1
         """The highest time (ms) of the first batch, -1 if it has none."""
         self.roll_time = UNKNOWN
         """A batch with a later time (ms) begins a new segment; UNKNOWN while that is to be computed, FULL if any batch does."""
-        self.lasts = array("q")
+        self.last_offsets = array("q")
         """Of each recent batch the last offset; ``positions`` and ``times`` likewise."""
         self.positions = array("q")
         self.times = array("q")
         self.recent_from = base
         """All batches with this offset or later ones are recent."""
-        self.offsets = array("i")
+        self.index_offsets = array("i")
         """Of index entries that are not saved yet, relative to ``base``; ``spots`` has their positions."""
-        self.spots = array("i")
+        self.index_positions = array("i")
         self.unsaved_times: list[bytes] = []
         """Time index entries that are not saved yet."""
-        self.saved = 0
+        self.saved_entries = 0
         """Entries in the index file."""
         self.saved_times = 0
-        self.unsettled = 0
+        self.pending_rewrites = 0
         """Submissions that cut or replace its files and are not carried out yet."""
         self.reindexed = False
         """Whether this process has found a wrong index entry, and has begun to rebuild the indexes."""
@@ -105,23 +105,23 @@ class Segment:
     @property
     def end(self) -> int:
         """The offset after its last batch."""
-        return self.lasts[-1] + 1 if self.lasts else self.recent_from
+        return self.last_offsets[-1] + 1 if self.last_offsets else self.recent_from
 
     def end_before(self, position: int) -> int:
         """The offset after the batches before ``position``, where a recent batch begins or the file ends."""
         at = bisect_left(self.positions, position)
-        return self.lasts[at - 1] + 1 if at else self.recent_from
+        return self.last_offsets[at - 1] + 1 if at else self.recent_from
 
     def add(self, last: int, size: int, time: int) -> None:
         """A batch is at the end of the file now."""
-        self.lasts.append(last)
+        self.last_offsets.append(last)
         self.positions.append(self.size)
         self.times.append(time)
         self.size += size
 
     def find(self, offset: int) -> int:
         """Position of the batch that has ``offset``, or of the next one, which may be the end of the file. ``offset`` is not below ``recent_from``."""
-        at = bisect_left(self.lasts, offset)
+        at = bisect_left(self.last_offsets, offset)
         return self.positions[at] if at < len(self.positions) else self.size
 
     def find_end(self, position: int) -> int:
@@ -134,31 +134,31 @@ class Segment:
         if self.times:
             recent = max(self.times)
             if recent > self.max_time:
-                return recent, self.lasts[self.times.index(recent)]
+                return recent, self.last_offsets[self.times.index(recent)]
         return self.max_time, self.max_time_offset
 
-    def cut(self, position: int) -> None:
+    def truncate(self, position: int) -> None:
         """The file ends at ``position`` now, where a recent batch began."""
         at = bisect_left(self.positions, position)
-        del self.lasts[at:], self.positions[at:], self.times[at:]
+        del self.last_offsets[at:], self.positions[at:], self.times[at:]
         self.size = position
 
     # ---- indexes
 
-    def condense(self, count: int) -> None:
+    def index_oldest(self, count: int) -> None:
         """The oldest ``count`` recent batches are recent no more; the indexes get their entries."""
         if not count:
             return
-        lasts, positions, times = self.lasts, self.positions, self.times
-        indexed, interval = self._indexed, self.interval
+        lasts, positions, times = self.last_offsets, self.positions, self.times
+        indexed, interval = self._indexed, self.index_interval
         for at in range(count):
             if times[at] > self.max_time:
                 self.max_time = times[at]
                 self.max_time_offset = lasts[at]
             if positions[at] - indexed > interval:
                 indexed = positions[at]
-                self.offsets.append(lasts[at] - self.base)
-                self.spots.append(indexed)
+                self.index_offsets.append(lasts[at] - self.base_offset)
+                self.index_positions.append(indexed)
                 self._add_time()
         self._indexed = indexed
         self.recent_from = lasts[count - 1] + 1
@@ -167,18 +167,20 @@ class Segment:
     def _add_time(self) -> None:
         if self.max_time > self._last_time:
             self._last_time = self.max_time
-            self.unsaved_times.append(TIME_ENTRY.pack(self.max_time, self.max_time_offset - self.base))
+            self.unsaved_times.append(TIME_ENTRY.pack(self.max_time, self.max_time_offset - self.base_offset))
 
     def save(self) -> list[Operation]:
         """Writes of the index entries that wait in memory."""
         operations: list[Operation] = []
-        if self.offsets:
-            content = pack_index(self.offsets, self.spots)
-            operations.append(Write(path_of(self.folder, self.base, INDEX), self.saved * INDEX_ENTRY.size, [content]))
-            self.saved += len(self.offsets)
-            del self.offsets[:], self.spots[:]
+        if self.index_offsets:
+            content = pack_index(self.index_offsets, self.index_positions)
+            operations.append(
+                Write(path_of(self.folder, self.base_offset, INDEX), self.saved_entries * INDEX_ENTRY.size, [content])
+            )
+            self.saved_entries += len(self.index_offsets)
+            del self.index_offsets[:], self.index_positions[:]
         if self.unsaved_times:
-            path = path_of(self.folder, self.base, TIME_INDEX)
+            path = path_of(self.folder, self.base_offset, TIME_INDEX)
             operations.append(Write(path, self.saved_times * TIME_ENTRY.size, self.unsaved_times))
             self.saved_times += len(self.unsaved_times)
             self.unsaved_times = []
@@ -189,22 +191,22 @@ class Segment:
         position = self.aborted * ABORTED_ENTRY_SIZE
         self.aborted += len(entries) // ABORTED_ENTRY_SIZE
         self.aborted_crc = crc32c(entries, self.aborted_crc)
-        return Write(path_of(self.folder, self.base, ABORTED), position, [entries])
+        return Write(path_of(self.folder, self.base_offset, ABORTED), position, [entries])
 
     def finish(self) -> list[Operation]:
         """Nothing is appended any more: writes that make its indexes whole. The last time entry has the highest time of all."""
-        self.condense(len(self.lasts))
+        self.index_oldest(len(self.last_offsets))
         self._add_time()
         # a segment without entries needs the files, too: Kafka reads it again in whole if they are missing
         return [
-            Allocate(path_of(self.folder, self.base, INDEX), 0),
-            Allocate(path_of(self.folder, self.base, TIME_INDEX), 0),
+            Allocate(path_of(self.folder, self.base_offset, INDEX), 0),
+            Allocate(path_of(self.folder, self.base_offset, TIME_INDEX), 0),
             *self.save(),
         ]
 
     def restore(self, saved: int, indexed: int, times: int, max_time: int, max_time_offset: int) -> None:
         """What the index files hold: numbers of entries, position of the last entry, and the last time entry."""
-        self.saved = saved
+        self.saved_entries = saved
         self._indexed = indexed
         self.saved_times = times
         self._last_time = self.max_time = max_time

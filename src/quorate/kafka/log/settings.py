@@ -7,7 +7,7 @@ FOREVER: Final = (1 << 63) - 1
 _JAVA_ARRAY_MAX: Final = (1 << 31) - 9
 
 
-class LogSettings:
+class LogConfig:
     """Each field is Kafka's topic setting of that name, with ``_`` for ``.``: milliseconds, bytes. ``retention_ms`` and ``retention_bytes``: -1 for no limit."""
 
     __slots__ = (

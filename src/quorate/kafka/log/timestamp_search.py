@@ -7,15 +7,15 @@ from typing import Any
 from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.file_names import TIME_INDEX, path_of
 from quorate.kafka.log.files import LogFiles
-from quorate.kafka.log.reader import index_mismatch, seek, steady
-from quorate.kafka.log.segment import TIME_ENTRY, Segment
-from quorate.kafka.log.validation import MOST_OPENED
+from quorate.kafka.log.reader import index_mismatch, retry_until_stable, seek
+from quorate.kafka.log.segment import TIME_ENTRY, LogSegment
+from quorate.kafka.log.validation import DECOMPRESSED_MAX
 from quorate.kafka.log.volume import Step, Steps
 from quorate.kafka.protocol import KafkaError
 from quorate.kafka.protocol.batches import records
 
 
-class TimeOffset:
+class TimestampAndOffset:
     """A record found by its time (ms); -1 for each if there is none."""
 
     __slots__ = ("leader_epoch", "offset", "timestamp")
@@ -26,20 +26,22 @@ class TimeOffset:
         self.leader_epoch = leader_epoch
 
 
-Found = Generator[Step, Any, TimeOffset | None]
+TimestampSearch = Generator[Step, Any, TimestampAndOffset | None]
 
 
-def search(log: LogFiles, look: Callable[[], Found], done: Callable[[TimeOffset | KafkaError], None]) -> Steps:
-    """Tell ``done`` what ``look`` has found."""
-    result: TimeOffset | KafkaError
+def search(
+    log: LogFiles, attempt: Callable[[], TimestampSearch], done: Callable[[TimestampAndOffset | KafkaError], None]
+) -> Steps:
+    """Tell ``done`` what ``attempt`` has found."""
+    result: TimestampAndOffset | KafkaError
     try:
-        result = (yield from steady(log, look)) or TimeOffset(-1, -1, -1)
+        result = (yield from retry_until_stable(log, attempt)) or TimestampAndOffset(-1, -1, -1)
     except KafkaError as error:
         result = error
     done(result)
 
 
-def first_since(log: LogFiles, timestamp: int, start: int) -> Found:
+def first_since(log: LogFiles, timestamp: int, start: int) -> TimestampSearch:
     """The first record at the offset ``start`` or later whose time is ``timestamp`` or later."""
     found = None
     for segment in log.segments[log.segment_of(start) :]:
@@ -55,19 +57,19 @@ def first_since(log: LogFiles, timestamp: int, start: int) -> Found:
     return found
 
 
-def highest(log: LogFiles) -> Found:
+def highest(log: LogFiles) -> TimestampSearch:
     """The first record with the highest time of all."""
     segment = max(log.segments, key=lambda segment: segment.highest_time()[0])
     timestamp, offset = segment.highest_time()
     return None if timestamp < 0 else (yield from _record(log, segment, offset, timestamp, 0))
 
 
-def _before(log: LogFiles, segment: Segment, timestamp: int) -> Generator[Step, Any, int]:
+def _before(log: LogFiles, segment: LogSegment, timestamp: int) -> Generator[Step, Any, int]:
     """An offset of the segment before which no record is that late."""
-    while segment.unsettled:
+    while segment.pending_rewrites:
         yield log.volume.submit()
-    cuts, entries = log.cuts, b"".join(segment.unsaved_times)
-    path = path_of(segment.folder, segment.base, TIME_INDEX)
+    generation, entries = log.generation, b"".join(segment.unsaved_times)
+    path = path_of(segment.folder, segment.base_offset, TIME_INDEX)
     if segment.saved_times and log.volume.disk.exists(path):
         saved = yield log.volume.read(path, 0, segment.saved_times * TIME_ENTRY.size)
         entries = saved[: len(saved) // TIME_ENTRY.size * TIME_ENTRY.size] + entries
@@ -76,19 +78,19 @@ def _before(log: LogFiles, segment: Segment, timestamp: int) -> Generator[Step, 
         range(len(entries) // size), timestamp, key=lambda n: TIME_ENTRY.unpack_from(entries, n * size)[0]
     )
     if not count:
-        return segment.base
+        return segment.base_offset
     time, relative = TIME_ENTRY.unpack_from(entries, (count - 1) * size)
-    offset: int = segment.base + relative
-    if segment.base <= offset < min(segment.end, log.written_offset):
+    offset: int = segment.base_offset + relative
+    if segment.base_offset <= offset < min(segment.end, log.written_offset):
         batch = (yield from seek(log, segment, offset)).batch
         if batch is not None and batch.max_timestamp == time:
             return offset
-    if cuts == log.cuts and not log.written_offset <= offset < segment.end:
+    if generation == log.generation and not log.written_offset <= offset < segment.end:
         index_mismatch(log, segment, TIME_INDEX, offset)
-    return segment.base
+    return segment.base_offset
 
 
-def _record(log: LogFiles, segment: Segment, offset: int, timestamp: int, start: int) -> Found:
+def _record(log: LogFiles, segment: LogSegment, offset: int, timestamp: int, start: int) -> TimestampSearch:
     """The first record at ``start`` or later with that time or a later one; batches before ``offset`` have none."""
     written = log.written_offset
     if max(offset, start) >= written:
@@ -99,9 +101,9 @@ def _record(log: LogFiles, segment: Segment, offset: int, timestamp: int, start:
             data = yield log.volume.read(segment.path, scan.position, batch.size)
             if len(data) < batch.size:
                 return None  # it was cut meanwhile
-            for record in records(data, 0, batch, MOST_OPENED):
+            for record in records(data, 0, batch, DECOMPRESSED_MAX):
                 if record.timestamp >= timestamp and record.offset >= start:
-                    return TimeOffset(record.offset, record.timestamp, batch.leader_epoch)
+                    return TimestampAndOffset(record.offset, record.timestamp, batch.leader_epoch)
         if batch.next_offset >= written:
             break
         yield from scan.next()

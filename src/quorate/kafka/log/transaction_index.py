@@ -9,13 +9,13 @@ from collections.abc import Iterable, Iterator
 from struct import Struct
 from typing import Final
 
-from quorate.kafka.log.producer_state import Aborted
+from quorate.kafka.log.producer_state import AbortedTxn
 
 _ENTRY: Final = Struct(">hqqqq")
 ENTRY_SIZE: Final = _ENTRY.size
 
 
-def pack_aborted(entries: Iterable[Aborted]) -> bytes:
+def pack_aborted(entries: Iterable[AbortedTxn]) -> bytes:
     return b"".join([_ENTRY.pack(0, *entry) for entry in entries])
 
 
@@ -25,7 +25,7 @@ def count_before(content: bytes, offset: int) -> int:
     return bisect_left(entries, offset, key=lambda number: _ENTRY.unpack_from(content, number * ENTRY_SIZE)[3])
 
 
-def unpack_aborted(content: bytes, offset: int = 0) -> Iterator[Aborted]:
+def unpack_aborted(content: bytes, offset: int = 0) -> Iterator[AbortedTxn]:
     """The entries whose marker is at ``offset`` or later. A partial entry at the end is left out."""
     whole = memoryview(content)[count_before(content, offset) * ENTRY_SIZE : len(content) // ENTRY_SIZE * ENTRY_SIZE]
-    return (Aborted(*entry) for _, *entry in _ENTRY.iter_unpack(whole))
+    return (AbortedTxn(*entry) for _, *entry in _ENTRY.iter_unpack(whole))

@@ -8,7 +8,7 @@ from collections.abc import Generator
 from typing import Final
 
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.log.settings import FOREVER, LogSettings
+from quorate.kafka.log.settings import FOREVER, LogConfig
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.batches import (
     CODECS,
@@ -19,15 +19,15 @@ from quorate.kafka.protocol.batches import (
     ITEMS_MAX,
     LENGTH_END,
     LOG_APPEND_TIME,
+    LOG_FIELDS,
     MAGIC_AT,
     NO_TIMESTAMP,
-    PLACE,
 )
 from quorate.kafka.protocol.checksum import crc32c
 from quorate.kafka.protocol.compression import ZSTD, decompress
 from quorate.kafka.protocol.varints import Data, pack_varint, read_varint, read_varint32
 
-MOST_OPENED: Final = 64 << 20
+DECOMPRESSED_MAX: Final = 64 << 20
 """Bytes that a compressed batch may have after decompression. Our codecs do not stream, unlike Kafka's."""
 STEP: Final = 2048
 """Records, or headers of one record, that one step of a validation reads: about a millisecond."""
@@ -46,7 +46,7 @@ _TIMESTAMP_TYPE: Final = "Invalid timestamp type in message. Producer should not
 RecordErrors = list[tuple[int, str | None]]
 
 
-class RefusedRecords(KafkaError):
+class RecordValidationError(KafkaError):
     """``record_errors``: pairs of a record's index in its batch and a text."""
 
     def __init__(self, code: ErrorCode, message: str, record_errors: RecordErrors) -> None:
@@ -67,7 +67,7 @@ class ClientBatch:
 
     __slots__ = ("_attributes", "_error", "_max_timestamp", "_settings", "_steps", "_view", "decompressed")
 
-    def __init__(self, data: Data, settings: LogSettings, where: str, now_ms: int, trust_header: bool = False) -> None:
+    def __init__(self, data: Data, settings: LogConfig, where: str, now_ms: int, trust_header: bool = False) -> None:
         self._view = data if type(data) is memoryview else memoryview(data)
         self._settings = settings
         self._attributes = 0
@@ -124,7 +124,7 @@ class ClientBatch:
     def _check_header(self, where: str, now_ms: int, trust_header: bool) -> None:
         view, settings = self._view, self._settings
         size = len(view)
-        if size < HEADER_SIZE or view[MAGIC_AT] != 2 or PLACE.unpack_from(view)[1] != size - LENGTH_END:
+        if size < HEADER_SIZE or view[MAGIC_AT] != 2 or LOG_FIELDS.unpack_from(view)[1] != size - LENGTH_END:
             view = self._view = _only_batch(view)
         offset, _, _, _, crc, attributes, delta, first, newest, producer, _, sequence, count = HEADER.unpack_from(view)
         if offset != 0:
@@ -159,7 +159,7 @@ class ClientBatch:
         settings, codec = self._settings, self._attributes & CODECS
         data: Data = self._view[HEADER_SIZE:]
         if codec or len(data) < count * _COPIED_BELOW:
-            data = decompress(codec, data, MOST_OPENED)
+            data = decompress(codec, data, DECOMPRESSED_MAX)
         largest = room = len(data)
         if codec:
             self.decompressed = len(data)
@@ -169,7 +169,7 @@ class ClientBatch:
         low, compact, timed = _LOW, settings.compact, not settings.log_append_time
         errors: RecordErrors = []
         timestamp_error = "" if timed or not self._attributes & LOG_APPEND_TIME else _TIMESTAMP_TYPE
-        badly_timed = misnumbered = False
+        invalid_timestamp = misnumbered = False
         newest, previous, at = NO_TIMESTAMP, -1, 0
         pause, headers_read = STEP, 0
         try:
@@ -238,7 +238,7 @@ class ClientBatch:
                         text = f"Compacted topic cannot accept message without key in topic partition {where}"
                         errors.append((index, text))
                 elif timestamp_error:
-                    badly_timed = True
+                    invalid_timestamp = True
                     if len(errors) < _ERRORS_MAX:
                         errors.append((index, timestamp_error.format(index)))
                 # value
@@ -275,10 +275,10 @@ class ClientBatch:
                     raise KafkaError(ErrorCode.INVALID_RECORD)
         except (IndexError, RemoteProtocolError):
             raise KafkaError(ErrorCode.INVALID_RECORD) from None
-        if at != len(data) or (newest > FOREVER and not badly_timed):
+        if at != len(data) or (newest > FOREVER and not invalid_timestamp):
             raise KafkaError(ErrorCode.INVALID_RECORD)
         if errors:
-            raise _refusal(errors, badly_timed)
+            raise _validation_error(errors, invalid_timestamp)
         if misnumbered:
             yield from self._renumber(data, count)
         if misnumbered or newest != claimed or self._attributes & LOG_APPEND_TIME:
@@ -304,7 +304,7 @@ class ClientBatch:
             batch += pack_varint(len(body)) + body
         if len(batch) > self._settings.max_message_bytes:
             raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE)
-        PLACE.pack_into(batch, 0, 0, len(batch) - LENGTH_END, -1)
+        LOG_FIELDS.pack_into(batch, 0, 0, len(batch) - LENGTH_END, -1)
         self._view = memoryview(batch)
 
 
@@ -327,16 +327,16 @@ def _too_many_items() -> KafkaError:
     return KafkaError(ErrorCode.MESSAGE_TOO_LARGE, f"batch has more than {ITEMS_MAX} records and headers")
 
 
-def _refusal(errors: RecordErrors, badly_timed: bool) -> RefusedRecords:
-    if badly_timed:
+def _validation_error(errors: RecordErrors, invalid_timestamp: bool) -> RecordValidationError:
+    if invalid_timestamp:
         message = "One or more records have been rejected due to invalid timestamp"
-        return RefusedRecords(ErrorCode.INVALID_TIMESTAMP, message, errors)
+        return RecordValidationError(ErrorCode.INVALID_TIMESTAMP, message, errors)
     first = ", ".join([f"RecordError(batchIndex={index}, message='{text}')" for index, text in errors[:3]])
     message = (
         f"One or more records have been rejected due to {len(errors)} record errors in total, "
         f"and only showing the first three errors at most: [{first}]"
     )
-    return RefusedRecords(ErrorCode.INVALID_RECORD, message, errors)
+    return RecordValidationError(ErrorCode.INVALID_RECORD, message, errors)
 
 
 def _only_batch(data: memoryview) -> memoryview:
@@ -354,7 +354,7 @@ def _size_of_batch(data: memoryview) -> int:
     """-1 if ``data`` does not begin with a whole batch. Raises KafkaError."""
     if len(data) <= MAGIC_AT:
         return -1
-    length: int = PLACE.unpack_from(data)[1]
+    length: int = LOG_FIELDS.unpack_from(data)[1]
     if length < _SMALLEST:
         raise KafkaError(ErrorCode.CORRUPT_MESSAGE)
     if data[MAGIC_AT] > 2:

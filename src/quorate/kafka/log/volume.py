@@ -20,7 +20,7 @@ Step = Callable[[Callable[[Any], None]], None]
 Steps = Generator[Step, Any, None]
 Result = TypeVar("Result")
 
-_MOST_CACHED: Final = 1 << 20
+_CACHED_ENTRIES_MAX: Final = 1 << 20
 """Index entries of segments that are read, over all logs of the directory: 8 MB."""
 
 
@@ -30,13 +30,13 @@ class Volume:
     __slots__ = (
         "_cached",
         "_failed",
-        "checkpoint_first",
+        "checkpoint_barrier",
         "disk",
         "env",
         "error",
         "indexes",
+        "on_start_offset_change",
         "producer_expiration_ms",
-        "started",
     )
 
     def __init__(self, env: Environment, disk: LogDisk, failed: Callable[[str], None]) -> None:
@@ -49,9 +49,9 @@ class Volume:
         self._cached = 0
         self.producer_expiration_ms = DEFAULT_SCHEDULE.producer_expiration
         """Set by the directory: ``producer.id.expiration.ms``."""
-        self.started: Callable[[], None] = lambda: None
+        self.on_start_offset_change: Callable[[], None] = lambda: None
         """Set by the directory: a log starts later than before."""
-        self.checkpoint_first: Callable[[], list[Operation]] = list
+        self.checkpoint_barrier: Callable[[], list[Operation]] = list
         """Set by the directory: operations after which its checkpoints say of all logs what is so now. Nothing that is submitted behind them is carried out before."""
 
     def close(self) -> None:
@@ -75,38 +75,38 @@ class Volume:
 
     # ---- steps
 
-    def run(self, steps: Steps) -> "Run":
-        run = Run(self, steps)
-        run.go_on(None)
+    def run(self, steps: Steps) -> "Task":
+        run = Task(self, steps)
+        run.resume(None)
         return run
 
     def submit(self, *operations: Operation) -> Step:
         """Carry out operations, in order with all others."""
-        return lambda go_on: self.disk.submit(operations, go_on)
+        return lambda resume: self.disk.submit(operations, resume)
 
     def flush(self, path: str) -> Step:
-        return lambda go_on: self.disk.flush(path, go_on)
+        return lambda resume: self.disk.flush(path, resume)
 
     def discard(self, path: str) -> Step:
-        return lambda go_on: self.disk.discard(path, go_on)
+        return lambda resume: self.disk.discard(path, resume)
 
     def read(self, path: str, offset: int, length: int) -> Step:
         """The bytes."""
 
-        def read(go_on: Callable[[Any], None]) -> None:
+        def read(resume: Callable[[Any], None]) -> None:
             try:
                 file = self.disk.file(path)
             except StorageError as error:
-                go_on(error)
+                resume(error)
             else:
-                file.read(offset, length, go_on)
+                file.read(offset, length, resume)
 
         return read
 
-    def together(self, works: Iterable[Steps]) -> Step:
+    def gather(self, works: Iterable[Steps]) -> Step:
         """Do all of these side by side; the first error ends nothing but this step."""
 
-        def start(go_on: Callable[[Any], None]) -> None:
+        def start(resume: Callable[[Any], None]) -> None:
             running = [*works]
             left = len(running)
             failed: StorageError | None = None
@@ -119,84 +119,84 @@ class Volume:
                     failed = failed or error
                 left -= 1
                 if not left:
-                    go_on(failed)
+                    resume(failed)
 
             for work in running:
                 self.run(do(work))
             if not running:
-                go_on(None)
+                resume(None)
 
         return start
 
-    def pause(self, go_on: Callable[[Any], None]) -> None:
+    def pause(self, resume: Callable[[Any], None]) -> None:
         """A step: let the loop have a turn."""
-        self.env.call_soon(partial(go_on, None))
+        self.env.call_soon(partial(resume, None))
 
     def sleep(self, milliseconds: int) -> Step:
-        def sleep(go_on: Callable[[Any], None]) -> None:
-            self.env.call_at(self.env.now() + milliseconds * MILLISECOND, partial(go_on, None))
+        def sleep(resume: Callable[[Any], None]) -> None:
+            self.env.call_at(self.env.now() + milliseconds * MILLISECOND, partial(resume, None))
 
         return sleep
 
     # ---- indexes that were read
 
-    def keep(self, key: object, offsets: Any, positions: Any) -> None:
-        self.forget(key)
+    def cache_index(self, key: object, offsets: Any, positions: Any) -> None:
+        self.evict_index(key)
         self.indexes[key] = (offsets, positions)
         self._cached += len(offsets)
-        while self._cached > _MOST_CACHED and len(self.indexes) > 1:
+        while self._cached > _CACHED_ENTRIES_MAX and len(self.indexes) > 1:
             _, (oldest, _) = self.indexes.popitem(last=False)
             self._cached -= len(oldest)
 
-    def forget(self, key: object) -> None:
+    def evict_index(self, key: object) -> None:
         found = self.indexes.pop(key, None)
         if found is not None:
             self._cached -= len(found[0])
 
 
-class Run:
+class Task:
     """Steps under way. A step that ends at once does not deepen the stack."""
 
-    __slots__ = ("_ended", "_running", "_steps", "_volume", "over")
+    __slots__ = ("_results", "_running", "_steps", "_volume", "done")
 
     def __init__(self, volume: Volume, steps: Steps) -> None:
         self._volume = volume
         self._steps = steps
-        self._ended: list[Any] = []
+        self._results: list[Any] = []
         self._running = False
-        self.over = False
+        self.done = False
 
     def stop(self) -> None:
         """No further step is taken. The steps may call this themselves: they then end at their next ``yield``."""
-        if not self.over:
-            self.over = True
+        if not self.done:
+            self.done = True
             if not self._running:
                 self._steps.close()
 
-    def go_on(self, result: Any) -> None:
-        if not self.over:
-            self._ended.append(result)
+    def resume(self, result: Any) -> None:
+        if not self.done:
+            self._results.append(result)
             if not self._running:
                 self._take_steps()
 
     def _is_live(self) -> bool:
-        return not self.over
+        return not self.done
 
     def _take_steps(self) -> None:
         self._running = True
         steps = self._steps
         try:
-            while self._ended and self._is_live():
-                result = self._ended.pop()
+            while self._results and self._is_live():
+                result = self._results.pop()
                 step = steps.throw(result) if isinstance(result, StorageError) else steps.send(result)
                 if self._is_live():
-                    step(self.go_on)
-            if self.over:
+                    step(self.resume)
+            if self.done:
                 steps.close()
         except StopIteration:
-            self.over = True
+            self.done = True
         except StorageError as error:
-            self.over = True
+            self.done = True
             self._volume.fail(error)
         finally:
             self._running = False

@@ -9,12 +9,12 @@ UNKNOWN, ANY = 0, 1
 
 TOPIC, GROUP, CLUSTER, TRANSACTIONAL_ID = 2, 3, 4, 5
 RESOURCE_TYPES = range(TOPIC, 8)
-THE_CLUSTER = "kafka-cluster"
+CLUSTER_NAME = "kafka-cluster"
 """The only resource of the type CLUSTER."""
 
 MATCH, LITERAL, PREFIXED = 2, 3, 4
 """Whether an entry's name is that of one resource, or how the names of several begin; filters with MATCH find what concerns a resource."""
-EVERYTHING = "*"
+WILDCARD = "*"
 """As a literal name, a host, and a user's name."""
 
 ALL, READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE, CLUSTER_ACTION = range(2, 10)
@@ -23,7 +23,7 @@ OPERATIONS = range(ALL, 16)
 
 DENY, ALLOW = 2, 3
 
-EVERYBODY = "User:*"
+WILDCARD_PRINCIPAL = "User:*"
 
 
 class Acl(NamedTuple):
@@ -35,11 +35,11 @@ class Acl(NamedTuple):
     operation: int
     permission: int
 
-    def covers(self, name: str) -> bool:
+    def matches_resource(self, name: str) -> bool:
         """Whether it concerns the resource of that name."""
         if self.pattern == PREFIXED:
             return name.startswith(self.name)
-        return self.name in (name, EVERYTHING)
+        return self.name in (name, WILDCARD)
 
 
 def acl_of(message: Message, pattern: str = "pattern_type", permission: str = "permission_type") -> Acl:
@@ -68,24 +68,24 @@ def row_of(acl: Acl) -> Message:
     }
 
 
-def finds(wanted: Message, acl: Acl) -> bool:
-    """``wanted``: a request of DescribeAcls, or a filter of DeleteAcls."""
-    name, pattern = wanted["resource_name_filter"], wanted["pattern_type_filter"]
+def matches_filter(acl_filter: Message, acl: Acl) -> bool:
+    """``acl_filter``: a request of DescribeAcls, or a filter of DeleteAcls."""
+    name, pattern = acl_filter["resource_name_filter"], acl_filter["pattern_type_filter"]
     if pattern == MATCH:
-        named = name is None or acl.covers(name)
+        named = name is None or acl.matches_resource(name)
     else:
         named = name in (None, acl.name) and pattern in (ANY, acl.pattern)
     return (
         named
-        and wanted["resource_type_filter"] in (ANY, acl.type)
-        and wanted["principal_filter"] in (None, acl.principal)
-        and wanted["host_filter"] in (None, acl.host)
-        and wanted["operation"] in (ANY, acl.operation)
-        and wanted["permission_type"] in (ANY, acl.permission)
+        and acl_filter["resource_type_filter"] in (ANY, acl.type)
+        and acl_filter["principal_filter"] in (None, acl.principal)
+        and acl_filter["host_filter"] in (None, acl.host)
+        and acl_filter["operation"] in (ANY, acl.operation)
+        and acl_filter["permission_type"] in (ANY, acl.permission)
     )
 
 
-def is_nonsense(wanted: Message) -> bool:
+def has_unknown_fields(acl_filter: Message) -> bool:
     """Whether a filter asks for what nobody knows."""
     names = ("resource_type_filter", "pattern_type_filter", "operation", "permission_type")
-    return any(wanted[name] == UNKNOWN for name in names)
+    return any(acl_filter[name] == UNKNOWN for name in names)

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 
 from quorate.consensus.paxos.messages import proposer_of, round_of
-from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.metadata.records import VERSIONS
 from quorate.kafka.metadata.snapshot import records_of
 from quorate.kafka.protocol.batches import CONTROL, Record, build
@@ -15,7 +15,7 @@ from quorate.kafka.protocol.messages import pack, pack_metadata
 
 _HEADER, _FOOTER = 3, 4
 """Types of control records."""
-_PIECE = 500
+_BATCH_RECORDS = 500
 """Records in one batch."""
 _RANKS = 16
 
@@ -31,7 +31,7 @@ def epoch_of(ballot: int, sids: Sequence[int]) -> int:
     return round_of(ballot) * _RANKS + min(rank, _RANKS - 1)
 
 
-def checkpoint(image: Image, epoch: int, now_ms: int) -> Iterator[bytes]:
+def checkpoint(image: MetadataImage, epoch: int, now_ms: int) -> Iterator[bytes]:
     offset = 0
 
     def packed(records: Iterable[tuple[bytes | None, bytes]], attributes: int = 0) -> bytes:
@@ -48,6 +48,6 @@ def checkpoint(image: Image, epoch: int, now_ms: int) -> Iterator[bytes]:
 
     yield control(_HEADER, "SnapshotHeaderRecord", last_contained_log_timestamp=now_ms)
     left = records_of(image)
-    while group := [*islice(left, _PIECE)]:
+    while group := [*islice(left, _BATCH_RECORDS)]:
         yield packed((None, pack_metadata(name, VERSIONS.get(name, 0), message)) for name, message in group)
     yield control(_FOOTER, "SnapshotFooterRecord")

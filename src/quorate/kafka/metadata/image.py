@@ -30,7 +30,7 @@ class Endpoint:
         self.protocol = protocol
 
 
-class BrokerInfo:
+class BrokerRegistration:
     """A registered broker.
 
     ``epoch`` is new at every registration; ``incarnation`` (16 bytes) is drawn by the broker's process. ``listeners``: by name, without the
@@ -74,9 +74,9 @@ class BrokerInfo:
         self.fenced = True
         self.shutting_down = False
 
-    def copy(self) -> "BrokerInfo":
+    def copy(self) -> "BrokerRegistration":
         """For a change: those in an image are never changed."""
-        made = BrokerInfo(
+        made = BrokerRegistration(
             self.id, self.epoch, self.incarnation, self.listeners, self.rack, self.directories, self.features
         )
         made.cordoned, made.fenced, made.shutting_down = self.cordoned, self.fenced, self.shutting_down
@@ -93,7 +93,7 @@ class BrokerInfo:
         return directory in (MIGRATING, UNASSIGNED) or directory in self.directories
 
 
-class Topic:
+class TopicImage:
     """``id``: 16 bytes, never used again. ``partitions``: by their numbers."""
 
     __slots__ = ("id", "name", "partitions")
@@ -104,7 +104,7 @@ class Topic:
         self.partitions = partitions
 
 
-class Image:
+class MetadataImage:
     __slots__ = (
         "acls",
         "brokers",
@@ -124,10 +124,10 @@ class Image:
         self.cluster_id = cluster_id
         self.offset = -1
         """Of the last record of the metadata log that this image contains; -1 for none."""
-        self.brokers: dict[int, BrokerInfo] = {}
+        self.brokers: dict[int, BrokerRegistration] = {}
         """Registered ones, fenced or not."""
-        self.topics: dict[str, Topic] = {}
-        self.topic_ids: dict[bytes, Topic] = {}
+        self.topics: dict[str, TopicImage] = {}
+        self.topic_ids: dict[bytes, TopicImage] = {}
         self.configs: dict[tuple[int, str], dict[str, str]] = {}
         """What was set dynamically, by type and name of the resource (``TOPIC``, ``BROKER``, …). A broker's name is its number; "" stands for all brokers."""
         self.features: dict[str, int] = {}
@@ -141,12 +141,12 @@ class Image:
         self.acls: dict[bytes, Acl] = {}
         """By their ids, which only the metadata log knows."""
 
-    def copy(self) -> "Image":
+    def copy(self) -> "MetadataImage":
         """One that can be changed without this one."""
-        made = Image(self.cluster_id)
+        made = MetadataImage(self.cluster_id)
         made.offset = self.offset
         made.brokers = dict(self.brokers)
-        made.topics = {name: Topic(name, topic.id, list(topic.partitions)) for name, topic in self.topics.items()}
+        made.topics = {name: TopicImage(name, topic.id, list(topic.partitions)) for name, topic in self.topics.items()}
         made.topic_ids = {topic.id: topic for topic in made.topics.values()}
         made.configs = dict(self.configs)
         made.features = dict(self.features)
@@ -157,7 +157,7 @@ class Image:
         made.acls = dict(self.acls)
         return made
 
-    def become(self, other: "Image") -> None:
+    def replace_with(self, other: "MetadataImage") -> None:
         """Contain what ``other`` does, which is used no more."""
         for name in self.__slots__:
             setattr(self, name, getattr(other, name))
@@ -176,16 +176,16 @@ class Image:
         return found.epoch if found is not None and found.active else None
 
 
-class Delta:
+class MetadataDelta:
     """What one batch of entries has changed. ``everything``: the image was replaced by a snapshot, and the rest is not filled in."""
 
-    __slots__ = ("acls", "brokers", "configs", "deleted", "everything", "features", "quotas", "scram", "topics")
+    __slots__ = ("acls", "brokers", "configs", "deleted", "features", "is_snapshot", "quotas", "scram", "topics")
 
     def __init__(self) -> None:
-        self.everything = False
+        self.is_snapshot = False
         self.topics: dict[str, set[int]] = {}
         """The partitions that are new or changed, by topic."""
-        self.deleted: dict[bytes, Topic] = {}
+        self.deleted: dict[bytes, TopicImage] = {}
         """Topics that are gone, by id. A topic of the same name may be in ``topics``: it is another one."""
         self.brokers: set[int] = set()
         """Registered, unregistered, fenced or unfenced ones, and those whose addresses changed."""
@@ -198,7 +198,7 @@ class Delta:
 
     def __bool__(self) -> bool:
         return (
-            self.everything
+            self.is_snapshot
             or self.features
             or self.quotas
             or self.acls
@@ -207,5 +207,5 @@ class Delta:
 
 
 class MetadataListener(Protocol):
-    def metadata_changed(self, image: Image, delta: Delta) -> None:
+    def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
         """Called once for a batch of entries, when all of it is in ``image``."""

@@ -6,33 +6,33 @@
 from collections.abc import Callable
 from typing import Protocol
 
-from quorate.kafka.metadata.image import Image, MetadataListener
+from quorate.kafka.metadata.image import MetadataImage, MetadataListener
 from quorate.kafka.protocol.apis import Api
 from quorate.kafka.protocol.errors import KafkaError
 from quorate.kafka.protocol.messages import Message
 
-Answered = Callable[[Message | KafkaError], None]
+ResponseCallback = Callable[[Message | KafkaError], None]
 
 
-class Controllers(Protocol):
+class ControllerClient(Protocol):
     """The way to the leading controller, here or over the network. ``moved`` is called when the connection to it ended: it may take this node for dead."""
 
     moved: Callable[[], None]
 
-    def request(self, api: Api, message: Message, answered: Answered, timeout: int) -> None:
-        """Ask the leading controller, and ask again when the lead moves, for ``timeout`` nanoseconds. ``answered`` is called once, on the loop, never within this call.
+    def request(self, api: Api, message: Message, callback: ResponseCallback, timeout: int) -> None:
+        """Ask the leading controller, and ask again when the lead moves, for ``timeout`` nanoseconds. ``callback`` is called once, on the loop, never within this call.
 
         A request that changes something may have been carried out twice when the lead moved in between: then the answer is that of the second time (a topic
         that exists already). Errors that the answer itself has room for come in the answer; REQUEST_TIMED_OUT and NOT_CONTROLLER come as a KafkaError.
         """
 
 
-class Metadata(Protocol):
-    image: Image
+class MetadataSource(Protocol):
+    image: MetadataImage
     """Always the same object."""
 
     @property
-    def controllers(self) -> Controllers: ...
+    def controllers(self) -> ControllerClient: ...
 
     @property
     def leader(self) -> int:

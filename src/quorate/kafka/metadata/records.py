@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from struct import Struct
 
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.metadata.replay import Record
+from quorate.kafka.metadata.replay import MetadataRecord
 from quorate.kafka.protocol.messages import pack_metadata, unpack_metadata
 
 _LENGTH = Struct(">I")
@@ -18,7 +18,7 @@ VERSIONS = {
 """In which we write a record; 0 for the others."""
 
 
-def pack_entry(records: Iterable[Record]) -> bytes:
+def pack_entry(records: Iterable[MetadataRecord]) -> bytes:
     pieces: list[bytes] = []
     for name, message in records:
         packed = pack_metadata(name, VERSIONS.get(name, 0), message)
@@ -26,7 +26,7 @@ def pack_entry(records: Iterable[Record]) -> bytes:
     return b"".join(pieces)
 
 
-def unpack_entry(data: bytes) -> list[Record]:
+def unpack_entry(data: bytes) -> list[MetadataRecord]:
     """Raises RemoteProtocolError."""
     found = []
     at, end = 0, len(data)

@@ -8,11 +8,11 @@ from collections.abc import Callable, Iterable
 
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.metadata.acls import acl_of
-from quorate.kafka.metadata.image import TOPIC, BrokerInfo, Delta, Endpoint, Image, Topic
+from quorate.kafka.metadata.image import TOPIC, BrokerRegistration, Endpoint, MetadataDelta, MetadataImage, TopicImage
 from quorate.kafka.metadata.partition_state import MIGRATING, PartitionState
 from quorate.kafka.protocol import Message
 
-Record = tuple[str, Message]
+MetadataRecord = tuple[str, Message]
 """Name of the record's type, as Kafka has it, and its fields."""
 
 PROTOCOLS = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
@@ -22,7 +22,7 @@ _KEEP_LEADER = -2
 """In a PartitionChangeRecord: the leader and its epoch stay."""
 
 
-def replay(image: Image, records: Iterable[Record], delta: Delta) -> None:
+def replay(image: MetadataImage, records: Iterable[MetadataRecord], delta: MetadataDelta) -> None:
     """Raises RemoteProtocolError for a record that cannot follow what is there."""
     for name, message in records:
         image.offset += 1
@@ -40,7 +40,7 @@ def replay(image: Image, records: Iterable[Record], delta: Delta) -> None:
 # ---- brokers
 
 
-def _register(image: Image, message: Message, delta: Delta) -> None:
+def _register(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
     endpoints = {
         point["name"]: Endpoint(point["host"], point["port"], PROTOCOLS[point["security_protocol"]])
         for point in message["end_points"]
@@ -49,7 +49,7 @@ def _register(image: Image, message: Message, delta: Delta) -> None:
         feature["name"]: (feature["min_supported_version"], feature["max_supported_version"])
         for feature in message["features"]
     }
-    broker = BrokerInfo(
+    broker = BrokerRegistration(
         message["broker_id"],
         message["broker_epoch"],
         message["incarnation_id"],
@@ -65,12 +65,12 @@ def _register(image: Image, message: Message, delta: Delta) -> None:
     delta.brokers.add(broker.id)
 
 
-def _unregister(image: Image, message: Message, delta: Delta) -> None:
+def _unregister(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
     del image.brokers[message["broker_id"]]
     delta.brokers.add(message["broker_id"])
 
 
-def _change_broker(image: Image, message: Message, delta: Delta) -> None:
+def _change_broker(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
     broker = image.brokers[message["broker_id"]].copy()
     fenced, shutting_down = message.get("fenced", 0), message.get("in_controlled_shutdown", 0)
     if fenced:
@@ -86,25 +86,25 @@ def _change_broker(image: Image, message: Message, delta: Delta) -> None:
     delta.brokers.add(broker.id)
 
 
-def _fence(image: Image, message: Message, delta: Delta) -> None:
+def _fence(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
     """Of old metadata versions."""
     _change_broker(image, {"broker_id": message["id"], "fenced": 1}, delta)
 
 
-def _unfence(image: Image, message: Message, delta: Delta) -> None:
+def _unfence(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
     _change_broker(image, {"broker_id": message["id"], "fenced": -1}, delta)
 
 
 # ---- topics
 
 
-def _topic(image: Image, message: Message, delta: Delta) -> None:
-    topic = Topic(message["name"], message["topic_id"], [])
+def _topic(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
+    topic = TopicImage(message["name"], message["topic_id"], [])
     image.topics[topic.name] = image.topic_ids[topic.id] = topic
     delta.topics[topic.name] = set()
 
 
-def _remove_topic(image: Image, message: Message, delta: Delta) -> None:
+def _remove_topic(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
     topic = image.topic_ids.pop(message["topic_id"])
     del image.topics[topic.name]
     if image.configs.pop((TOPIC, topic.name), None) is not None:
@@ -113,7 +113,7 @@ def _remove_topic(image: Image, message: Message, delta: Delta) -> None:
     delta.deleted[topic.id] = topic
 
 
-def _partition(image: Image, message: Message, delta: Delta) -> None:
+def _partition(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
     topic = image.topic_ids[message["topic_id"]]
     number = message["partition_id"]
     replicas = tuple(message["replicas"])
@@ -141,7 +141,7 @@ def _partition(image: Image, message: Message, delta: Delta) -> None:
     delta.topics.setdefault(topic.name, set()).add(number)
 
 
-def _change_partition(image: Image, message: Message, delta: Delta) -> None:
+def _change_partition(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
     topic = image.topic_ids[message["topic_id"]]
     number = message["partition_id"]
     old = topic.partitions[number]
@@ -173,7 +173,7 @@ def _change_partition(image: Image, message: Message, delta: Delta) -> None:
     delta.topics.setdefault(topic.name, set()).add(number)
 
 
-def _clear_elr(image: Image, message: Message, delta: Delta) -> None:
+def _clear_elr(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
     """Apache Kafka writes this record when ``min.insync.replicas`` changes. An empty name stands for all topics."""
     name = message["topic_name"]
     cleared: Message = {"eligible_leader_replicas": [], "last_known_elr": []}
@@ -183,7 +183,7 @@ def _clear_elr(image: Image, message: Message, delta: Delta) -> None:
                 _change_partition(image, {"topic_id": topic.id, "partition_id": number, **cleared}, delta)
 
 
-def partition_record(topic_id: bytes, number: int, state: PartitionState) -> Record:
+def partition_record(topic_id: bytes, number: int, state: PartitionState) -> MetadataRecord:
     """The whole of a partition."""
     return "PartitionRecord", {
         "partition_id": number,
@@ -213,7 +213,7 @@ _CHANGES = (
 )
 
 
-def change_record(topic_id: bytes, number: int, old: PartitionState, new: PartitionState) -> Record:
+def change_record(topic_id: bytes, number: int, old: PartitionState, new: PartitionState) -> MetadataRecord:
     """What makes ``new`` of ``old``."""
     message: Message = {"partition_id": number, "topic_id": topic_id}
     for field, name in _CHANGES:
@@ -229,7 +229,7 @@ def change_record(topic_id: bytes, number: int, old: PartitionState, new: Partit
 # ---- the rest
 
 
-def _config(image: Image, message: Message, delta: Delta) -> None:
+def _config(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
     key = message["resource_type"], message["resource_name"]
     settings = dict(image.configs.get(key, {}))
     if message["value"] is None:
@@ -243,7 +243,7 @@ def _config(image: Image, message: Message, delta: Delta) -> None:
     delta.configs.add(key)
 
 
-def _feature(image: Image, message: Message, delta: Delta) -> None:
+def _feature(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
     if message["feature_level"]:
         image.features[message["name"]] = message["feature_level"]
     else:
@@ -252,11 +252,11 @@ def _feature(image: Image, message: Message, delta: Delta) -> None:
     delta.features = True
 
 
-def _producer_ids(image: Image, message: Message, delta: Delta) -> None:
+def _producer_ids(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
     image.next_producer_id = message["next_producer_id"]
 
 
-def _quota(image: Image, message: Message, delta: Delta) -> None:
+def _quota(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
     entity = tuple(sorted((part["entity_type"], part["entity_name"]) for part in message["entity"]))
     quotas = dict(image.quotas.get(entity, {}))
     if message["remove"]:
@@ -270,32 +270,32 @@ def _quota(image: Image, message: Message, delta: Delta) -> None:
     delta.quotas = True
 
 
-def _scram(image: Image, message: Message, delta: Delta) -> None:
+def _scram(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
     key = message["name"], message["mechanism"]
     image.scram[key] = message["salt"], message["stored_key"], message["server_key"], message["iterations"]
     delta.scram.add(message["name"])
 
 
-def _remove_scram(image: Image, message: Message, delta: Delta) -> None:
+def _remove_scram(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
     del image.scram[message["name"], message["mechanism"]]
     delta.scram.add(message["name"])
 
 
-def _acl(image: Image, message: Message, delta: Delta) -> None:
+def _acl(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
     image.acls[message["id"]] = acl_of(message)
     delta.acls = True
 
 
-def _remove_acl(image: Image, message: Message, delta: Delta) -> None:
+def _remove_acl(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
     del image.acls[message["id"]]
     delta.acls = True
 
 
-def _nothing(image: Image, message: Message, delta: Delta) -> None:
+def _ignore(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
     """Records about Kafka's own controllers, and those that only move the log on."""
 
 
-_REPLAYS: dict[str, Callable[[Image, Message, Delta], None]] = {
+_REPLAYS: dict[str, Callable[[MetadataImage, Message, MetadataDelta], None]] = {
     "RegisterBrokerRecord": _register,
     "UnregisterBrokerRecord": _unregister,
     "BrokerRegistrationChangeRecord": _change_broker,
@@ -314,9 +314,9 @@ _REPLAYS: dict[str, Callable[[Image, Message, Delta], None]] = {
     "RemoveUserScramCredentialRecord": _remove_scram,
     "AccessControlEntryRecord": _acl,
     "RemoveAccessControlEntryRecord": _remove_acl,
-    "NoOpRecord": _nothing,
-    "RegisterControllerRecord": _nothing,
-    "ZkMigrationStateRecord": _nothing,
+    "NoOpRecord": _ignore,
+    "RegisterControllerRecord": _ignore,
+    "ZkMigrationStateRecord": _ignore,
 }
 
 

@@ -8,20 +8,20 @@ from struct import Struct
 
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.kafka.metadata.acls import row_of
-from quorate.kafka.metadata.image import BrokerInfo, Delta, Image
+from quorate.kafka.metadata.image import BrokerRegistration, MetadataDelta, MetadataImage
 from quorate.kafka.metadata.records import pack_entry, unpack_entry
-from quorate.kafka.metadata.replay import PROTOCOLS, Record, partition_record, replay
+from quorate.kafka.metadata.replay import PROTOCOLS, MetadataRecord, partition_record, replay
 
 VERSION = 1
 _HEAD = Struct(">Bqq")
 _LENGTH = Struct(">I")
-_PIECE = 500
+_ENTRY_RECORDS = 500
 """Records in one piece."""
-_PIECE_BYTES = 4 << 20
+_CHUNK_BYTES = 4 << 20
 """A larger piece is cut, because the reader of a snapshot file limits the size of pieces."""
 
 
-def records_of(image: Image) -> Iterator[Record]:
+def records_of(image: MetadataImage) -> Iterator[MetadataRecord]:
     """What makes this image of an empty one, but for its offset."""
     for name, level in sorted(image.features.items(), key=lambda item: (item[0] != "metadata.version", item[0])):
         yield "FeatureLevelRecord", {"name": name, "feature_level": level}
@@ -62,7 +62,7 @@ def records_of(image: Image) -> Iterator[Record]:
         )
 
 
-def _broker_record(broker: BrokerInfo) -> Record:
+def _broker_record(broker: BrokerRegistration) -> MetadataRecord:
     return "RegisterBrokerRecord", {
         "broker_id": broker.id,
         "incarnation_id": broker.incarnation,
@@ -77,8 +77,8 @@ def _broker_record(broker: BrokerInfo) -> Record:
             for name, endpoint in broker.listeners.items()
         ],
         "features": [
-            {"name": name, "min_supported_version": least, "max_supported_version": most}
-            for name, (least, most) in broker.features.items()
+            {"name": name, "min_supported_version": minimum, "max_supported_version": maximum}
+            for name, (minimum, maximum) in broker.features.items()
         ],
         "rack": broker.rack,
         "fenced": broker.fenced,
@@ -87,39 +87,39 @@ def _broker_record(broker: BrokerInfo) -> Record:
     }
 
 
-def snapshot(image: Image) -> Iterator[bytes]:
+def snapshot(image: MetadataImage) -> Iterator[bytes]:
     """``image`` must not change while this is read."""
     yield _HEAD.pack(VERSION, image.offset, image.features_epoch)
     records = []
     for record in records_of(image):
         records.append(record)
-        if len(records) == _PIECE:
+        if len(records) == _ENTRY_RECORDS:
             yield from _framed(records)
             records = []
     if records:
         yield from _framed(records)
 
 
-def _framed(records: list[Record]) -> Iterator[bytes]:
+def _framed(records: list[MetadataRecord]) -> Iterator[bytes]:
     entry = pack_entry(records)
     data = _LENGTH.pack(len(entry)) + entry
-    for at in range(0, len(data), _PIECE_BYTES):
-        yield data[at : at + _PIECE_BYTES]
+    for at in range(0, len(data), _CHUNK_BYTES):
+        yield data[at : at + _CHUNK_BYTES]
 
 
-def restore(data: bytes, cluster_id: str) -> Image:
+def restore(data: bytes, cluster_id: str) -> MetadataImage:
     """Raises CorruptionError."""
-    restorer = Restorer(cluster_id)
+    restorer = SnapshotLoader(cluster_id)
     restorer.feed(data)
     restorer.finish()
     return restorer.image
 
 
-class Restorer:
+class SnapshotLoader:
     """Makes an image of a snapshot, in whatever pieces it comes."""
 
     def __init__(self, cluster_id: str) -> None:
-        self.image = Image(cluster_id)
+        self.image = MetadataImage(cluster_id)
         self._head: tuple[int, int, int] | None = None
         self._rest = b""
 
@@ -142,7 +142,7 @@ class Restorer:
             if end > len(data):
                 break
             try:
-                replay(self.image, unpack_entry(data[at + _LENGTH.size : end]), Delta())
+                replay(self.image, unpack_entry(data[at + _LENGTH.size : end]), MetadataDelta())
             except RemoteProtocolError as error:
                 raise CorruptionError("metadata snapshot", at, str(error)) from None
             at = end

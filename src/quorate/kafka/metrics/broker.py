@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.common.metrics import Family, Number, counter, gauge, labels
 from quorate.kafka.coordinator.group.classic.rebalance import COMPLETING, DEAD, EMPTY, PREPARING, STABLE
-from quorate.kafka.network.counters import FETCH_CONSUMER, FETCH_FOLLOWER, RequestTimes, Traffic
+from quorate.kafka.network.counters import FETCH_CONSUMER, FETCH_FOLLOWER, BrokerTopicMetrics, RequestTimes
 from quorate.kafka.protocol import Api
 
 if TYPE_CHECKING:
     from quorate.kafka.log import PartitionLog
-    from quorate.kafka.network.socket_server import Connections
+    from quorate.kafka.network.socket_server import SocketServer
     from quorate.kafka.node import Broker
     from quorate.kafka.replication import Partition
 
@@ -90,7 +90,7 @@ def _topics(broker: "Broker") -> Iterator[Family]:
         yield Family(f"{prefix}{name}_total", "counter", text, _read([total], attribute))
 
 
-def _read(rows: Iterable[tuple[str, Traffic]], attribute: str) -> Iterator[tuple[str, Number]]:
+def _read(rows: Iterable[tuple[str, BrokerTopicMetrics]], attribute: str) -> Iterator[tuple[str, Number]]:
     return ((rest, getattr(traffic, attribute)) for rest, traffic in rows)
 
 
@@ -218,7 +218,7 @@ def _requests(times: dict[int, RequestTimes]) -> Iterator[Family]:
     yield Family(f"{prefix}totaltimems_count_total", "counter", "As newer exporters name the count", counts)
 
 
-def _connections(connections: "Connections") -> Iterator[Family]:
+def _connections(connections: "SocketServer") -> Iterator[Family]:
     prefix = "kafka_server_socket_server_metrics_connection_"
     for name, kind, text, values in (
         ("count", "gauge", "Clients connected", connections.open()),

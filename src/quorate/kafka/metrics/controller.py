@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from quorate.common.metrics import Family, counter, gauge, labels
-from quorate.kafka.metadata.image import Delta, Image
+from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.quorum.member import ControllerMember
 
 if TYPE_CHECKING:
@@ -19,10 +19,10 @@ class UncleanElections:
         self._epochs: dict[tuple[bytes, int], int] = {}
         """The leader epochs of partitions that recover from one."""
 
-    def metadata_changed(self, image: Image, delta: Delta) -> None:
+    def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
         changed = (
             {name: range(len(topic.partitions)) for name, topic in image.topics.items()}
-            if delta.everything
+            if delta.is_snapshot
             else delta.topics
         )
         for name, numbers in changed.items():
@@ -35,7 +35,7 @@ class UncleanElections:
                 elif self._epochs.get(key) != state.leader_epoch:
                     self._epochs[key] = state.leader_epoch
                     # one in the first image happened before this node began to count
-                    self.count += not delta.everything
+                    self.count += not delta.is_snapshot
 
 
 def families(node: "KafkaNode", elections: UncleanElections) -> Iterator[Family]:
@@ -54,7 +54,7 @@ def families(node: "KafkaNode", elections: UncleanElections) -> Iterator[Family]
     yield gauge(f"{prefix}high_watermark", "Records of the metadata that are decided and known here", image.offset + 1)
 
 
-def _cluster(image: Image, active: bool) -> Iterator[Family]:
+def _cluster(image: MetadataImage, active: bool) -> Iterator[Family]:
     offline = not_preferred = partitions = 0
     for topic in image.topics.values():
         partitions += len(topic.partitions)

@@ -16,7 +16,7 @@ FETCH_FOLLOWER: Final = -2
 """Kinds of requests beside the numbers of the APIs: Fetch is counted by who asks."""
 
 
-EXPECTED: Final = frozenset(
+EXPECTED_ERRORS: Final = frozenset(
     (
         ErrorCode.CORRUPT_MESSAGE,
         ErrorCode.FENCED_LEADER_EPOCH,
@@ -42,7 +42,7 @@ class RequestTimes:
         self.recent: deque[int] = deque(maxlen=RECENT)
 
 
-class Traffic:
+class BrokerTopicMetrics:
     """Of one topic, or of all. Requests are counted once for each partition in them, as Kafka does it."""
 
     __slots__ = (
@@ -70,31 +70,31 @@ class Traffic:
         self.replicated_in = 0
         self.replicated_out = 0
 
-    def add(self, other: "Traffic") -> None:
+    def add(self, other: "BrokerTopicMetrics") -> None:
         for name in self.__slots__:
             setattr(self, name, getattr(self, name) + getattr(other, name))
 
 
-class TrafficByTopic:
+class BrokerTopicStats:
     def __init__(self) -> None:
-        self.topics: dict[str, Traffic] = {}
-        self._gone = Traffic()
+        self.topics: dict[str, BrokerTopicMetrics] = {}
+        self._deleted = BrokerTopicMetrics()
         """Of topics that were deleted."""
 
-    def of(self, topic: str) -> Traffic:
+    def of(self, topic: str) -> BrokerTopicMetrics:
         found = self.topics.get(topic)
         if found is None:
-            found = self.topics[topic] = Traffic()
+            found = self.topics[topic] = BrokerTopicMetrics()
         return found
 
-    def keep(self, topics: Container[str]) -> None:
+    def retain(self, topics: Container[str]) -> None:
         """Forget all others."""
         for name in [name for name in self.topics if name not in topics]:
-            self._gone.add(self.topics.pop(name))
+            self._deleted.add(self.topics.pop(name))
 
-    def sum(self) -> Traffic:
-        total = Traffic()
-        total.add(self._gone)
+    def sum(self) -> BrokerTopicMetrics:
+        total = BrokerTopicMetrics()
+        total.add(self._deleted)
         for traffic in self.topics.values():
             total.add(traffic)
         return total

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from quorate.common import internal_errors
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, Message, decode_request
 from quorate.kafka.protocol.apis import VERSIONS
@@ -19,10 +19,10 @@ _NEWEST: Final = {Api.FETCH: 17}
 _ADVERTISED_FROM: Final = {Api.PRODUCE: 0}
 """Produce 0 to 2 are advertised and refused, like Kafka 4 does it: older librdkafka takes the lack of them for a broker without compression (KAFKA-18659)."""
 _SOFTWARE: Final = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
-_HOT: Final = frozenset((Api.PRODUCE, Api.FETCH))
+_SELF_DECODING: Final = frozenset((Api.PRODUCE, Api.FETCH))
 """Their handlers decode the request themselves."""
 
-_ASKED_ONCE: Final[dict[Api, tuple[str, Callable[[Any], Hashable]]]] = {
+_DEDUPLICATED: Final[dict[Api, tuple[str, Callable[[Any], Hashable]]]] = {
     Api.METADATA: ("topics", lambda row: row["name"] or row["topic_id"]),
     Api.DESCRIBE_GROUPS: ("groups", str),
     Api.CONSUMER_GROUP_DESCRIBE: ("group_ids", str),
@@ -40,11 +40,11 @@ def _drop_repeated_partitions(message: Message) -> None:
     seen: dict[Hashable, set[int]] = {}
     for group in message.get("groups") or [message]:
         for topic in group["topics"] or ():
-            asked = seen.setdefault((group.get("group_id"), topic.get("name"), topic.get("topic_id")), set())
+            requested = seen.setdefault((group.get("group_id"), topic.get("name"), topic.get("topic_id")), set())
             topic["partition_indexes"] = [
-                each for each in dict.fromkeys(topic["partition_indexes"]) if each not in asked
+                each for each in dict.fromkeys(topic["partition_indexes"]) if each not in requested
             ]
-            asked.update(topic["partition_indexes"])
+            requested.update(topic["partition_indexes"])
 
 
 def _health(request: Request) -> list[Message]:
@@ -56,7 +56,7 @@ def _health(request: Request) -> list[Message]:
 class Dispatcher:
     """``node`` and ``image`` are compared with what clients of ApiVersions 5 think they are connected to. ``features``: the levels that this broker supports."""
 
-    def __init__(self, node: int, image: Image, features: Features) -> None:
+    def __init__(self, node: int, image: MetadataImage, features: Features) -> None:
         self._node = node
         self._image = image
         self._features = features
@@ -87,10 +87,10 @@ class Dispatcher:
             if api != Api.API_VERSIONS:
                 raise RemoteProtocolError(f"{api.name} version {header.version} is not served")
             handler = self._unsupported
-        elif api not in _HOT:
-            request.message = decode_request(header, request.frame, request.body)
-            if api in _ASKED_ONCE:
-                field, key = _ASKED_ONCE[api]
+        elif api not in _SELF_DECODING:
+            request.message = decode_request(header, request.frame, request.body_offset)
+            if api in _DEDUPLICATED:
+                field, key = _DEDUPLICATED[api]
                 if items := request.message[field]:
                     request.message[field] = list({key(item): item for item in items}.values())
             if api in (Api.DESCRIBE_PRODUCERS, Api.OFFSET_FETCH):
@@ -105,10 +105,10 @@ class Dispatcher:
     def _unsupported(self, request: Request) -> None:
         """A newer ApiVersions than we know: the answer is of version 0, and says what we know (KIP-511)."""
         request.header.version = 0
-        row = self._row(Api.API_VERSIONS)
-        request.answer({"error_code": ErrorCode.UNSUPPORTED_VERSION, "api_keys": [row]})
+        row = self._version_range(Api.API_VERSIONS)
+        request.respond({"error_code": ErrorCode.UNSUPPORTED_VERSION, "api_keys": [row]})
 
-    def _row(self, api: Api) -> Message:
+    def _version_range(self, api: Api) -> Message:
         oldest, newest = self._versions[api]
         return {"api_key": int(api), "min_version": _ADVERTISED_FROM.get(api, oldest), "max_version": newest}
 
@@ -117,18 +117,18 @@ class Dispatcher:
         if version >= 3:
             name, software_version = message["client_software_name"], message["client_software_version"]
             if not (_SOFTWARE.fullmatch(name) and _SOFTWARE.fullmatch(software_version)):
-                request.answer({"error_code": ErrorCode.INVALID_REQUEST})
+                request.respond({"error_code": ErrorCode.INVALID_REQUEST})
                 return
             request.connection.client_software = (name, software_version)
         if version >= 5:
-            code = self._believed(message["cluster_id"], message["node_id"])
+            code = self._check_identity(message["cluster_id"], message["node_id"])
             if code:
-                request.answer({"error_code": code})
+                request.respond({"error_code": code})
                 return
         image = self._image
-        request.answer(
+        request.respond(
             {
-                "api_keys": [self._row(api) for api in sorted(self._versions)],
+                "api_keys": [self._version_range(api) for api in sorted(self._versions)],
                 "supported_features": [
                     {"name": name, "min_version": oldest, "max_version": newest}
                     for name, (oldest, newest) in self._features.items()
@@ -144,7 +144,7 @@ class Dispatcher:
             }
         )
 
-    def _believed(self, cluster_id: str | None, node_id: int) -> ErrorCode:
+    def _check_identity(self, cluster_id: str | None, node_id: int) -> ErrorCode:
         """Whether the client is where it thinks it is."""
         if (cluster_id is None) != (node_id == -1):
             return ErrorCode.INVALID_REQUEST

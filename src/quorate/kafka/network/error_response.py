@@ -15,19 +15,19 @@ _SAFE_DOWNGRADE: Final = 2
 _ALIASES: Final = {"partition_index": "partition", "topic_name": "name"}
 """Fields of responses that have another name in some requests."""
 
-Failure = Callable[[Message, Message], Message]
+ErrorBuilder = Callable[[Message, Message], Message]
 """The answer to a request that could not be carried out at all: takes the request, and ``error_code`` and ``error_message``."""
 
 
-def _whole(request: Message, error: Message) -> Message:
+def _top_level(request: Message, error: Message) -> Message:
     return error
 
 
-def _code(request: Message, error: Message) -> Message:
+def _code_only(request: Message, error: Message) -> Message:
     return {"error_code": error["error_code"]}
 
 
-def _elected(request: Message, error: Message) -> Message:
+def _elect_leaders(request: Message, error: Message) -> Message:
     results = [
         {
             "topic": row["topic"],
@@ -38,16 +38,16 @@ def _elected(request: Message, error: Message) -> Message:
     return {"error_code": error["error_code"], "replica_election_results": results}
 
 
-def _each(answers: str, items: str, *names: str) -> Failure:
+def _per_item(results: str, items: str, *names: str) -> ErrorBuilder:
     """The answer says it of each of the request's ``items``, which it names as the request did."""
 
-    def failure(request: Message, error: Message) -> Message:
-        return {answers: [{**{name: item[name] for name in names}, **error} for item in request[items]]}
+    def controller_error_response(request: Message, error: Message) -> Message:
+        return {results: [{**{name: item[name] for name in names}, **error} for item in request[items]]}
 
-    return failure
+    return controller_error_response
 
 
-def _deleted(request: Message, error: Message) -> Message:
+def _delete_topics(request: Message, error: Message) -> Message:
     return {"responses": [{**topic, **error} for topic in request["topics"]]}
 
 
@@ -56,41 +56,41 @@ def _scram(request: Message, error: Message) -> Message:
     return {"results": [{"user": user, **error} for user in users]}
 
 
-FORWARDED: Final[dict[Api, Failure]] = {
-    Api.CREATE_TOPICS: _each("topics", "topics", "name"),
-    Api.DELETE_TOPICS: _deleted,
-    Api.CREATE_PARTITIONS: _each("results", "topics", "name"),
-    Api.ELECT_LEADERS: _elected,
-    Api.ALTER_PARTITION_REASSIGNMENTS: _whole,
-    Api.LIST_PARTITION_REASSIGNMENTS: _whole,
-    Api.UPDATE_FEATURES: _whole,
-    Api.DESCRIBE_QUORUM: _whole,
-    Api.ADD_RAFT_VOTER: _whole,
-    Api.REMOVE_RAFT_VOTER: _whole,
-    Api.UNREGISTER_BROKER: _whole,
-    Api.ALTER_CLIENT_QUOTAS: _each("entries", "entries", "entity"),
+FORWARDED: Final[dict[Api, ErrorBuilder]] = {
+    Api.CREATE_TOPICS: _per_item("topics", "topics", "name"),
+    Api.DELETE_TOPICS: _delete_topics,
+    Api.CREATE_PARTITIONS: _per_item("results", "topics", "name"),
+    Api.ELECT_LEADERS: _elect_leaders,
+    Api.ALTER_PARTITION_REASSIGNMENTS: _top_level,
+    Api.LIST_PARTITION_REASSIGNMENTS: _top_level,
+    Api.UPDATE_FEATURES: _top_level,
+    Api.DESCRIBE_QUORUM: _top_level,
+    Api.ADD_RAFT_VOTER: _top_level,
+    Api.REMOVE_RAFT_VOTER: _top_level,
+    Api.UNREGISTER_BROKER: _top_level,
+    Api.ALTER_CLIENT_QUOTAS: _per_item("entries", "entries", "entity"),
     Api.ALTER_USER_SCRAM_CREDENTIALS: _scram,
 }
 """Without those whose handlers look at the request before they pass it on."""
 
 
-_RESOURCES: Final = _each("responses", "resources", "resource_type", "resource_name")
-FAILURES: Final[dict[Api, Failure]] = {
+_RESOURCES: Final = _per_item("responses", "resources", "resource_type", "resource_name")
+_ERROR_BUILDERS: Final[dict[Api, ErrorBuilder]] = {
     **FORWARDED,
-    Api.DESCRIBE_ACLS: _whole,
-    Api.CREATE_ACLS: _each("results", "creations"),
-    Api.DELETE_ACLS: _each("filter_results", "filters"),
+    Api.DESCRIBE_ACLS: _top_level,
+    Api.CREATE_ACLS: _per_item("results", "creations"),
+    Api.DELETE_ACLS: _per_item("filter_results", "filters"),
     Api.ALTER_CONFIGS: _RESOURCES,
     Api.INCREMENTAL_ALTER_CONFIGS: _RESOURCES,
 }
 
 
-def failure(api: Api, request: Message, error: KafkaError) -> Message:
+def controller_error_response(api: Api, request: Message, error: KafkaError) -> Message:
     """The answer to a request that a controller could not carry out at all."""
-    return FAILURES.get(api, _code)(request, {"error_code": error.code, "error_message": error.message})
+    return _ERROR_BUILDERS.get(api, _code_only)(request, {"error_code": error.code, "error_message": error.message})
 
 
-def modernize(api: Api, message: Message) -> None:
+def upgrade_request(api: Api, message: Message) -> None:
     """Say in the newest version's fields what older ones said in theirs: so the controllers are asked."""
     if api is Api.DELETE_TOPICS and message["topic_names"]:
         message["topics"] = [{"name": name} for name in message["topic_names"]]
@@ -110,24 +110,29 @@ def error_response(header: RequestHeader, frame: bytes, body: int, code: ErrorCo
     request = decode_request(header, frame, body)
     if api is Api.PRODUCE and request["acks"] == 0:
         return None
-    if api in FAILURES:
-        modernize(api, request)
-        return failure(api, request, KafkaError(code))
-    asked, answered = (schema.fields for schema in schemas_of(api))
+    if api in _ERROR_BUILDERS:
+        upgrade_request(api, request)
+        return controller_error_response(api, request, KafkaError(code))
+    request_fields, response_fields = (schema.fields for schema in schemas_of(api))
     if api is Api.ALTER_REPLICA_LOG_DIRS:
         # the request groups its topics by directory, and the response does not
         request = {"topics": [topic for folder in request["dirs"] for topic in folder["topics"]]}
-        asked = asked[0].fields
-    return _mirrored(request, asked, answered, header.version, code, top=True)
+        request_fields = request_fields[0].fields
+    return _mirrored(request, request_fields, response_fields, header.version, code, top=True)
 
 
 def _mirrored(
-    item: Any, asked: list[Field], answered: list[Field], version: int, code: ErrorCode, top: bool = False
+    item: Any,
+    request_fields: list[Field],
+    response_fields: list[Field],
+    version: int,
+    code: ErrorCode,
+    top: bool = False,
 ) -> Message | None:
-    """The row of the response for ``item``, which is a structure with the fields ``asked``, or a name or a number."""
-    answered = [field for field in answered if field.within(version) and field.tag < 0]
-    error = next((field.name for field in answered if field.name.endswith("error_code")), None)
-    names = [] if top else [field.name for field in answered if not field.array and field.name != error]
+    """The row of the response for ``item``, which is a structure with the fields ``request_fields``, or a name or a number."""
+    response_fields = [field for field in response_fields if field.within(version) and field.tag < 0]
+    error = next((field.name for field in response_fields if field.name.endswith("error_code")), None)
+    names = [] if top else [field.name for field in response_fields if not field.array and field.name != error]
     row: Message = {}
     if not isinstance(item, dict):
         row[names[0]] = item
@@ -137,8 +142,8 @@ def _mirrored(
                 row[name] = value
     if error is not None:
         return {**row, error: code}
-    source = next((field for field in asked if field.array and field.within(version)), None)
-    targets = [field for field in answered if field.array and field.fields]
+    source = next((field for field in request_fields if field.array and field.within(version)), None)
+    targets = [field for field in response_fields if field.array and field.fields]
     if source is None or not targets:
         return None
     target = next((field for field in targets if field.name == source.name), targets[0])

@@ -16,35 +16,35 @@ _SWEEP = 256
 """Additions between two sweeps, at least."""
 
 
-class Waiting(Protocol):
-    over: bool
+class DelayedOperation(Protocol):
+    completed: bool
     """It needs no deadline any more."""
 
-    def late(self) -> None:
+    def on_expiration(self) -> None:
         """Its time is up. Sets ``over``."""
 
 
-class Deadlines:
+class Purgatory:
     __slots__ = ("_armed_at", "_env", "_queues", "_timer", "_until_sweep")
 
     def __init__(self, env: Environment) -> None:
         self._env = env
-        self._queues: dict[int, deque[tuple[int, Waiting]]] = {}
+        self._queues: dict[int, deque[tuple[int, DelayedOperation]]] = {}
         """By the limit in nanoseconds: (deadline, what waits)."""
         self._timer: Timer | None = None
         self._armed_at = 0
         self._until_sweep = _SWEEP
 
-    def add(self, limit: int, waiting: Waiting) -> None:
-        """``waiting.late()`` is called in ``limit`` nanoseconds, unless it is over by then."""
-        at = self._env.now() + limit
-        queue = self._queues.get(limit)
+    def add(self, timeout: int, operation: DelayedOperation) -> None:
+        """``operation.expired()`` is called in ``timeout`` nanoseconds, unless it is over by then."""
+        at = self._env.now() + timeout
+        queue = self._queues.get(timeout)
         if queue is None:
-            queue = self._queues[limit] = deque()
+            queue = self._queues[timeout] = deque()
         else:
-            while queue and queue[0][1].over:
+            while queue and queue[0][1].completed:
                 queue.popleft()
-        queue.append((at, waiting))
+        queue.append((at, operation))
         self._arm(at)
         self._until_sweep -= 1
         if not self._until_sweep:
@@ -53,9 +53,9 @@ class Deadlines:
     def _sweep(self) -> None:
         """Drop all that have ended. One request with a very long limit would else keep those behind it in memory."""
         self._queues = {
-            limit: left
-            for limit, queue in self._queues.items()
-            if (left := deque(entry for entry in queue if not entry[1].over))
+            timeout: left
+            for timeout, queue in self._queues.items()
+            if (left := deque(entry for entry in queue if not entry[1].completed))
         }
         self._until_sweep = _SWEEP + sum(map(len, self._queues.values()))
 
@@ -71,16 +71,16 @@ class Deadlines:
     def _due(self) -> None:
         self._timer = None
         now = self._env.now()
-        late: list[Waiting] = []
-        for limit, queue in list(self._queues.items()):
-            while queue and (queue[0][1].over or queue[0][0] <= now):
-                late.append(queue.popleft()[1])
+        expired: list[DelayedOperation] = []
+        for timeout, queue in list(self._queues.items()):
+            while queue and (queue[0][1].completed or queue[0][0] <= now):
+                expired.append(queue.popleft()[1])
             if not queue:
-                del self._queues[limit]
-        for waiting in late:
-            if not waiting.over:
+                del self._queues[timeout]
+        for operation in expired:
+            if not operation.completed:
                 try:
-                    waiting.late()
+                    operation.on_expiration()
                 except Exception:
                     log.exception("a request whose time was up could not be answered")
         if self._queues:

@@ -35,8 +35,8 @@ class RequestChannel(Protocol):
     principal: str
     host: str
     client_software: tuple[str, str]
-    heard_at: int
-    leaving: dict[Callable[[], None], None]
+    last_active_at: int
+    close_callbacks: dict[Callable[[], None], None]
 
     @property
     def authorizer(self) -> Authorizer | None: ...
@@ -44,13 +44,13 @@ class RequestChannel(Protocol):
     @property
     def open(self) -> bool: ...
 
-    def logged_in(self, principal: str) -> None: ...
+    def set_authenticated(self, principal: str) -> None: ...
 
     def defer(self, rest: Callable[[], None]) -> None: ...
 
     def mute(self, duration: int) -> None: ...
 
-    def answered(self, request: "Request") -> None: ...
+    def response_ready(self, request: "Request") -> None: ...
 
     def close(self) -> None: ...
 
@@ -59,18 +59,18 @@ class Request:
     """``message``: the body, decoded by the API's table; {} for Produce and Fetch, whose handlers decode ``frame`` from ``body`` on."""
 
     __slots__ = (
-        "amendments",
-        "answered",
-        "began",
-        "body",
-        "cancelled",
+        "body_offset",
         "connection",
+        "force_complete",
         "frame",
         "header",
-        "hurry",
         "kind",
         "message",
-        "reply",
+        "on_cancel",
+        "received_at",
+        "responded",
+        "response_hooks",
+        "response_parts",
     )
 
     def __init__(
@@ -79,20 +79,20 @@ class Request:
         self.connection = connection
         self.header = header
         self.frame = frame
-        self.body = body
+        self.body_offset = body
         """Where in ``frame`` the body begins."""
         self.message = message
-        self.cancelled: Callable[[], None] | None = None
+        self.on_cancel: Callable[[], None] | None = None
         """Called if the client leaves before the answer; set by handlers that may wait for long."""
-        self.hurry: Callable[[], None] | None = None
+        self.force_complete: Callable[[], None] | None = None
         """Called once if another request of the client waits behind this one; set by handlers that only wait for more to tell."""
-        self.amendments: list[Callable[[Message], None]] | None = None
-        self.began = connection.heard_at
+        self.response_hooks: list[Callable[[Message], None]] | None = None
+        self.received_at = connection.last_active_at
         """When it came, in nanoseconds."""
         self.kind: int = header.api
         """As what its time is counted (``counters``)."""
-        self.answered = False
-        self.reply: Sequence[Part] = ()
+        self.responded = False
+        self.response_parts: Sequence[Part] = ()
         """What is to be sent; the connection's."""
 
     @property
@@ -110,36 +110,36 @@ class Request:
         """The client's IP address."""
         return self.connection.host
 
-    def may(self, operation: int, type: int, name: str) -> bool:
+    def authorize(self, operation: int, type: int, name: str) -> bool:
         """Whether the client may do that with a resource (numbers of ``access.acls``)."""
         authorizer = self.connection.authorizer
-        return authorizer is None or authorizer.allowed(self.principal, self.host, operation, type, name)
+        return authorizer is None or authorizer.authorize(self.principal, self.host, operation, type, name)
 
-    def may_somewhere(self, operation: int, type: int) -> bool:
+    def authorize_by_resource_type(self, operation: int, type: int) -> bool:
         """Whether there may be a resource of that type with which the client may do that."""
         authorizer = self.connection.authorizer
-        return authorizer is None or authorizer.allowed_somewhere(self.principal, self.host, operation, type)
+        return authorizer is None or authorizer.authorize_by_resource_type(self.principal, self.host, operation, type)
 
-    def amend(self, change: Callable[[Message], None]) -> None:
+    def add_response_hook(self, change: Callable[[Message], None]) -> None:
         """Have the answer changed before it leaves, after the changes that were wanted before."""
-        if self.amendments is None:
-            self.amendments = []
-        self.amendments.append(change)
+        if self.response_hooks is None:
+            self.response_hooks = []
+        self.response_hooks.append(change)
 
-    def answer(self, message: Message) -> None:
+    def respond(self, message: Message) -> None:
         """Send the answer, in the order of the requests of its connection. Fields that are missing have their defaults."""
         try:
-            if self.amendments is not None:
+            if self.response_hooks is not None:
                 message = dict(message)
-                for change in self.amendments:
+                for change in self.response_hooks:
                     change(message)
             frame = encode_response(self.header, message)
         except Exception:
-            self.crashed()
+            self.fail_internally()
         else:
             self.send((frame,))
 
-    def crashed(self) -> None:
+    def fail_internally(self) -> None:
         """Log the exception that is being handled as an internal error, and answer UNKNOWN_SERVER_ERROR."""
         log.exception("%s version %d from %s failed", self.header.api.name, self.header.version, self.host)
         self.fail(ErrorCode.UNKNOWN_SERVER_ERROR)
@@ -149,10 +149,10 @@ class Request:
 
         Does nothing if the request has its answer. What the handler has done so far is not undone.
         """
-        if self.answered:
+        if self.responded:
             return
         try:
-            message = error_response(self.header, self.frame, self.body, code)
+            message = error_response(self.header, self.frame, self.body_offset, code)
             parts = () if message is None else (encode_response(self.header, message),)
         except Exception:
             log.exception("the error response to %s could not be made", self.header.api.name)
@@ -163,13 +163,13 @@ class Request:
 
     def send(self, parts: Sequence[Part]) -> None:
         """Answer with a whole frame, its length included; no parts: the client expects no answer."""
-        if self.answered:
+        if self.responded:
             return
-        self.answered = True
+        self.responded = True
         # these refer to the handler's state, which refers to this request
-        self.cancelled = self.hurry = None
-        self.reply = parts
-        self.connection.answered(self)
+        self.on_cancel = self.force_complete = None
+        self.response_parts = parts
+        self.connection.response_ready(self)
 
 
 Handler = Callable[[Request], None]

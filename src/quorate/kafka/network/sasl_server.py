@@ -15,25 +15,27 @@ from quorate.common.environment import Environment
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.config.security import BEARER
 from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.request import Handler, Request, RequestChannel
 from quorate.kafka.protocol import Api, ErrorCode
-from quorate.kafka.security.oauthbearer import TokenError, Tokens
+from quorate.kafka.security.oauthbearer import TokenError, TokenValidator
 
 log = getLogger(__name__)
 
-_BEFORE: Final = frozenset((Api.API_VERSIONS, Api.SASL_HANDSHAKE, Api.SASL_AUTHENTICATE))
+_ALLOWED_UNAUTHENTICATED: Final = frozenset((Api.API_VERSIONS, Api.SASL_HANDSHAKE, Api.SASL_AUTHENTICATE))
 _SCRAM: Final = {"SCRAM-SHA-256": (1, "sha256"), "SCRAM-SHA-512": (2, "sha512")}
-_FIRST: Final = re.compile(r"n,(?:a=([^,\x01]+))?,\x01((?:[A-Za-z]+=[!-~ \t\r\n]+\x01)*)\x01")
+_BEARER_INITIAL_RESPONSE: Final = re.compile(r"n,(?:a=([^,\x01]+))?,\x01((?:[A-Za-z]+=[!-~ \t\r\n]+\x01)*)\x01")
 """What a client says first with a token: for whom it speaks, and fields."""
 _TOKEN: Final = re.compile(r"bearer +([-_.A-Za-z0-9]+)", re.IGNORECASE | re.ASCII)
 
-Conversation = Generator[bytes, bytes, tuple[str, bytes]]
+ServerExchange = Generator[bytes, bytes, tuple[str, bytes]]
 """Gets what the client sends and gives what it is told; returns the user's name and the last word. Raises PermissionError."""
 
 
-class Sasl:
-    def __init__(self, env: Environment, config: ServerConfig, listeners: Iterable[Listener], image: Image) -> None:
+class SaslServerAuthenticator:
+    def __init__(
+        self, env: Environment, config: ServerConfig, listeners: Iterable[Listener], image: MetadataImage
+    ) -> None:
         """Raises ConfigError."""
         self._env = env
         self._image = image
@@ -49,13 +51,13 @@ class Sasl:
         most: int = config.get("socket.request.max.bytes")
         self.max_bytes = {name: min(config.security.login_max_bytes(name), most) for name in self._listeners}
         """Of a request before the login, by listener."""
-        self._tokens = {
-            name: config.security.tokens(name)
+        self._validators = {
+            name: config.security.token_validator(name)
             for name, (mechanisms, _) in self._listeners.items()
             if BEARER in mechanisms
         }
-        self._conversations: dict[RequestChannel, Conversation] = {}
-        self._known: dict[RequestChannel, None] = {}
+        self._exchanges: dict[RequestChannel, ServerExchange] = {}
+        self._authenticated: dict[RequestChannel, None] = {}
 
     def handlers(self) -> dict[Api, Handler]:
         return {Api.SASL_HANDSHAKE: self._handshake, Api.SASL_AUTHENTICATE: self._authenticate}
@@ -64,66 +66,66 @@ class Sasl:
         """Raises RemoteProtocolError if the client has to say first who it is."""
         if (
             request.listener in self._listeners
-            and request.header.api not in _BEFORE
-            and request.connection not in self._known
+            and request.header.api not in _ALLOWED_UNAUTHENTICATED
+            and request.connection not in self._authenticated
         ):
             raise RemoteProtocolError(f"{request.header.api.name} before authentication")
 
-    def knows(self, connection: RequestChannel) -> bool:
+    def is_authenticated(self, connection: RequestChannel) -> bool:
         """Whether that client has proved who it is."""
-        return connection in self._known
+        return connection in self._authenticated
 
     def _handshake(self, request: Request) -> None:
         mechanisms, users = self._listeners.get(request.listener, ([], {}))
         wanted = request.message["mechanism"]
         connection = request.connection
-        if not mechanisms or connection in self._known:
-            request.answer({"error_code": ErrorCode.ILLEGAL_SASL_STATE, "mechanisms": mechanisms})
+        if not mechanisms or connection in self._authenticated:
+            request.respond({"error_code": ErrorCode.ILLEGAL_SASL_STATE, "mechanisms": mechanisms})
             return
         if wanted not in mechanisms:
-            request.answer({"error_code": ErrorCode.UNSUPPORTED_SASL_MECHANISM, "mechanisms": mechanisms})
+            request.respond({"error_code": ErrorCode.UNSUPPORTED_SASL_MECHANISM, "mechanisms": mechanisms})
             return
         if wanted == BEARER:
-            conversation = self._bearer(self._tokens[request.listener])
+            exchange = self._bearer(self._validators[request.listener])
         else:
-            conversation = _plain(users) if wanted == "PLAIN" else self._scram(wanted)
-        next(conversation)
-        if connection not in self._conversations:
-            connection.leaving[lambda: self._forget(connection)] = None
-        self._conversations[connection] = conversation
-        request.answer({"error_code": ErrorCode.NONE, "mechanisms": mechanisms})
+            exchange = _plain(users) if wanted == "PLAIN" else self._scram(wanted)
+        next(exchange)
+        if connection not in self._exchanges:
+            connection.close_callbacks[lambda: self._forget(connection)] = None
+        self._exchanges[connection] = exchange
+        request.respond({"error_code": ErrorCode.NONE, "mechanisms": mechanisms})
 
     def _forget(self, connection: RequestChannel) -> None:
-        self._conversations.pop(connection, None)
-        self._known.pop(connection, None)
+        self._exchanges.pop(connection, None)
+        self._authenticated.pop(connection, None)
 
     def _authenticate(self, request: Request) -> None:
         connection = request.connection
-        conversation = self._conversations.get(connection)
-        if conversation is None or connection in self._known:
-            request.answer(
+        exchange = self._exchanges.get(connection)
+        if exchange is None or connection in self._authenticated:
+            request.respond(
                 {
                     "error_code": ErrorCode.ILLEGAL_SASL_STATE,
                     "error_message": "SaslAuthenticate request received after successful authentication"
-                    if connection in self._known
+                    if connection in self._authenticated
                     else "SaslAuthenticate request received before a SaslHandshake",
                 }
             )
             return
         try:
-            told = conversation.send(bytes(request.message["auth_bytes"]))
+            response = exchange.send(bytes(request.message["auth_bytes"]))
         except StopIteration as end:
-            user, told = end.value
-            del self._conversations[connection]
-            connection.logged_in(f"User:{user}")
-            self._known[connection] = None
+            user, response = end.value
+            del self._exchanges[connection]
+            connection.set_authenticated(f"User:{user}")
+            self._authenticated[connection] = None
         except PermissionError as error:
-            request.answer({"error_code": ErrorCode.SASL_AUTHENTICATION_FAILED, "error_message": str(error)})
+            request.respond({"error_code": ErrorCode.SASL_AUTHENTICATION_FAILED, "error_message": str(error)})
             connection.close()
             return
-        request.answer({"error_code": ErrorCode.NONE, "error_message": None, "auth_bytes": told})
+        request.respond({"error_code": ErrorCode.NONE, "error_message": None, "auth_bytes": response})
 
-    def _scram(self, mechanism: str) -> Conversation:
+    def _scram(self, mechanism: str) -> ServerExchange:
         number, hash_name = _SCRAM[mechanism]
         failed = _failed(mechanism)
         first = (yield b"").decode("utf-8", "replace")
@@ -140,22 +142,22 @@ class Sasl:
         final = (yield challenge.encode()).decode("utf-8", "replace")
         fields = _fields(final.split(","))
         proof = _decoded(fields.get("p", ""))
-        said = f"{bare},{challenge},{final.rpartition(',p=')[0]}".encode()
-        signature = hmac.digest(stored_key, said, hash_name)
+        auth_message = f"{bare},{challenge},{final.rpartition(',p=')[0]}".encode()
+        signature = hmac.digest(stored_key, auth_message, hash_name)
         client_key = bytes(mine ^ theirs for mine, theirs in zip(signature, proof, strict=False))
         proven = hmac.compare_digest(hashlib.new(hash_name, client_key).digest(), stored_key)
         if fields.get("r") != nonce or len(proof) != len(signature) or not proven:
             raise failed
-        return user, b"v=" + b64encode(hmac.digest(server_key, said, hash_name))
+        return user, b"v=" + b64encode(hmac.digest(server_key, auth_message, hash_name))
 
-    def _bearer(self, tokens: Tokens) -> Conversation:
-        first = _FIRST.fullmatch((yield b"").decode("utf-8", "replace"))
+    def _bearer(self, tokens: TokenValidator) -> ServerExchange:
+        first = _BEARER_INITIAL_RESPONSE.fullmatch((yield b"").decode("utf-8", "replace"))
         fields = _fields(first[2].split("\x01")) if first is not None else {}
         token = _TOKEN.fullmatch(fields.get("auth", ""))
         if first is None or token is None:
             raise _failed(BEARER)
         try:
-            user = tokens.user(token[1], self._env.wall_ms())
+            user = tokens.validate(token[1], self._env.wall_ms())
         except TokenError as error:
             log.warning("a client's token is refused: %.200s", error)
             scope = f', "scope":"{error.scope}"' if error.scope else ""
@@ -176,7 +178,7 @@ def _failed(mechanism: str) -> PermissionError:
     )
 
 
-def _plain(users: dict[str, str]) -> Conversation:
+def _plain(users: dict[str, str]) -> ServerExchange:
     parts = (yield b"").decode("utf-8", "replace").split("\0")
     if len(parts) == 3:
         _, user, password = parts

@@ -4,7 +4,7 @@ Like Kafka's broker, ours runs the next request of a connection when the one bef
 requests are the exception: they are appended in their order anyway, and need not wait for one another's replicas.
 
 Nothing is read from a client whose requests wait, or that does not take its answers. So a connection holds at most one read's worth of requests beyond the one that
-is incomplete, and that one is as large as ``socket.request.max.bytes`` allows; memory is taken as its bytes come. ``Connections.hold`` limits the sum over all connections.
+is incomplete, and that one is as large as ``socket.request.max.bytes`` allows; memory is taken as its bytes come. ``SocketServer.hold`` limits the sum over all connections.
 """
 
 from collections import deque
@@ -18,23 +18,23 @@ from quorate.errors import RemoteProtocolError
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.network.counters import RequestTimes
 from quorate.kafka.network.request import Request
-from quorate.kafka.protocol import Api, ErrorCode, UnsupportedVersion, read_header
-from quorate.kafka.protocol.frames import Frames
+from quorate.kafka.protocol import Api, ErrorCode, UnsupportedVersionError, read_header
+from quorate.kafka.protocol.frames import FrameReader
 from quorate.kafka.security.authorizer import Authorizer
-from quorate.kafka.security.principals import ANONYMOUS, Principals
+from quorate.kafka.security.principals import ANONYMOUS, SslPrincipalMapper
 from quorate.net.time_slicing import Arrivals
 
 log = getLogger(__name__)
 
 _PRODUCE = Api.PRODUCE.to_bytes(2)
-UNDER_WAY_MAX = 64
+IN_FLIGHT_MAX = 64
 """Produce requests of one connection that may wait for replicas at the same time."""
-_HELD_MAX = 512 << 20
+_BUFFERED_MAX = 512 << 20
 """Bytes of all incomplete requests, unless ``queued.max.request.bytes`` is positive."""
-REQUEST_TIME = 60_000 * MILLISECOND
+STALL_TIMEOUT = 60_000 * MILLISECOND
 """For so long an incomplete request may bring nothing new, and a client may take nothing of its answers."""
-_LOOK = 10_000 * MILLISECOND
-_REBALANCE = 300_000 * MILLISECOND
+_IDLE_CHECK_INTERVAL = 10_000 * MILLISECOND
+_REBALANCE_TIMEOUT = 300_000 * MILLISECOND
 """The default of max.poll.interval.ms: JoinGroup and SyncGroup may wait that long for other members."""
 
 
@@ -44,25 +44,25 @@ class ClientConnection:
     __slots__ = (
         "_busy",
         "_connection",
+        "_deferred",
         "_frames",
+        "_in_flight",
         "_muted_until",
         "_producing",
         "_reading",
-        "_rest",
         "_scheduled",
         "_server",
-        "_slow",
-        "_waiting",
+        "_write_paused",
         "client_software",
-        "heard_at",
+        "close_callbacks",
         "host",
-        "leaving",
+        "last_active_at",
         "listener",
         "principal",
         "unsent",
     )
 
-    def __init__(self, server: "Connections", listener: str) -> None:
+    def __init__(self, server: "SocketServer", listener: str) -> None:
         self._server = server
         self.listener = listener
         self.principal = ANONYMOUS
@@ -70,25 +70,25 @@ class ClientConnection:
         self.host = ""
         self.client_software = ("", "")
         """Name and version, as ApiVersions told them."""
-        self.heard_at = 0
+        self.last_active_at = 0
         """When bytes came last, or an answer left."""
-        self.leaving: dict[Callable[[], None], None] = {}
+        self.close_callbacks: dict[Callable[[], None], None] = {}
         """Called when the client has left."""
         self.unsent = 0
         """Bytes that the client had not taken when it was last looked at."""
         self._connection: Connection | None = None
-        self._frames = Frames(server.login_max_bytes.get(listener, server.request_max_bytes))
+        self._frames = FrameReader(server.login_max_bytes.get(listener, server.request_max_bytes))
         """Requests that have not been run."""
-        self._waiting: deque[Request] = deque()
+        self._in_flight: deque[Request] = deque()
         """Requests under way, the oldest first."""
         self._producing = False
         """All requests under way are Produce requests."""
-        self._rest: Callable[[], None] | None = None
+        self._deferred: Callable[[], None] | None = None
         """The deferred work of the last request."""
         self._busy = False
         self._scheduled = False
         self._reading = True
-        self._slow = False
+        self._write_paused = False
         """The client does not take its answers."""
         self._muted_until = 0
         """Until then no request is run, because the client is over its quota."""
@@ -98,44 +98,44 @@ class ClientConnection:
     def connected(self, connection: Connection) -> None:
         self._connection = connection
         self.host = connection.peer[0]
-        self.principal = self._server.principals.of(connection.certificate)
-        self.heard_at = self._server.env.now()
-        refusal = self._server.admit(self)
-        if refusal:
-            log.warning("refused a client from %s:%d: %s", *connection.peer, refusal)
+        self.principal = self._server.principals.principal(connection.certificate)
+        self.last_active_at = self._server.env.now()
+        reason = self._server.admit(self)
+        if reason:
+            log.warning("refused a client from %s:%d: %s", *connection.peer, reason)
             connection.abort()
 
     def received(self, data: bytes) -> None:
         """Raises RemoteProtocolError."""
-        self.heard_at = self._server.env.now()
+        self.last_active_at = self._server.env.now()
         self._frames.add(data)
-        self._server.hold(self, self._frames.held)
-        if self._frames.whole and not self._scheduled:
+        self._server.track_buffered(self, self._frames.buffered_bytes)
+        if self._frames.complete and not self._scheduled:
             if self._server.arrivals.full():
-                self._wait()
+                self._yield_to_loop()
             else:
-                self._go_on()
+                self._process_requests()
 
     def writing_paused(self) -> None:
-        self._slow = True
-        self._read(False)
+        self._write_paused = True
+        self._set_reading(False)
 
     def writing_resumed(self) -> None:
-        self._slow = False
+        self._write_paused = False
         self.schedule()
 
     def closed(self, reason: str) -> None:
         log.debug("client %s on %s: %s", self.host, self.listener, reason)
         self._connection = None
-        self._rest = None
+        self._deferred = None
         self._frames.clear()
-        self._server.left(self)
-        for request in list(self._waiting):
-            if request.cancelled is not None and not request.answered:
-                request.cancelled()
-        for left in list(self.leaving):
+        self._server.remove(self)
+        for request in list(self._in_flight):
+            if request.on_cancel is not None and not request.responded:
+                request.on_cancel()
+        for left in list(self.close_callbacks):
             left()
-        self.leaving.clear()
+        self.close_callbacks.clear()
 
     def close(self) -> None:
         """Requests that the client has sent ahead are not run."""
@@ -148,7 +148,7 @@ class ClientConnection:
         if self._connection is not None:
             self._connection.abort()
 
-    def logged_in(self, principal: str) -> None:
+    def set_authenticated(self, principal: str) -> None:
         self.principal = principal
         self._frames.max_bytes = self._server.request_max_bytes
 
@@ -161,13 +161,13 @@ class ClientConnection:
         return self._connection is not None
 
     @property
-    def waits(self) -> bool:
+    def has_pending_requests(self) -> bool:
         """The client waits for an answer."""
-        return bool(self._waiting)
+        return bool(self._in_flight)
 
     @property
-    def unanswered(self) -> list[Request]:
-        return [request for request in self._waiting if not request.answered]
+    def pending_requests(self) -> list[Request]:
+        return [request for request in self._in_flight if not request.responded]
 
     @property
     def incomplete(self) -> bool:
@@ -180,11 +180,11 @@ class ClientConnection:
 
     # ---- requests
 
-    def _turn(self) -> None:
+    def _resume(self) -> None:
         """As ``received``, but called by no connection that would end with an error."""
         self._scheduled = False
         try:
-            self._go_on()
+            self._process_requests()
         except RemoteProtocolError as error:
             log.warning("client %s on %s is dropped: %s", self.host, self.listener, error)
             self.abort()
@@ -195,54 +195,58 @@ class ClientConnection:
     def schedule(self) -> None:
         if not self._scheduled:
             self._scheduled = True
-            self._server.env.call_soon(self._turn)
+            self._server.env.call_soon(self._resume)
 
-    def defer(self, rest: Callable[[], None]) -> None:
-        """The running request has taken long. ``rest`` is called in a later turn of the loop, before the next request, unless the connection ends."""
-        self._rest = rest
-        self._wait()
+    def defer(self, deferred: Callable[[], None]) -> None:
+        """The running request has taken long. ``deferred`` is called in a later turn of the loop, before the next request, unless the connection ends."""
+        self._deferred = deferred
+        self._yield_to_loop()
 
-    def _wait(self) -> None:
+    def _yield_to_loop(self) -> None:
         """Many requests came at once, of this client or of others: go on in one of the next turns of the loop."""
         self._scheduled = True
-        self._read(False)
-        self._server.arrivals.wait(self._turn)
+        self._set_reading(False)
+        self._server.arrivals.wait(self._resume)
 
-    def _go_on(self) -> None:
+    def _process_requests(self) -> None:
         """Run the requests that are there, as far as nothing is in the way."""
         if not self._server.serving:
-            self._read(False)
+            self._set_reading(False)
             return
-        frames, waiting = self._frames.whole, self._waiting
+        frames, waiting = self._frames.complete, self._in_flight
         first = True
         self._busy = True
         try:
-            rest, self._rest = self._rest, None
-            if rest is not None and waiting and not waiting[-1].answered:
+            deferred, self._deferred = self._deferred, None
+            if deferred is not None and waiting and not waiting[-1].responded:
                 first = False
                 running = waiting[-1]
                 try:
-                    rest()
+                    deferred()
                 except Exception:
-                    running.crashed()
-            while frames and self._connection is not None and not (self._slow or self._muted_until or self._rest):
+                    running.fail_internally()
+            while (
+                frames
+                and self._connection is not None
+                and not (self._write_paused or self._muted_until or self._deferred)
+            ):
                 frame = frames[0]
-                produces = frame.startswith(_PRODUCE)
-                if waiting and not (produces and self._producing and len(waiting) < UNDER_WAY_MAX):
-                    hurry, waiting[0].hurry = waiting[0].hurry, None
-                    if hurry is not None:
-                        hurry()
+                is_produce = frame.startswith(_PRODUCE)
+                if waiting and not (is_produce and self._producing and len(waiting) < IN_FLIGHT_MAX):
+                    force_complete, waiting[0].force_complete = waiting[0].force_complete, None
+                    if force_complete is not None:
+                        force_complete()
                     if waiting:
                         break
                 if not first and self._server.arrivals.full():
-                    self._wait()
+                    self._yield_to_loop()
                     break
                 first = False
                 frames.popleft()
-                self._producing = produces
+                self._producing = is_produce
                 try:
                     header, body = read_header(frame)
-                except UnsupportedVersion as error:
+                except UnsupportedVersionError as error:
                     # the dispatcher knows what to do: clients begin with the newest ApiVersions they have
                     header, body = error.header, len(frame)
                 request = Request(self, header, frame, body, {})
@@ -252,30 +256,30 @@ class ClientConnection:
                 except RemoteProtocolError:
                     raise
                 except Exception:
-                    request.crashed()
+                    request.fail_internally()
         finally:
             self._busy = False
-        self._read(not (frames or self._slow or self._muted_until or self._rest))
+        self._set_reading(not (frames or self._write_paused or self._muted_until or self._deferred))
 
-    def answered(self, request: Request) -> None:
+    def response_ready(self, request: Request) -> None:
         """``request.reply`` is there; it leaves when its turn comes."""
-        waiting = self._waiting
+        waiting = self._in_flight
         if not waiting or waiting[0] is not request:
             return
         connection = self._connection
         now, times = self._server.env.now(), self._server.times
-        while waiting and waiting[0].answered:
+        while waiting and waiting[0].responded:
             request = waiting.popleft()
             timed = times.get(request.kind)
             if timed is None:
                 timed = times[request.kind] = RequestTimes()
-            took = now - request.began
+            took = now - request.received_at
             timed.count += 1
             timed.total += took
             timed.recent.append(took)
             if connection is not None:
                 try:
-                    for part in request.reply:
+                    for part in request.response_parts:
                         if isinstance(part, bytes):
                             connection.write(part)
                         else:
@@ -284,13 +288,13 @@ class ClientConnection:
                     log.exception("client %s on %s is dropped: a response was sent in part", self.host, self.listener)
                     self.abort()
                     connection = None
-            request.reply = ()  # its parts keep files open, also deleted ones
+            request.response_parts = ()  # its parts keep files open, also deleted ones
         if not waiting:
-            self.heard_at = now
-        if self._frames.whole and not self._busy:
+            self.last_active_at = now
+        if self._frames.complete and not self._busy:
             self.schedule()
 
-    def _read(self, reading: bool) -> None:
+    def _set_reading(self, reading: bool) -> None:
         if reading != self._reading and self._connection is not None:
             self._reading = reading
             (self._connection.resume_reading if reading else self._connection.pause_reading)()
@@ -315,7 +319,7 @@ class ClientConnection:
             self.schedule()
 
 
-class Connections:
+class SocketServer:
     """``run`` carries out a request. Listeners are opened by the node, with ``accept``."""
 
     def __init__(self, env: Environment, config: ServerConfig, run: Callable[[Request], None]) -> None:
@@ -326,36 +330,39 @@ class Connections:
         """Whether requests are run. A broker that has just started lets them wait until it can answer them."""
         self.authorizer: Authorizer | None = None
         """Says what clients may do; without one, all may do everything."""
-        self.principals = Principals()
+        self.principals = SslPrincipalMapper()
         self.request_max_bytes: int = config.get("socket.request.max.bytes")
         self.login_max_bytes: dict[str, int] = {}
         """The same until a client has logged in, by the listeners that ask for a login."""
         queued: int = config.get("queued.max.request.bytes")
-        self._held_max = max(queued if queued > 0 else _HELD_MAX, self.request_max_bytes)
-        self._holding: dict[ClientConnection, int] = {}
+        self._max_buffered = max(queued if queued > 0 else _BUFFERED_MAX, self.request_max_bytes)
+        self._buffered_by_client: dict[ClientConnection, int] = {}
         """Bytes of each incomplete request; ``_held`` is their sum."""
-        self._held = 0
-        self._idle: int = config.get("connections.max.idle.ms") * MILLISECOND
-        self._most: int = config.get("max.connections")
-        self._most_per_ip: int = config.get("max.connections.per.ip")
+        self._buffered = 0
+        self._max_idle: int = config.get("connections.max.idle.ms") * MILLISECOND
+        self._max_connections: int = config.get("max.connections")
+        self._max_per_ip: int = config.get("max.connections.per.ip")
         self.times: dict[int, RequestTimes] = {}
         """By kind of request."""
         self.accepted: dict[str, int] = {}
         """How many connections there ever were, by listener."""
         self._clients: dict[ClientConnection, None] = {}
         self._by_ip: dict[str, int] = {}
-        self._timer: Timer | None = env.call_at(env.now() + _LOOK, self._look)
+        self._timer: Timer | None = env.call_at(env.now() + _IDLE_CHECK_INTERVAL, self._close_idle)
         self._watchdog = Watchdog(
-            env, lambda: [partial(self._stranded, request) for client in self._clients for request in client.unanswered]
+            env,
+            lambda: [
+                partial(self._fail_stalled, request) for client in self._clients for request in client.pending_requests
+            ],
         )
 
-    def _stranded(self, request: Request) -> None:
+    def _fail_stalled(self, request: Request) -> None:
         """Fail a request that has waited since an internal error, once it cannot be waiting for a good reason."""
-        if request.hurry is not None and not request.answered:
-            request.hurry()
-        due = request.began + _REBALANCE if request.header.api in (Api.JOIN_GROUP, Api.SYNC_GROUP) else 0
-        if self.env.now() < due and not request.answered:
-            self.env.call_at(due, partial(self._stranded, request))
+        if request.force_complete is not None and not request.responded:
+            request.force_complete()
+        due = request.received_at + _REBALANCE_TIMEOUT if request.header.api in (Api.JOIN_GROUP, Api.SYNC_GROUP) else 0
+        if self.env.now() < due and not request.responded:
+            self.env.call_at(due, partial(self._fail_stalled, request))
         else:
             request.fail(ErrorCode.REQUEST_TIMED_OUT)
 
@@ -381,39 +388,39 @@ class Connections:
 
     def admit(self, client: ClientConnection) -> str:
         """Why it is refused, or ""."""
-        if len(self._clients) >= self._most:
-            return f"max.connections is {self._most}"
+        if len(self._clients) >= self._max_connections:
+            return f"max.connections is {self._max_connections}"
         count = self._by_ip.get(client.host, 0)
-        if count >= self._most_per_ip:
-            return f"max.connections.per.ip is {self._most_per_ip}"
+        if count >= self._max_per_ip:
+            return f"max.connections.per.ip is {self._max_per_ip}"
         self._by_ip[client.host] = count + 1
         self.accepted[client.listener] = self.accepted.get(client.listener, 0) + 1
         self._clients[client] = None
         return ""
 
-    def hold(self, client: ClientConnection, size: int) -> None:
+    def track_buffered(self, client: ClientConnection, size: int) -> None:
         """The client's incomplete request has ``size`` bytes now. Beyond the limit, the client with the largest one is dropped.
 
         To stop reading instead would let a few clients that never finish their requests block all others.
         """
-        holding = self._holding
-        self._held += size - holding.pop(client, 0)
+        holding = self._buffered_by_client
+        self._buffered += size - holding.pop(client, 0)
         if size:
             holding[client] = size
-        if self._held > self._held_max:
+        if self._buffered > self._max_buffered:
             largest = max(holding, key=holding.__getitem__)
             log.warning(
                 "client %s on %s is dropped: incomplete requests have %d bytes, expected at most %d (queued.max.request.bytes)",
                 largest.host,
                 largest.listener,
-                self._held,
-                self._held_max,
+                self._buffered,
+                self._max_buffered,
             )
-            self._held -= holding.pop(largest)
+            self._buffered -= holding.pop(largest)
             largest.abort()
 
-    def left(self, client: ClientConnection) -> None:
-        self.hold(client, 0)
+    def remove(self, client: ClientConnection) -> None:
+        self.track_buffered(client, 0)
         if client not in self._clients:
             return
         del self._clients[client]
@@ -423,20 +430,20 @@ class Connections:
         else:
             del self._by_ip[client.host]
 
-    def _look(self) -> None:
+    def _close_idle(self) -> None:
         """Drop clients that are late. One look at all of them is cheaper than a timer for each."""
         now = self.env.now()
         for client in list(self._clients):
             unsent, before = client.queued(), client.unsent
             client.unsent = unsent
             if unsent and unsent != before:
-                client.heard_at = now
-            silence = now - client.heard_at
-            if silence > REQUEST_TIME and (unsent or client.incomplete):
+                client.last_active_at = now
+            silence = now - client.last_active_at
+            if silence > STALL_TIMEOUT and (unsent or client.incomplete):
                 client.abort()
-            elif 0 < self._idle < silence and not client.waits:
+            elif 0 < self._max_idle < silence and not client.has_pending_requests:
                 client.close()
-        self._timer = self.env.call_at(now + _LOOK, self._look)
+        self._timer = self.env.call_at(now + _IDLE_CHECK_INTERVAL, self._close_idle)
 
     def close(self) -> None:
         if self._timer is not None:

@@ -2,10 +2,10 @@
 
 from quorate.common.environment import Environment
 from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.network.sasl_client import LoggingIn
+from quorate.kafka.network.sasl_client import SaslClientEnvironment
 
 
-class Worlds:
+class Transports:
     """Everything without TLS. ``brokers`` connects to other brokers; ``controllers`` to controllers, which also listen with it."""
 
     def __init__(self, env: Environment) -> None:
@@ -13,13 +13,13 @@ class Worlds:
         self.brokers = env
         self.controllers = env
 
-    def log_in(self, config: ServerConfig) -> None:
+    def enable_sasl(self, config: ServerConfig) -> None:
         """Have this node log in where others ask for it. Raises ConfigError."""
         brokers, controllers = config.logins()
         if brokers is not None:
-            self.brokers = LoggingIn(self.brokers, brokers)
+            self.brokers = SaslClientEnvironment(self.brokers, brokers)
         if controllers is not None:
-            self.controllers = LoggingIn(self.controllers, controllers)
+            self.controllers = SaslClientEnvironment(self.controllers, controllers)
 
     def listener(self, listener: Listener) -> Environment:
         """In which that listener, which is for clients, is opened."""

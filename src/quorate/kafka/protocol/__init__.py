@@ -6,7 +6,7 @@
 
 from quorate.kafka.protocol.apis import Api
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
-from quorate.kafka.protocol.header import RequestHeader, UnsupportedVersion, read_header
+from quorate.kafka.protocol.header import RequestHeader, UnsupportedVersionError, read_header
 from quorate.kafka.protocol.messages import (
     Message,
     decode_request,
@@ -23,7 +23,7 @@ __all__ = [
     "KafkaError",
     "Message",
     "RequestHeader",
-    "UnsupportedVersion",
+    "UnsupportedVersionError",
     "decode_request",
     "decode_response",
     "encode_request",

@@ -15,7 +15,7 @@ from quorate.kafka.protocol.varints import Data, pack_varint, read_varint
 
 HEADER = Struct(">qiibIhiqqqhii")
 HEADER_SIZE = 61
-PLACE = Struct(">qii")
+LOG_FIELDS = Struct(">qii")
 """Base offset, length after this field's end, leader epoch."""
 PREFIX = Struct(">qiibIhi")
 """The header up to the last offset delta."""
@@ -41,7 +41,7 @@ ITEMS_MAX = 500_000
 """Records and headers that a compressed batch may open to. Each takes time to read, and almost no room in the batch."""
 
 
-class Batch:
+class BatchHeader:
     """A batch's header. ``size``: bytes of the whole batch, header included."""
 
     __slots__ = (
@@ -139,7 +139,7 @@ class Record:
         self.offset = offset
 
 
-def read_batch(data: Data, at: int = 0) -> Batch:
+def read_batch(data: Data, at: int = 0) -> BatchHeader:
     """The header of the batch at ``at``; the batch ends within ``data``. Its CRC is not checked.
 
     Raises KafkaError CORRUPT_MESSAGE: cut short, impossible length, or another magic than 2.
@@ -157,23 +157,25 @@ def read_batch(data: Data, at: int = 0) -> Batch:
         raise KafkaError(
             ErrorCode.CORRUPT_MESSAGE, f"batch at offset {offset} has {size} bytes, of which {left} are there"
         )
-    return Batch(offset, size, epoch, crc, attributes, delta, base, newest, producer, producer_epoch, sequence, count)
+    return BatchHeader(
+        offset, size, epoch, crc, attributes, delta, base, newest, producer, producer_epoch, sequence, count
+    )
 
 
-def check_crc(data: Data, at: int, batch: Batch) -> None:
+def check_crc(data: Data, at: int, batch: BatchHeader) -> None:
     """Raises KafkaError CORRUPT_MESSAGE unless the bytes of the batch at ``at`` are those that its producer sent."""
     if crc32c(memoryview(data)[at + CRC_FROM : at + batch.size]) != batch.crc:
         raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"batch at offset {batch.base_offset} fails its checksum")
 
 
-def batches(data: Data, at: int = 0) -> Iterator[tuple[int, Batch]]:
+def batches(data: Data, at: int = 0) -> Iterator[tuple[int, BatchHeader]]:
     """Where each whole batch begins, and its header; an incomplete one at the end is left out, as in an answer to Fetch.
 
     Raises KafkaError CORRUPT_MESSAGE.
     """
     end = len(data)
     while end - at >= HEADER_SIZE:
-        _, length, _ = PLACE.unpack_from(data, at)
+        _, length, _ = LOG_FIELDS.unpack_from(data, at)
         if at + length + LENGTH_END > end:
             return
         batch = read_batch(data, at)
@@ -181,18 +183,18 @@ def batches(data: Data, at: int = 0) -> Iterator[tuple[int, Batch]]:
         at += batch.size
 
 
-def place(data: bytearray | memoryview, at: int, base_offset: int, leader_epoch: int) -> None:
+def set_log_fields(data: bytearray | memoryview, at: int, base_offset: int, leader_epoch: int) -> None:
     """Give the batch at ``at`` its place in the log. Its CRC does not cover what changes."""
     (length,) = _LENGTH.unpack_from(data, at + 8)
-    PLACE.pack_into(data, at, base_offset, length, leader_epoch)
+    LOG_FIELDS.pack_into(data, at, base_offset, length, leader_epoch)
 
 
-def place_header(batch: Batch, base_offset: int, leader_epoch: int) -> bytes:
+def pack_log_fields(batch: BatchHeader, base_offset: int, leader_epoch: int) -> bytes:
     """The first 16 bytes of the batch at that place in the log: the rest of a batch in read-only memory can be written as it is."""
-    return PLACE.pack(base_offset, batch.size - LENGTH_END, leader_epoch)
+    return LOG_FIELDS.pack(base_offset, batch.size - LENGTH_END, leader_epoch)
 
 
-def records(data: Data, at: int, batch: Batch, limit: int) -> Iterator[Record]:
+def records(data: Data, at: int, batch: BatchHeader, limit: int) -> Iterator[Record]:
     """The records of the batch at ``at``. Compressed ones are opened, which gives ``limit`` bytes at most.
 
     Raises KafkaError: see ``compression.decompress`` and ``ITEMS_MAX``; CORRUPT_MESSAGE if a record is cut short, if there are more or fewer than the header says, or if their offsets

@@ -159,7 +159,7 @@ class ErrorCode(IntEnum):
         return cls.UNKNOWN_SERVER_ERROR
 
 
-MALFORMED = (
+INVALID_REQUEST_MESSAGE = (
     "This most likely occurs because of a request being malformed by the client library or the message was sent to an incompatible broker."
     " See the broker logs for more details."
 )

@@ -8,13 +8,13 @@ from quorate.errors import RemoteProtocolError
 _LENGTH = Struct(">i")
 
 
-class Frames:
+class FrameReader:
     """``whole``: frames that have come, without their lengths; the owner takes them from the left.
 
     Memory is taken as bytes come, never for a length that was only announced. Every byte is copied once.
     """
 
-    __slots__ = ("_missing", "_pieces", "_size", "max_bytes", "whole")
+    __slots__ = ("_missing", "_pieces", "_size", "complete", "max_bytes")
 
     def __init__(self, max_bytes: int) -> None:
         self.max_bytes = max_bytes
@@ -23,7 +23,7 @@ class Frames:
         self._missing = 0
         """Bytes of that frame that are to come; 0 while its length is not known."""
         self._size = 0
-        self.whole: deque[bytes] = deque()
+        self.complete: deque[bytes] = deque()
 
     @property
     def incomplete(self) -> bool:
@@ -31,7 +31,7 @@ class Frames:
         return bool(self._missing or self._pieces)
 
     @property
-    def held(self) -> int:
+    def buffered_bytes(self) -> int:
         """Bytes that have come of the incomplete frame."""
         return self._size - self._missing if self._missing else 0
 
@@ -45,7 +45,7 @@ class Frames:
                 self._missing -= end
                 return
             self._pieces.append(memoryview(data)[:missing])
-            self.whole.append(b"".join(self._pieces))
+            self.complete.append(b"".join(self._pieces))
             self._pieces = []
             self._missing = 0
             at = missing
@@ -63,7 +63,7 @@ class Frames:
                 self._size = size
                 self._missing = size - (end - at)
                 return
-            self.whole.append(data[at : at + size])
+            self.complete.append(data[at : at + size])
             at += size
         if at < end:
             self._pieces.append(data[at:])
@@ -71,4 +71,4 @@ class Frames:
     def clear(self) -> None:
         self._pieces = []
         self._missing = 0
-        self.whole.clear()
+        self.complete.clear()

@@ -21,7 +21,7 @@ MAX_TAGS = 1000
 """Tagged fields in one place; Kafka defines three at most."""
 
 
-class UnsupportedVersion(RemoteProtocolError):
+class UnsupportedVersionError(RemoteProtocolError):
     """The request has a version that is unknown here. The connection ends, unless it is ApiVersions."""
 
     def __init__(self, header: "RequestHeader") -> None:
@@ -71,7 +71,7 @@ def read_header(frame: bytes) -> tuple[RequestHeader, int]:
         at = skip_tags(frame, at)
     oldest, newest, _ = VERSIONS[api]
     if not oldest <= version <= newest:
-        raise UnsupportedVersion(header)
+        raise UnsupportedVersionError(header)
     return header, at
 
 

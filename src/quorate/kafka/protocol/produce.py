@@ -11,10 +11,17 @@ from typing import Final
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.protocol.current_leader import NodeEndpoint, pack_leader, pack_nodes
 from quorate.kafka.protocol.header import RequestHeader, response_start, skip_tags
-from quorate.kafka.protocol.varints import STRING_MAX, at_most, pack_compact, pack_string, pack_uvarint, read_uvarint
+from quorate.kafka.protocol.varints import (
+    STRING_MAX,
+    check_limit,
+    pack_compact,
+    pack_string,
+    pack_uvarint,
+    read_uvarint,
+)
 
 
-class ProducedPartition:
+class ProducePartition:
     """``topic``: name, or the id (16 bytes) from version 13 on. ``records``: the batches, within the request's frame; None if the client sent null."""
 
     __slots__ = ("partition", "records", "topic")
@@ -31,7 +38,7 @@ class ProduceRequest:
     __slots__ = ("acks", "partitions", "timeout_ms", "transactional_id")
 
     def __init__(
-        self, transactional_id: str | None, acks: int, timeout_ms: int, partitions: list[ProducedPartition]
+        self, transactional_id: str | None, acks: int, timeout_ms: int, partitions: list[ProducePartition]
     ) -> None:
         self.transactional_id = transactional_id
         self.acks = acks
@@ -91,7 +98,7 @@ _LOG_START_FROM: Final = 5
 _MESSAGES_FROM: Final = 8
 
 
-def read_produce(header: RequestHeader, frame: bytes, at: int) -> ProduceRequest:
+def read_produce_request(header: RequestHeader, frame: bytes, at: int) -> ProduceRequest:
     """Raises RemoteProtocolError."""
     try:
         return (_read_flexible if header.flexible else _read_plain)(header.version, frame, at)
@@ -107,13 +114,13 @@ def _read_flexible(version: int, frame: bytes, at: int) -> ProduceRequest:
     transactional_id = None
     size, at = read_uvarint(frame, at)
     if size:
-        at_most(STRING_MAX, size - 1, "bytes in the transactional id of Produce")
+        check_limit(STRING_MAX, size - 1, "bytes in the transactional id of Produce")
         at += size - 1
         transactional_id = frame[at - size + 1 : at].decode()
     acks, timeout_ms = _ACKS.unpack_from(frame, at)
     topics, at = read_uvarint(frame, at + 6)
-    partitions: list[ProducedPartition] = []
-    at_most(PARTITIONS_MAX, topics, "topics in Produce")
+    partitions: list[ProducePartition] = []
+    check_limit(PARTITIONS_MAX, topics, "topics in Produce")
     for _ in range(topics - 1):
         topic: str | bytes
         if version >= _BY_ID:
@@ -124,7 +131,7 @@ def _read_flexible(version: int, frame: bytes, at: int) -> ProduceRequest:
             at += 1
             if size > 127:
                 size, at = read_uvarint(frame, at - 1)
-                at_most(STRING_MAX, size - 1, "bytes in a topic name of Produce")
+                check_limit(STRING_MAX, size - 1, "bytes in a topic name of Produce")
             if not size:
                 raise RemoteProtocolError("Produce has a topic without a name")
             at += size - 1
@@ -142,9 +149,9 @@ def _read_flexible(version: int, frame: bytes, at: int) -> ProduceRequest:
                 at += size - 1
                 if at > end:
                     raise IndexError
-                partitions.append(ProducedPartition(topic, partition, view[at - size + 1 : at]))
+                partitions.append(ProducePartition(topic, partition, view[at - size + 1 : at]))
             else:
-                partitions.append(ProducedPartition(topic, partition, None))
+                partitions.append(ProducePartition(topic, partition, None))
             at = at + 1 if frame[at] == 0 else skip_tags(frame, at)
         at = at + 1 if frame[at] == 0 else skip_tags(frame, at)
     skip_tags(frame, at)
@@ -162,8 +169,8 @@ def _read_plain(version: int, frame: bytes, at: int) -> ProduceRequest:
         transactional_id = frame[at - size : at].decode()
     acks, timeout_ms, topics = _PLAIN_START.unpack_from(frame, at)
     at += 10
-    partitions: list[ProducedPartition] = []
-    at_most(PARTITIONS_MAX, topics, "topics in Produce")
+    partitions: list[ProducePartition] = []
+    check_limit(PARTITIONS_MAX, topics, "topics in Produce")
     for _ in range(topics):
         (size,) = _I16.unpack_from(frame, at)
         if size < 0:
@@ -181,13 +188,13 @@ def _read_plain(version: int, frame: bytes, at: int) -> ProduceRequest:
                 at += size
                 if at > end:
                     raise IndexError
-                partitions.append(ProducedPartition(topic, partition, view[at - size : at]))
+                partitions.append(ProducePartition(topic, partition, view[at - size : at]))
             else:
-                partitions.append(ProducedPartition(topic, partition, None))
+                partitions.append(ProducePartition(topic, partition, None))
     return ProduceRequest(transactional_id, acks, timeout_ms, partitions)
 
 
-def write_produced(
+def write_produce_response(
     header: RequestHeader,
     results: Sequence[ProduceResult],
     throttle_time_ms: int = 0,
@@ -243,7 +250,7 @@ def _write_flexible(parts: list[bytes], version: int, result: ProduceResult) -> 
         )
     )
     if not result.error_code:
-        parts.append(_FINE)
+        parts.append(_NO_ERRORS)
         return
     parts.append(pack_uvarint(len(result.record_errors) + 1))
     for index, text in result.record_errors:
@@ -252,5 +259,5 @@ def _write_flexible(parts: list[bytes], version: int, result: ProduceResult) -> 
     parts.append(b"\1" + pack_leader(result.leader, 0) if result.leader and version >= _LEADERS_FROM else b"\0")
 
 
-_FINE: Final = b"\1\0\0"
+_NO_ERRORS: Final = b"\1\0\0"
 """No record errors, no message, no tagged fields."""

@@ -13,7 +13,7 @@ STRING_MAX = 32_767
 """Bytes of a string. Kafka has this limit in flexible versions, too."""
 
 
-def at_most(most: int, count: int, what: str) -> None:
+def check_limit(most: int, count: int, what: str) -> None:
     """Bounds a length that was read. Raises RemoteProtocolError."""
     if count > most:
         raise RemoteProtocolError(f"{count} {what}, expected at most {most}")

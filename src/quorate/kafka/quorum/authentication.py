@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 
 from quorate.common.environment import Connection, Environment, Handler, Listener
 from quorate.kafka.controller.bootstrap import SUPPORTED
-from quorate.kafka.metadata.acls import CLUSTER, CLUSTER_ACTION, THE_CLUSTER
-from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.acls import CLUSTER, CLUSTER_ACTION, CLUSTER_NAME
+from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.dispatch import Dispatcher
-from quorate.kafka.network.sasl_server import Sasl
-from quorate.kafka.network.socket_server import ClientConnection, Connections
+from quorate.kafka.network.sasl_server import SaslServerAuthenticator
+from quorate.kafka.network.socket_server import ClientConnection, SocketServer
 from quorate.kafka.security.authorizer import Authorizer
 
 if TYPE_CHECKING:
@@ -37,26 +37,26 @@ class Guard:
         self._asks = config.controller_listeners[0].protocol.startswith("SASL")
         self._authorizing = bool(config.get("authorizer.class.name"))
 
-    def watch(self, image: Image) -> None:
+    def watch(self, image: MetadataImage) -> None:
         """``image`` has the credentials for SCRAM and the access lists. Raises ConfigError."""
         config = self._config
-        self.authorizer = Authorizer(image, *config.security.access())
-        self._sasl = Sasl(self._env, config, config.controller_listeners, image)
+        self.authorizer = Authorizer(image, *config.security.authorizer_settings())
+        self._sasl = SaslServerAuthenticator(self._env, config, config.controller_listeners, image)
         dispatcher = Dispatcher(config.node_id, image, SUPPORTED)
         dispatcher.add(self._sasl.handlers())
         dispatcher.check = self._sasl.check
-        self._connections = Connections(self._env, config, dispatcher.run)
+        self._connections = SocketServer(self._env, config, dispatcher.run)
         self._connections.login_max_bytes = self._sasl.max_bytes
         self._connections.principals = config.security.principals()
         self.newcomer = self._connections.accept(config.controller_listeners[0].name)
 
     def knows(self, newcomer: ClientConnection) -> bool:
         """Whether it has said who it is, as far as it is asked."""
-        return not self._asks or self._sasl.knows(newcomer)
+        return not self._asks or self._sasl.is_authenticated(newcomer)
 
     def admits(self, newcomer: ClientConnection) -> bool:
-        return not self._authorizing or self.authorizer.allowed(
-            newcomer.principal, newcomer.host, CLUSTER_ACTION, CLUSTER, THE_CLUSTER
+        return not self._authorizing or self.authorizer.authorize(
+            newcomer.principal, newcomer.host, CLUSTER_ACTION, CLUSTER, CLUSTER_NAME
         )
 
     def listen(

@@ -8,7 +8,7 @@ from logging import getLogger
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.kafka.controller.metadata_fetch import TOPIC
-from quorate.kafka.metadata.interfaces import Controllers
+from quorate.kafka.metadata.interfaces import ControllerClient
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 log = getLogger(__name__)
@@ -21,7 +21,7 @@ class Joiner:
     """``request``: AddRaftVoter for this node. ``joined()``: whether it is a member."""
 
     def __init__(
-        self, env: Environment, controllers: Controllers, request: Message, joined: Callable[[], bool]
+        self, env: Environment, controllers: ControllerClient, request: Message, joined: Callable[[], bool]
     ) -> None:
         self._env = env
         self._controllers = controllers

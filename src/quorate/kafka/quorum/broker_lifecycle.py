@@ -10,8 +10,8 @@ from logging import getLogger
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.kafka.controller.bootstrap import SUPPORTED
 from quorate.kafka.log.file_names import METADATA_OFFSET
-from quorate.kafka.metadata.image import Delta, Endpoint, Image
-from quorate.kafka.metadata.interfaces import Metadata
+from quorate.kafka.metadata.image import Endpoint, MetadataDelta, MetadataImage
+from quorate.kafka.metadata.interfaces import MetadataSource
 from quorate.kafka.metadata.replay import PROTOCOLS
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
@@ -62,7 +62,7 @@ class Lifecycle:
     def __init__(
         self,
         env: Environment,
-        metadata: Metadata,
+        metadata: MetadataSource,
         registration: Registration,
         interval: int,
         patience: int,
@@ -102,7 +102,7 @@ class Lifecycle:
         self._metadata.controllers.moved = self._act
         self._act()
 
-    def metadata_changed(self, image: Image, delta: Delta) -> None:
+    def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
         """The broker's own state is what the log says, not what an answer says: its partitions follow the log too."""
         own = image.brokers.get(self._registration.broker)
         if self.epoch < 0 or own is None or own.epoch != self.epoch:

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.kafka.controller.versions import VERSIONS
-from quorate.kafka.metadata.interfaces import Answered
-from quorate.kafka.network.network_client import ServerConnection
+from quorate.kafka.metadata.interfaces import ResponseCallback
+from quorate.kafka.network.network_client import NodeConnection
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.messages import complete_request, complete_response
 
@@ -34,7 +34,7 @@ class _Call:
 
     __slots__ = ("answered", "api", "done", "message", "sent", "timer")
 
-    def __init__(self, api: Api, message: Message, answered: Answered) -> None:
+    def __init__(self, api: Api, message: Message, answered: ResponseCallback) -> None:
         self.api = api
         self.message = message
         self.answered = answered
@@ -60,7 +60,7 @@ class Channel:
         self._leader = leader
         self._own = own
         self.moved: Callable[[], None] = lambda: None
-        self._links: dict[int, ServerConnection] = {}
+        self._links: dict[int, NodeConnection] = {}
         self._calls: dict[_Call, None] = {}
         """Those without an answer, in their order."""
         self._turn = 0
@@ -69,7 +69,7 @@ class Channel:
         self._scheduled = False
         self._stopped = False
 
-    def request(self, api: Api, message: Message, answered: Answered, timeout: int) -> None:
+    def request(self, api: Api, message: Message, answered: ResponseCallback, timeout: int) -> None:
         call = _Call(api, message, answered)
 
         def late() -> None:
@@ -118,7 +118,7 @@ class Channel:
         call.sent = True
         link = self._links.get(leader)
         if link is None:
-            link = self._links[leader] = ServerConnection(
+            link = self._links[leader] = NodeConnection(
                 self._env, self._voters[leader], f"node-{self._node}", lambda link: self._lost(leader, link), _SILENCE
             )
 
@@ -131,9 +131,9 @@ class Channel:
                 # the client may ask this broker next for what it has just made
                 own.catch_up(lambda: self._answered(call, answer))
 
-        link.ask(call.api, VERSIONS[call.api], call.message, told)
+        link.send_request(call.api, VERSIONS[call.api], call.message, told)
 
-    def _lost(self, leader: int, link: ServerConnection) -> None:
+    def _lost(self, leader: int, link: NodeConnection) -> None:
         if self._links.get(leader) is link:
             del self._links[leader]
             if not self._stopped:

@@ -10,7 +10,7 @@ from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.controller.metadata_fetch import LEGACY, TOPIC
 from quorate.kafka.controller.versions import VERSIONS
 from quorate.kafka.metadata.snapshot import snapshot
-from quorate.kafka.network.network_client import ServerConnection
+from quorate.kafka.network.network_client import NodeConnection
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.quorum.kraft_import import Legacy
 
@@ -54,7 +54,7 @@ class _Search:
         self._missing = len(voters) // 2
         """Answers that are still needed for a majority."""
         self._reach, self._best = origin.reach, origin.data
-        self._links: dict[int, ServerConnection] = {}
+        self._links: dict[int, NodeConnection] = {}
         self._stopped = False
         if not self._missing:
             self._end()
@@ -67,7 +67,7 @@ class _Search:
             return
         parts: list[bytes] = []
 
-        def lost(_: ServerConnection) -> None:
+        def lost(_: NodeConnection) -> None:
             if self._links.pop(other, None) is not None and not self._stopped:
                 self._env.call_at(self._env.now() + _PAUSE, lambda: self._ask(other, address))
 
@@ -93,9 +93,9 @@ class _Search:
             position = sum(map(len, parts))
             partition = {"partition": 0, "snapshot_id": {"end_offset": LEGACY, "epoch": 0}, "position": position}
             request = {"replica_id": self._node, "topics": [{"name": TOPIC, "partitions": [partition]}]}
-            link.ask(Api.FETCH_SNAPSHOT, VERSIONS[Api.FETCH_SNAPSHOT], request, told)
+            link.send_request(Api.FETCH_SNAPSHOT, VERSIONS[Api.FETCH_SNAPSHOT], request, told)
 
-        link = self._links[other] = ServerConnection(self._env, address, f"node-{self._node}", lost, _SILENCE)
+        link = self._links[other] = NodeConnection(self._env, address, f"node-{self._node}", lost, _SILENCE)
         ask()
 
     def _end(self) -> None:

@@ -11,10 +11,10 @@ from logging import getLogger
 from quorate.common.disk import Disk
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.kafka.controller.bootstrap import SUPPORTED
-from quorate.kafka.metadata.image import Delta, Image
-from quorate.kafka.metadata.replay import Record, is_known, replay
+from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
+from quorate.kafka.metadata.replay import MetadataRecord, is_known, replay
 from quorate.kafka.protocol import KafkaError, unpack
-from quorate.kafka.protocol.batches import Batch, batches, check_crc, records
+from quorate.kafka.protocol.batches import BatchHeader, batches, check_crc, records
 from quorate.kafka.protocol.messages import unpack_metadata
 
 log = getLogger(__name__)
@@ -34,7 +34,7 @@ class Legacy:
 
     __slots__ = ("end", "epoch", "image", "voters")
 
-    def __init__(self, image: Image) -> None:
+    def __init__(self, image: MetadataImage) -> None:
         self.image = image
         self.epoch = 0
         self.end = 0
@@ -49,7 +49,7 @@ def read(disk: Disk, cluster_id: str) -> Legacy | None:
     segments = sorted(name for name in names if _SEGMENT.fullmatch(name))
     if not checkpoints and not segments:
         return None
-    reader = _Reader(Image(cluster_id))
+    reader = _Reader(MetadataImage(cluster_id))
     if checkpoints:
         newest = max(checkpoints, key=lambda match: (int(match[1]), int(match[2])))
         reader.file(disk, newest[0], checkpoint=True)
@@ -62,10 +62,10 @@ def read(disk: Disk, cluster_id: str) -> Legacy | None:
 
 
 class _Reader:
-    def __init__(self, image: Image) -> None:
+    def __init__(self, image: MetadataImage) -> None:
         self.found = Legacy(image)
         self._dropped: Counter[str] = Counter()
-        self._transaction: list[tuple[int, Record]] | None = None
+        self._transaction: list[tuple[int, MetadataRecord]] | None = None
         """Records that count only if their end comes."""
 
     def file(self, disk: Disk, name: str, *, checkpoint: bool = False) -> None:
@@ -87,7 +87,7 @@ class _Reader:
         except (KafkaError, RemoteProtocolError) as error:
             raise CorruptionError(f"{FOLDER}/{name}", at, str(error)) from None
 
-    def _batch(self, data: bytes, at: int, batch: Batch, checkpoint: bool) -> None:
+    def _batch(self, data: bytes, at: int, batch: BatchHeader, checkpoint: bool) -> None:
         """Offsets in a checkpoint are its own."""
         found = self.found
         if not checkpoint:
@@ -113,7 +113,7 @@ class _Reader:
             if voter["endpoints"]
         }
 
-    def _record(self, offset: int, record: Record) -> None:
+    def _record(self, offset: int, record: MetadataRecord) -> None:
         name = record[0]
         if name == "BeginTransactionRecord":
             self._transaction = []
@@ -127,7 +127,7 @@ class _Reader:
             self._transaction.append((offset, record))
         elif is_known(name):
             self.found.image.offset = offset - 1
-            replay(self.found.image, [record], Delta())
+            replay(self.found.image, [record], MetadataDelta())
         else:
             self._dropped[name] += 1
 
@@ -140,7 +140,7 @@ class _Reader:
         return self.found
 
 
-def _unsupported(image: Image) -> Iterator[str]:
+def _unsupported(image: MetadataImage) -> Iterator[str]:
     yield from [
         name
         for name, level in image.features.items()

@@ -9,9 +9,9 @@ from quorate.kafka.controller.dispatch import HANDLERS
 from quorate.kafka.controller.node_ids import node_of
 from quorate.kafka.controller.service import ControllerService
 from quorate.kafka.network.dispatch import Dispatcher
-from quorate.kafka.network.error_response import failure
+from quorate.kafka.network.error_response import controller_error_response
 from quorate.kafka.network.request import Request, RequestChannel
-from quorate.kafka.network.socket_server import Connections
+from quorate.kafka.network.socket_server import SocketServer
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ class ControllerPort:
         self.dispatcher.add(service.feed.handlers())
         self.dispatcher.add({Api.DESCRIBE_CLUSTER: self._describe})
         self.dispatcher.add(DescribingApis(config, service.image).handlers())
-        self._connections = Connections(env, config, self.dispatcher.run)
+        self._connections = SocketServer(env, config, self.dispatcher.run)
         self._brokers: dict[RequestChannel, int] = {}
         """Which broker speaks over which connection."""
         self.accept = self._connections.accept(config.controller_listeners[0].name)
@@ -41,14 +41,14 @@ class ControllerPort:
     def _describe(self, request: Request) -> None:
         """Tells tools with ``--bootstrap-controller`` where the controllers are. Any of them knows."""
         if request.message.get("endpoint_type", _BROKERS) != _CONTROLLERS:
-            request.answer(
+            request.respond(
                 {
                     "error_code": ErrorCode.MISMATCHED_ENDPOINT_TYPE,
                     "error_message": "The request was sent to an endpoint of type CONTROLLER, but we wanted an endpoint of type BROKER",
                 }
             )
             return
-        request.answer(
+        request.respond(
             {
                 "endpoint_type": _CONTROLLERS,
                 "cluster_id": self._service.image.cluster_id,
@@ -66,7 +66,9 @@ class ControllerPort:
             self._heard(request.connection, message["broker_id"])
 
         def answered(answer: Message | KafkaError) -> None:
-            request.answer(failure(api, message, answer) if isinstance(answer, KafkaError) else answer)
+            request.respond(
+                controller_error_response(api, message, answer) if isinstance(answer, KafkaError) else answer
+            )
 
         self._service.request(api, message, answered)
 
@@ -78,7 +80,7 @@ class ControllerPort:
 
         if connection not in self._brokers:
             self._brokers[connection] = broker
-            connection.leaving[left] = None
+            connection.close_callbacks[left] = None
 
     def close(self) -> None:
         self._connections.close()

@@ -7,11 +7,11 @@ from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.kafka.controller.metadata_fetch import ENTRY, TOPIC, TOPIC_ID
 from quorate.kafka.controller.versions import VERSIONS
-from quorate.kafka.metadata.image import NO_LEADER, Delta, Image, MetadataListener
+from quorate.kafka.metadata.image import NO_LEADER, MetadataDelta, MetadataImage, MetadataListener
 from quorate.kafka.metadata.records import unpack_entry
 from quorate.kafka.metadata.replay import replay
-from quorate.kafka.metadata.snapshot import Restorer
-from quorate.kafka.network.network_client import ServerConnection
+from quorate.kafka.metadata.snapshot import SnapshotLoader
+from quorate.kafka.network.network_client import NodeConnection
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.quorum.channel import Channel
 
@@ -30,7 +30,7 @@ _PAUSE = 50 * MILLISECOND
 
 class Observer:
     def __init__(self, env: Environment, config: "ServerConfig", cluster_id: str) -> None:
-        self.image = Image(cluster_id)
+        self.image = MetadataImage(cluster_id)
         self.controllers = Channel(env, config.node_id, config.voters, lambda: self.leader, None)
         self.leader = NO_LEADER
         self._env = env
@@ -38,9 +38,9 @@ class Observer:
         self._servers = list(config.voters.values())
         self._turn = config.node_id
         """Brokers begin with different controllers."""
-        self._link: ServerConnection | None = None
+        self._link: NodeConnection | None = None
         self._listeners: list[MetadataListener] = []
-        self._restorer: Restorer | None = None
+        self._restorer: SnapshotLoader | None = None
         self._timer: Timer | None = None
         self._led_at = 0
         """When the controller that is followed last knew a leader."""
@@ -53,8 +53,8 @@ class Observer:
     def listen(self, listener: MetadataListener) -> None:
         def begin() -> None:
             self._listeners.append(listener)
-            everything = Delta()
-            everything.everything = True
+            everything = MetadataDelta()
+            everything.is_snapshot = True
             listener.metadata_changed(self.image, everything)
 
         self._env.call_soon(begin)
@@ -76,11 +76,11 @@ class Observer:
         self._timer = None
         self._turn += 1
         server = self._servers[self._turn % len(self._servers)]
-        self._link = ServerConnection(self._env, server, f"node-{self._node}", self._lost, _SILENCE)
+        self._link = NodeConnection(self._env, server, f"node-{self._node}", self._lost, _SILENCE)
         self._led_at = self._env.now()
         self._ask()
 
-    def _lost(self, link: ServerConnection) -> None:
+    def _lost(self, link: NodeConnection) -> None:
         if link is self._link and not self._stopped:
             log.info("controller at %s:%d is gone", *link.address)
             self._link = None
@@ -95,7 +95,7 @@ class Observer:
             "min_bytes": 1,
             "topics": [{"topic_id": TOPIC_ID, "partitions": [partition]}],
         }
-        self._link.ask(Api.FETCH, VERSIONS[Api.FETCH], request, self._answered)
+        self._link.send_request(Api.FETCH, VERSIONS[Api.FETCH], request, self._answered)
 
     def _answered(self, answer: Message | None) -> None:
         if answer is None or self._stopped:
@@ -118,7 +118,7 @@ class Observer:
             self.controllers.go_on()
         end = partition["snapshot_id"]["end_offset"]
         if end >= 0:
-            self._restorer = Restorer(self.image.cluster_id)
+            self._restorer = SnapshotLoader(self.image.cluster_id)
             self._ask_snapshot(end, 0)
             return
         self._apply(partition["records"] or b"")
@@ -126,7 +126,7 @@ class Observer:
 
     def _apply(self, entries: bytes) -> None:
         """Raises RemoteProtocolError."""
-        delta = Delta()
+        delta = MetadataDelta()
         at = 0
         while at < len(entries):
             first, length = ENTRY.unpack_from(entries, at)
@@ -137,7 +137,7 @@ class Observer:
             at += length
         self._tell(delta)
 
-    def _tell(self, delta: Delta) -> None:
+    def _tell(self, delta: MetadataDelta) -> None:
         if delta:
             for listener in self._listeners:
                 listener.metadata_changed(self.image, delta)
@@ -148,7 +148,7 @@ class Observer:
         assert self._link is not None
         partition = {"partition": 0, "snapshot_id": {"end_offset": end, "epoch": 0}, "position": position}
         request = {"replica_id": self._node, "topics": [{"name": TOPIC, "partitions": [partition]}]}
-        self._link.ask(Api.FETCH_SNAPSHOT, VERSIONS[Api.FETCH_SNAPSHOT], request, self._snapshot_answered)
+        self._link.send_request(Api.FETCH_SNAPSHOT, VERSIONS[Api.FETCH_SNAPSHOT], request, self._snapshot_answered)
 
     def _snapshot_answered(self, answer: Message | None) -> None:
         restorer = self._restorer
@@ -171,8 +171,8 @@ class Observer:
         except CorruptionError as error:
             raise RemoteProtocolError(str(error)) from None
         self._restorer = None
-        self.image.become(restorer.image)
-        delta = Delta()
-        delta.everything = True
+        self.image.replace_with(restorer.image)
+        delta = MetadataDelta()
+        delta.is_snapshot = True
         self._tell(delta)
         self._ask()

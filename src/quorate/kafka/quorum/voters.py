@@ -10,8 +10,8 @@ from quorate.errors import LocalProtocolError, QuorateError, UsageError
 from quorate.kafka.controller.metadata_fetch import TOPIC
 from quorate.kafka.controller.node_ids import node_of, sid_of
 from quorate.kafka.log.meta_properties import id_from, id_text
-from quorate.kafka.metadata.image import Image
-from quorate.kafka.metadata.interfaces import Answered
+from quorate.kafka.metadata.image import MetadataImage
+from quorate.kafka.metadata.interfaces import ResponseCallback
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 GROUP = 1
@@ -34,12 +34,12 @@ def addresses(host: Host) -> dict[int, tuple[str, int]]:
 class Quorum:
     """``listener``: the name of the controllers' listener."""
 
-    def __init__(self, host: Host, image: Image, listener: str) -> None:
+    def __init__(self, host: Host, image: MetadataImage, listener: str) -> None:
         self._host = host
         self._image = image
         self._listener = listener
 
-    def handlers(self) -> dict[Api, Callable[[Message, Answered], None]]:
+    def handlers(self) -> dict[Api, Callable[[Message, ResponseCallback], None]]:
         """For the leader."""
         return {
             Api.DESCRIBE_QUORUM: self._describe,
@@ -58,7 +58,7 @@ class Quorum:
         members = self._host.groups[GROUP].peer.members
         return next((member for member in members if member.sid == sid_of(node)), None)
 
-    def _add(self, request: Message, answered: Answered) -> None:
+    def _add(self, request: Message, answered: ResponseCallback) -> None:
         node, directory = request["voter_id"], id_text(request["voter_directory_id"])
         found = [row for row in request["listeners"] if row["name"].upper() == self._listener]
         if self._foreign(request, answered):
@@ -75,7 +75,7 @@ class Quorum:
             member = PaxosMember(sid_of(node), {PEER: f"{found[0]['host']}:{found[0]['port']}", DIRECTORY: directory})
             self._host.add_member(GROUP, member, patience, _ended(answered))
 
-    def _remove(self, request: Message, answered: Answered) -> None:
+    def _remove(self, request: Message, answered: ResponseCallback) -> None:
         node, directory = request["voter_id"], request["voter_directory_id"]
         member, host = self._member(node), self._host
         if self._foreign(request, answered):
@@ -91,7 +91,7 @@ class Quorum:
         else:
             host.remove_member(GROUP, member.sid, _PATIENCE, _ended(answered))
 
-    def _leave(self, answered: Answered) -> None:
+    def _leave(self, answered: ResponseCallback) -> None:
         """Another controller has to lead first; it is asked again then."""
         host = self._host
         others = [member.sid for member in host.groups[GROUP].peer.members if host.linked(member.sid)]
@@ -100,7 +100,7 @@ class Quorum:
             return
         host.hand_over(GROUP, others[0], lambda error: answered(KafkaError(ErrorCode.NOT_CONTROLLER)))
 
-    def _foreign(self, request: Message, answered: Answered) -> bool:
+    def _foreign(self, request: Message, answered: ResponseCallback) -> bool:
         foreign = request["cluster_id"] not in (None, self._image.cluster_id)
         if foreign:
             answered(_error(ErrorCode.INCONSISTENT_CLUSTER_ID, None))
@@ -108,7 +108,7 @@ class Quorum:
 
     # ---- DescribeQuorum
 
-    def _describe(self, request: Message, answered: Answered) -> None:
+    def _describe(self, request: Message, answered: ResponseCallback) -> None:
         wanted = [
             (topic["topic_name"], row["partition_index"]) for topic in request["topics"] for row in topic["partitions"]
         ]
@@ -171,7 +171,7 @@ def _error(code: ErrorCode, text: str | None) -> Message:
     return {"error_code": code, "error_message": text}
 
 
-def _ended(answered: Answered) -> Callable[[QuorateError | None], None]:
+def _ended(answered: ResponseCallback) -> Callable[[QuorateError | None], None]:
     """Answers when a change of members is chosen, or has failed."""
 
     def ended(error: QuorateError | None) -> None:

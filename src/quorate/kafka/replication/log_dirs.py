@@ -14,12 +14,12 @@ from typing import Final, Protocol
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.errors import StorageError
-from quorate.kafka.log import LogDirectory, PartitionLog, Slice
+from quorate.kafka.log import FileSlice, LogDirectory, PartitionLog
 from quorate.kafka.log.file_names import METADATA
 from quorate.kafka.log.meta_properties import id_text
 from quorate.kafka.log.volume import Steps
-from quorate.kafka.metadata.image import Image
-from quorate.kafka.metadata.interfaces import Controllers
+from quorate.kafka.metadata.image import MetadataImage
+from quorate.kafka.metadata.interfaces import ControllerClient
 from quorate.kafka.metadata.partition_state import LOST, MIGRATING, UNASSIGNED, PartitionState
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.schema import ZERO_UUID
@@ -42,7 +42,7 @@ class ReplicaOwner(Protocol):
 
     env: Environment
     broker: int
-    image: Image
+    image: MetadataImage
     broker_epoch: Callable[[], int]
 
     def detach(self, replica: PartitionReplica) -> None: ...
@@ -59,7 +59,7 @@ def _sort_copies(directories: list[LogDirectory], key: Key) -> None:
 
 
 class Directories:
-    def __init__(self, replicas: ReplicaOwner, all: Sequence[LogDirectory], controllers: Controllers) -> None:
+    def __init__(self, replicas: ReplicaOwner, all: Sequence[LogDirectory], controllers: ControllerClient) -> None:
         self._replicas = replicas
         self._controllers = controllers
         self.all = all
@@ -109,7 +109,7 @@ class Directories:
         for shorter in found[:-1]:
             reason = "another log directory has a copy that is at least as recent, as after an interrupted move"
             shorter.set_aside(shorter.logs[key], reason)
-        lost = [each.missing[key] for each in self.all if each.misses(key, topic_id)]
+        lost = [each.missing[key] for each in self.all if each.is_missing(key, topic_id)]
         reached = max(lost, default=0)
         replaced = not self._is_ours(state.directory_of(self._replicas.broker))
         if found:
@@ -291,7 +291,7 @@ class Move:
         if self._over:
             return
         source, copy = self.source, self.copy
-        if source.gone or copy.gone or (self._replica.gone and not self._detached):
+        if source.deleted or copy.deleted or (self._replica.gone and not self._detached):
             self.end()
             return
         try:
@@ -327,7 +327,7 @@ class Move:
 
         def work() -> Steps:
             try:
-                yield from self.copy.harden()
+                yield from self.copy.flush_all()
             except StorageError as error:
                 self._failed(KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(error)))
                 raise
@@ -370,7 +370,7 @@ class Move:
         if end < copy.end_offset:
             copy.truncate(max(end, copy.start_offset))
 
-    def _found(self, found: Slice | KafkaError) -> None:
+    def _found(self, found: FileSlice | KafkaError) -> None:
         if isinstance(found, KafkaError) and found.code != ErrorCode.OFFSET_OUT_OF_RANGE:
             self._failed(found)
         elif isinstance(found, KafkaError) or not found.length:

@@ -10,11 +10,11 @@ from logging import getLogger
 from typing import NamedTuple, Protocol
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.kafka.log import Appended, ClientBatch, PartitionLog
-from quorate.kafka.metadata.image import Image
+from quorate.kafka.log import ClientBatch, LogAppendInfo, PartitionLog
+from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.metadata.partition_state import PartitionState
-from quorate.kafka.network.counters import EXPECTED, TrafficByTopic
-from quorate.kafka.network.purgatory import Deadlines
+from quorate.kafka.network.counters import EXPECTED_ERRORS, BrokerTopicStats
+from quorate.kafka.network.purgatory import Purgatory
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.varints import Data
 from quorate.kafka.replication import Partition
@@ -24,13 +24,13 @@ log = getLogger(__name__)
 
 _POLL = 100 * MILLISECOND
 
-Answered = Callable[[Appended | KafkaError], None]
+Answered = Callable[[LogAppendInfo | KafkaError], None]
 
 
 class Unreplicated(KafkaError):
     """The time was up before all in-sync replicas had the batches. They stay in the log, at ``appended``."""
 
-    def __init__(self, appended: Appended) -> None:
+    def __init__(self, appended: LogAppendInfo) -> None:
         super().__init__(ErrorCode.REQUEST_TIMED_OUT)
         self.appended = appended
 
@@ -49,7 +49,7 @@ class Deletion(Protocol):
     """A request that waits until no live replica has the records before ``offset``."""
 
     offset: int
-    over: bool
+    completed: bool
 
     def end(self, outcome: int | KafkaError) -> None:
         """``outcome``: where the live replica begins that has most."""
@@ -59,9 +59,9 @@ class ReplicaHost(Protocol):
     """The part of the replica manager that a replica uses."""
 
     env: Environment
-    image: Image
-    traffic: TrafficByTopic
-    deadlines: Deadlines
+    image: MetadataImage
+    traffic: BrokerTopicStats
+    deadlines: Purgatory
     stopped: bool
     stored: Callable[["PartitionReplica"], None]
     recovered: Callable[[], None]
@@ -72,24 +72,24 @@ class ReplicaHost(Protocol):
 class _Write:
     """An append that waits. A deadlines.Waiting."""
 
-    __slots__ = ("answered", "appended", "client", "over")
+    __slots__ = ("answered", "appended", "client", "completed")
 
-    def __init__(self, appended: Appended, answered: Answered, client: bool) -> None:
+    def __init__(self, appended: LogAppendInfo, answered: Answered, client: bool) -> None:
         self.client = client
         self.appended = appended
         self.answered = answered
-        self.over = False
+        self.completed = False
 
-    def end(self, result: Appended | KafkaError) -> None:
-        if not self.over:
-            self.over = True
+    def end(self, result: LogAppendInfo | KafkaError) -> None:
+        if not self.completed:
+            self.completed = True
             try:
                 self.answered(result)
             except Exception:
                 # others wait behind it
                 log.exception("an append is done, but its result could not be told")
 
-    def late(self) -> None:
+    def on_expiration(self) -> None:
         self.end(Unreplicated(self.appended))
 
 
@@ -138,8 +138,8 @@ class PartitionReplica:
         """Appends with acks=-1, until all in-sync replicas have them."""
         self._polling = False
         self._suspended: _Suspended | None = None
-        log.changed = self.stored
-        log.damage_found = self.tick
+        log.on_change = self.stored
+        log.on_damage = self.tick
 
     def current(self) -> "PartitionReplica":
         """This replica, or its latest successor. Code that has waited for a response must continue there."""
@@ -170,12 +170,12 @@ class PartitionReplica:
             appended = self.log.append_as_leader(data, partition.leader_epoch, self._hub.env.wall_ms(), client=client)
         except KafkaError as error:
             if error.code != ErrorCode.DUPLICATE_SEQUENCE_NUMBER:
-                if error.code not in EXPECTED:
+                if error.code not in EXPECTED_ERRORS:
                     traffic.failed_produces += 1
                 answered(error)
                 return
             # Clients take this error for success. The batch's offsets are forgotten, so the answer waits for the whole log.
-            appended = Appended(-1, self.log.end_offset - 1, -1, self.log.start_offset, duplicate=True)
+            appended = LogAppendInfo(-1, self.log.end_offset - 1, -1, self.log.start_offset, duplicate=True)
             answered = partial(_answer_duplicate, answered)
         if not appended.duplicate:
             traffic.bytes_in += len(data)
@@ -254,14 +254,14 @@ class PartitionReplica:
         for deletion in deletions:
             if deletion.offset <= low:
                 deletion.end(low)
-            elif not deletion.over:
+            elif not deletion.completed:
                 self.deletions.append(deletion)
 
     def _committed(self) -> None:
         committing = self._committing
         while committing:
             write = committing[0]
-            if not write.over:
+            if not write.completed:
                 outcome = self.partition.outcome(write.appended.last_offset + 1)
                 if outcome is None:
                     break
@@ -337,5 +337,5 @@ class PartitionReplica:
             reader.woken()
 
 
-def _answer_duplicate(answered: Answered, result: Appended | KafkaError) -> None:
+def _answer_duplicate(answered: Answered, result: LogAppendInfo | KafkaError) -> None:
     answered(result if isinstance(result, KafkaError) else KafkaError(ErrorCode.DUPLICATE_SEQUENCE_NUMBER))

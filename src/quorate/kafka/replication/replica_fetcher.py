@@ -10,16 +10,16 @@ from logging import getLogger
 from typing import TYPE_CHECKING, Final
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
-from quorate.kafka.network.network_client import ServerConnection
+from quorate.kafka.network.network_client import NodeConnection
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.protocol.bounds import check_offset
 from quorate.kafka.protocol.fetch import (
-    Fetched,
+    FetchedPartition,
     FetchPartition,
     FetchRequest,
     FetchResponse,
-    read_fetched,
-    write_fetch,
+    read_fetch_response,
+    write_fetch_request,
 )
 from quorate.kafka.replication.contract import Action, Diverging, FetchPosition
 from quorate.kafka.replication.replica import PartitionReplica
@@ -141,7 +141,7 @@ class Fetcher:
         """Partitions of which the leader does not know where we are."""
         self._forgotten: dict[Key, None] = {}
         """Partitions that the leader's session has and should not have."""
-        self._server: ServerConnection | None = None
+        self._server: NodeConnection | None = None
         self._under_way = 0
         """Requests without an answer."""
         self._sent = 0
@@ -284,16 +284,16 @@ class Fetcher:
         self._under_way += 1
         self._sent += 1
         correlation = server.next_correlation_id()
-        frame = write_fetch(_VERSION, correlation, server.client_id, request)
-        server.exchange(correlation, frame, partial(self._answered, server))
+        frame = write_fetch_request(_VERSION, correlation, server.client_id, request)
+        server.send_frame(correlation, frame, partial(self._answered, server))
 
-    def _answered(self, server: ServerConnection, frame: bytes | None) -> None:
+    def _answered(self, server: NodeConnection, frame: bytes | None) -> None:
         """Raises RemoteProtocolError."""
         if frame is None or server is not self._server:
             return  # the connection has ended
         self._under_way -= 1
         self._backoff = 0
-        _, response = read_fetched(_VERSION, frame)
+        _, response = read_fetch_response(_VERSION, frame)
         if response.error_code:
             # the leader has dropped the session, to make room for others
             self._new_session()
@@ -349,7 +349,7 @@ class Fetcher:
 
     # ---- the connection
 
-    def _connect(self) -> ServerConnection | None:
+    def _connect(self) -> NodeConnection | None:
         """None if it is too early, or if the broker has no address."""
         hub = self._hub
         if self._timer is not None:
@@ -360,10 +360,10 @@ class Fetcher:
             self._retry()
             return None
         address = (endpoint.host, endpoint.port)
-        self._server = ServerConnection(hub.env, address, hub.client_id, self._ended, hub.timeout)
+        self._server = NodeConnection(hub.env, address, hub.client_id, self._ended, hub.timeout)
         return self._server
 
-    def _ended(self, server: ServerConnection) -> None:
+    def _ended(self, server: NodeConnection) -> None:
         if server is self._server:
             self._server = None
             self._under_way = 0
@@ -388,7 +388,7 @@ class Fetcher:
             self._server.abort()
 
 
-def _check(row: Fetched, env: Environment) -> None:
+def _check(row: FetchedPartition, env: Environment) -> None:
     """Raises KafkaError for an offset that no leader can have."""
     check_offset("high watermark", row.high_watermark, -1, env.wall_ms)
     check_offset("log start offset", row.log_start_offset, -1, env.wall_ms)
@@ -396,7 +396,7 @@ def _check(row: Fetched, env: Environment) -> None:
         check_offset("end of the diverging epoch", row.diverging[1], 0, env.wall_ms)
 
 
-def _act(replica: PartitionReplica, position: FetchPosition, row: Fetched) -> bool:
+def _act(replica: PartitionReplica, position: FetchPosition, row: FetchedPartition) -> bool:
     """Do what the leader's answer means for our log; whether to go on at once. Raises KafkaError."""
     own = replica.log
     diverging = None if row.diverging is None else Diverging(*row.diverging)

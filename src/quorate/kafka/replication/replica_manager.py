@@ -7,11 +7,11 @@ from logging import getLogger
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.kafka.config.topic_configs import TopicSettings
 from quorate.kafka.log import LogDirectory
-from quorate.kafka.metadata.image import BROKER, TOPIC, Delta, Image, Topic
-from quorate.kafka.metadata.interfaces import Metadata
+from quorate.kafka.metadata.image import BROKER, TOPIC, MetadataDelta, MetadataImage, TopicImage
+from quorate.kafka.metadata.interfaces import MetadataSource
 from quorate.kafka.metadata.partition_state import DAMAGED, PartitionState
-from quorate.kafka.network.counters import TrafficByTopic
-from quorate.kafka.network.purgatory import Deadlines
+from quorate.kafka.network.counters import BrokerTopicStats
+from quorate.kafka.network.purgatory import Purgatory
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.replication import Partition
 from quorate.kafka.replication.contract import ProposeIsr
@@ -36,23 +36,23 @@ class Replicas:
         self,
         env: Environment,
         broker: int,
-        metadata: Metadata,
+        metadata: MetadataSource,
         directories: Sequence[LogDirectory],
         settings: Callable[[str], TopicSettings],
         lag_time: int,
     ) -> None:
         self.env = env
         self.broker = broker
-        self.image: Image = metadata.image
+        self.image: MetadataImage = metadata.image
         self.places = Directories(self, directories, metadata.controllers)
-        self.deadlines = Deadlines(env)
+        self.deadlines = Purgatory(env)
         self.broker_epoch: Callable[[], int] = lambda: -1
         self.follow: Callable[[PartitionReplica], None] = lambda replica: None
         self.stored: Callable[[PartitionReplica], None] = lambda replica: None
         self.recovered: Callable[[], None] = lambda: None
         """Called when a replica begins to serve as the leader later than the metadata said so."""
         self.all: dict[tuple[str, int], PartitionReplica] = {}
-        self.traffic = TrafficByTopic()
+        self.traffic = BrokerTopicStats()
         self.isr_shrinks = 0
         """Changes of in-sync replicas that this broker asked for as a leader, and that were carried out; likewise ``isr_expands``."""
         self.isr_expands = 0
@@ -109,7 +109,7 @@ class Replicas:
 
     # ---- the metadata
 
-    def metadata_changed(self, image: Image, delta: Delta) -> None:
+    def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
         """Nothing is done before this process is in the image: until then the controller may take it for the one that ran here before, and think that it still has
         all that one had."""
         self.places.deleted_topics.update(delta.deleted)
@@ -117,13 +117,13 @@ class Replicas:
             return
         for directory in self.places.all:
             directory.metadata_offset = max(directory.metadata_offset, image.offset)
-        if delta.everything or not self._registered:
+        if delta.is_snapshot or not self._registered:
             self._registered = True
             self._replace(image)
             return
         due = self._due
         if delta.deleted:
-            self.traffic.keep(image.topics)
+            self.traffic.retain(image.topics)
         for gone in delta.deleted.values():
             due.update(dict.fromkeys((gone.name, number) for number in range(len(gone.partitions))))
         for name, numbers in delta.topics.items():
@@ -155,9 +155,9 @@ class Replicas:
         for replica in [each for each in self.all.values() if each.log.volume.error is not None]:
             self._drop(replica, KafkaError(ErrorCode.KAFKA_STORAGE_ERROR))
 
-    def _replace(self, image: Image) -> None:
+    def _replace(self, image: MetadataImage) -> None:
         """The image is another one: compare everything."""
-        self.traffic.keep(image.topics)
+        self.traffic.retain(image.topics)
         for directory in self.places.all:
             self._due.update(dict.fromkeys((*directory.logs, *directory.missing)))
         for topic in image.topics.values():
@@ -231,7 +231,7 @@ class Replicas:
         replica.abandon(error)
         self.follow(replica)
 
-    def _partition_changed(self, topic: Topic, number: int, attached: Partition | None = None) -> None:
+    def _partition_changed(self, topic: TopicImage, number: int, attached: Partition | None = None) -> None:
         state = topic.partitions[number]
         replica = self.all.get((topic.name, number))
         if self.broker not in state.replicas:
@@ -257,7 +257,7 @@ class Replicas:
         self.follow(replica)
         self.places.placed(replica, state)
 
-    def _open(self, topic: Topic, number: int, partition: Partition | None) -> PartitionReplica:
+    def _open(self, topic: TopicImage, number: int, partition: Partition | None) -> PartitionReplica:
         """Raises KafkaError."""
         found = self.places.open(topic.name, number, topic.id, topic.partitions[number])
         if partition is None:

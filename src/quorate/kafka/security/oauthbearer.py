@@ -32,8 +32,8 @@ class TokenError(Exception):
         self.scope = scope
 
 
-class Tokens(Protocol):
-    def user(self, token: str, wall_ms: int) -> str:
+class TokenValidator(Protocol):
+    def validate(self, token: str, wall_ms: int) -> str:
         """Whose token it is. Raises TokenError."""
 
 
@@ -47,7 +47,7 @@ class KeySource(Protocol):
         """Read them soon: a token names a key that is not there."""
 
 
-class Unsecured:
+class UnsecuredValidator:
     """``options``: of Kafka's login module, ``unsecuredValidator…``."""
 
     def __init__(self, options: Mapping[str, str]) -> None:
@@ -61,7 +61,7 @@ class Unsecured:
             raise UsageError(f"{prefix}AllowableClockSkewMs: invalid value {skew!r}, expected milliseconds")
         self._skew = int(skew) / 1000
 
-    def user(self, token: str, wall_ms: int) -> str:
+    def validate(self, token: str, wall_ms: int) -> str:
         parts = token.split(".")
         if len(parts) != 3 or parts[2]:
             raise TokenError("not an unsecured token, which has a header, claims, and no signature")
@@ -83,7 +83,7 @@ class Unsecured:
         return user
 
 
-class Expected(NamedTuple):
+class ExpectedClaims(NamedTuple):
     """``audience`` and ``issuer``: nothing where tokens of any are accepted."""
 
     audience: Collection[str]
@@ -93,8 +93,8 @@ class Expected(NamedTuple):
     """Seconds by which clocks may differ."""
 
 
-class Signed:
-    def __init__(self, source: KeySource, expected: Expected) -> None:
+class JwksValidator:
+    def __init__(self, source: KeySource, expected: ExpectedClaims) -> None:
         """Raises UsageError."""
         try:
             import jwt
@@ -106,7 +106,7 @@ class Signed:
         self._data = b""
         self._keys: list[Any] = []
 
-    def user(self, token: str, wall_ms: int) -> str:
+    def validate(self, token: str, wall_ms: int) -> str:
         expected = self._expected
         try:
             claims = self._verified(token)

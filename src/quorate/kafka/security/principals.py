@@ -10,7 +10,7 @@ _RULE = re.compile(r"\s*(?:(DEFAULT)|RULE:((?:\\.|[^\\/])*)/((?:\\.|[^\\/])*)/([
 _GROUP = re.compile(r"\$(\d)")
 
 
-class Principals:
+class SslPrincipalMapper:
     """``rules``: as Kafka has them, ``RULE:PATTERN/REPLACEMENT/`` with an L or U behind it for small or capital letters, or DEFAULT for the owner's whole name. The first that fits counts. Raises ConfigError."""
 
     def __init__(self, rules: str = "") -> None:
@@ -29,7 +29,7 @@ class Principals:
             self._rules.append((found, "$0" if default else replacement, case or ""))
             at = match.end()
 
-    def of(self, certificate: bytes) -> str:
+    def principal(self, certificate: bytes) -> str:
         """``User:NAME``; ANONYMOUS without a certificate. Somebody whom no rule fits keeps the whole name: nobody may be taken for another."""
         if not certificate:
             return ANONYMOUS

@@ -20,7 +20,7 @@ from quorate.kafka.protocol import (
 )
 from quorate.kafka.protocol.batches import CONTROL, CRC_FROM, HEADER, HEADER_SIZE, MAGIC_AT, TRANSACTIONAL, read_batch
 from quorate.kafka.protocol.checksum import crc32c
-from quorate.kafka.protocol.frames import Frames
+from quorate.kafka.protocol.frames import FrameReader
 from quorate.simulation.engine.byzantine import ABSURD_32, ABSURD_64
 from quorate.simulation.engine.scheduler import RandomStream
 
@@ -43,8 +43,8 @@ class Forger:
     def __init__(self, caller: Lying, called: Lying) -> None:
         self._caller = caller
         self._called = called
-        self._requests = Frames(_MOST)
-        self._answers = Frames(_MOST)
+        self._requests = FrameReader(_MOST)
+        self._answers = FrameReader(_MOST)
         self._fetches: dict[int, RequestHeader] = {}
         """Those without an answer, by correlation id."""
 
@@ -78,12 +78,12 @@ class Forger:
         return encode_response(header, answer)
 
 
-def _each(frames: Frames, data: bytes, forge: Callable[[bytes], bytes | None]) -> bytes:
+def _each(frames: FrameReader, data: bytes, forge: Callable[[bytes], bytes | None]) -> bytes:
     """The frames that ``data`` completes, each with its length. ``forge`` returns None to leave a frame as it is."""
     frames.add(data)
     sent = b""
-    while frames.whole:
-        frame = frames.whole.popleft()
+    while frames.complete:
+        frame = frames.complete.popleft()
         sent += forge(frame) or INT.pack(len(frame)) + frame
     return sent
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.kafka.network.network_client import ServerConnection, Told
+from quorate.kafka.network.network_client import NodeConnection, ResponseHandler
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.simulation.engine.machine import SimulatedEnvironment
 from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream
@@ -23,23 +23,23 @@ class Client:
         self.name = name
         self.stream = RandomStream(world.seed, name)
         self.leaders: dict[int, tuple[int, int]] = {}
-        self._connections: dict[int, ServerConnection] = {}
+        self._connections: dict[int, NodeConnection] = {}
         self._refreshing = False
 
     def later(self, mean: int, call: Callable[[], None]) -> None:
         self.env.call_at(self.env.now() + 1 + self.stream.around(mean), call)
 
-    def ask(self, broker: int, api: Api, version: int, message: Message, told: Told) -> None:
+    def ask(self, broker: int, api: Api, version: int, message: Message, told: ResponseHandler) -> None:
         """``told`` gets None if the answer is lost; a broker below 0 stands for any."""
         sid = broker if broker >= 0 else self.stream.choice(self.world.nodes)
         connection = self._connections.get(sid)
         if connection is None:
             address = self.world.address(sid)
-            connection = ServerConnection(self.env, address, self.name, lambda over: self._ended(sid, over), _TIMEOUT)
+            connection = NodeConnection(self.env, address, self.name, lambda over: self._ended(sid, over), _TIMEOUT)
             self._connections[sid] = connection
-        connection.ask(api, version, message, told)
+        connection.send_request(api, version, message, told)
 
-    def _ended(self, sid: int, connection: ServerConnection) -> None:
+    def _ended(self, sid: int, connection: NodeConnection) -> None:
         if self._connections.get(sid) is connection:
             del self._connections[sid]
 

@@ -2,7 +2,7 @@
 
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.protocol import read_header
-from quorate.kafka.protocol.frames import Frames
+from quorate.kafka.protocol.frames import FrameReader
 from quorate.simulation.kafka.world import PORT
 
 _MOST = 1 << 30
@@ -12,7 +12,7 @@ class Describer:
     """One direction of one connection. Controllers among themselves speak Paxos on the same port as Kafka: only its size is told."""
 
     def __init__(self, port: int, toward_server: bool) -> None:
-        self._frames = Frames(_MOST)
+        self._frames = FrameReader(_MOST)
         self._requests = toward_server
         self._plain = port != PORT
 
@@ -21,8 +21,8 @@ class Describer:
             return f"{len(data)} bytes"
         self._frames.add(data)
         told = []
-        while self._frames.whole:
-            frame = self._frames.whole.popleft()
+        while self._frames.complete:
+            frame = self._frames.complete.popleft()
             told.append(_request(frame) if self._requests else f"answer {int.from_bytes(frame[:4])}")
         return "; ".join(told) or f"a part of {len(data)} bytes"
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC, partition_of
-from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.node import KafkaNode
 from quorate.kafka.quorum import kraft_import
 from quorate.kafka.quorum.member import FOLDER
@@ -190,7 +190,7 @@ class World(Cluster[NodeLife, Disks]):
 
     # ---- the cluster as it is
 
-    def image(self) -> Image | None:
+    def image(self) -> MetadataImage | None:
         """The newest metadata that any node has."""
         nodes = [incarnation.node for incarnation in self.incarnations.values() if incarnation.node is not None]
         return max((node.metadata.image for node in nodes), key=lambda image: image.offset, default=None)

@@ -12,10 +12,19 @@ from quorate.kafka.apis.admin.alter_configs import AlteringApis
 from quorate.kafka.apis.admin.describe_configs import DescribingApis
 from quorate.kafka.config import groups
 from quorate.kafka.config.server import Listener, ServerConfig
-from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, BrokerInfo, Image, Topic
-from quorate.kafka.metadata.interfaces import Answered
+from quorate.kafka.metadata.image import (
+    BROKER,
+    BROKER_LOGGER,
+    CLIENT_METRICS,
+    GROUP,
+    TOPIC,
+    BrokerRegistration,
+    MetadataImage,
+    TopicImage,
+)
+from quorate.kafka.metadata.interfaces import ResponseCallback
 from quorate.kafka.network.dispatch import Dispatcher
-from quorate.kafka.network.socket_server import Connections
+from quorate.kafka.network.socket_server import SocketServer
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message, decode_response, encode_request
 
 SET, DELETE, APPEND = 0, 1, 2
@@ -30,7 +39,7 @@ class Controllers:
         self.asked: list[tuple[Api, Message]] = []
         self.refusal: KafkaError | None = None
 
-    def request(self, api: Api, message: Message, answered: Answered, timeout: int) -> None:
+    def request(self, api: Api, message: Message, answered: ResponseCallback, timeout: int) -> None:
         self.asked.append((api, message))
         rows = [
             {"resource_type": row["resource_type"], "resource_name": row["resource_name"], "error_message": None}
@@ -41,9 +50,9 @@ class Controllers:
 
 class Bench:
     def __init__(self, **values: Any) -> None:
-        self.image = image = Image("cluster")
-        image.topics["orders"] = Topic("orders", b"o" * 16, [])
-        broker = image.brokers[1] = BrokerInfo(1, 7, b"i" * 16, {}, None, (), {})
+        self.image = image = MetadataImage("cluster")
+        image.topics["orders"] = TopicImage("orders", b"o" * 16, [])
+        broker = image.brokers[1] = BrokerRegistration(1, 7, b"i" * 16, {}, None, (), {})
         broker.fenced = False
         image.configs[BROKER, ""] = {"min.insync.replicas": "1"}
         config = ServerConfig(
@@ -57,7 +66,7 @@ class Bench:
         dispatcher = Dispatcher(1, image, {})
         dispatcher.add(DescribingApis(config, image).handlers())
         dispatcher.add(AlteringApis(1, image, self.controllers).handlers())
-        self.client = Client(Connections(Clock(), config, dispatcher.run))
+        self.client = Client(SocketServer(Clock(), config, dispatcher.run))
 
     def ask(self, api: Api, version: int, **message: Any) -> Message:
         self.client.handler.received(encode_request(api, version, 7, None, message))

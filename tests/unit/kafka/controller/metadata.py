@@ -7,7 +7,7 @@ from typing import Any
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.controller import bootstrap, brokers, topics
 from quorate.kafka.controller.result_builder import Draft
-from quorate.kafka.metadata.image import Delta, Image
+from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.metadata.records import pack_entry, unpack_entry
 from quorate.kafka.metadata.replay import replay
@@ -44,7 +44,7 @@ class Metadata:
 
     def __init__(self, brokers_: int = 3, **values: Any) -> None:
         """``values``: of the controllers' file, with ``_`` for ``.``."""
-        self.image = Image("cluster")
+        self.image = MetadataImage("cluster")
         self.get = settings(**values).get
         self.alive: set[int] = set()
         self._random = Random(1)
@@ -59,7 +59,7 @@ class Metadata:
         """Raises KafkaError."""
         draft = self.draft()
         answer = decide(draft, *arguments)
-        replay(self.image, unpack_entry(pack_entry(draft.records)), Delta())
+        replay(self.image, unpack_entry(pack_entry(draft.records)), MetadataDelta())
         return answer
 
     def start(self, broker: int, life: int = 0, **others: Any) -> None:

@@ -10,7 +10,7 @@ from quorate.common.disk import Write
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.controller.bootstrap import METADATA_VERSION
 from quorate.kafka.metadata.partition_state import PartitionState
-from quorate.kafka.metadata.replay import Record
+from quorate.kafka.metadata.replay import MetadataRecord
 from quorate.kafka.protocol import Api
 from quorate.kafka.protocol import batches as wire
 from quorate.kafka.protocol.messages import pack_metadata
@@ -150,7 +150,7 @@ def test_the_controllers_know_in_which_directory_a_replica_is() -> None:
 class Inherited(Nodes):
     """Before the first start Kafka's controllers have left their logs, which do not go equally far."""
 
-    def __init__(self, logs: dict[int, list[Record]]) -> None:
+    def __init__(self, logs: dict[int, list[MetadataRecord]]) -> None:
         self._logs = logs
         super().__init__(3, **REPLICATED)
 
@@ -179,7 +179,7 @@ def test_the_metadata_that_kafka_left_is_taken_over_with_all_that_was_committed(
         "partition_epoch": 9,
         "directories": [bytes(16)] * 3,
     }
-    log: list[Record] = [
+    log: list[MetadataRecord] = [
         ("FeatureLevelRecord", {"name": METADATA_VERSION, "feature_level": 33}),
         ("FeatureLevelRecord", {"name": "share.version", "feature_level": 2}),
         ("TopicRecord", {"name": "old", "topic_id": topic_id}),

@@ -5,7 +5,7 @@ from tests.support.kafkanodes import CONTROLLER_PORT, PORT, Client, Nodes
 from quorate.common.disk import Write
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.controller.metadata_fetch import TOPIC
-from quorate.kafka.log.meta_properties import Identity, pack_identity
+from quorate.kafka.log.meta_properties import MetaProperties, pack_meta_properties
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.simulation.engine.disk.files import VirtualFiles
 from quorate.simulation.engine.scheduler import RandomStream
@@ -37,8 +37,8 @@ class Growing(Nodes):
     def start(self, node: int) -> None:
         if (node, "data") not in self._files:
             files = self._files[node, "data"] = VirtualFiles(RandomStream(self.seed, f"files {node} data"), "data")
-            identity = Identity(node, CLUSTER, bytes([node]) * 16)
-            files.execute(Write("meta.properties", 0, [pack_identity(identity, 0)]))
+            identity = MetaProperties(node, CLUSTER, bytes([node]) * 16)
+            files.execute(Write("meta.properties", 0, [pack_meta_properties(identity, 0)]))
         if node <= 3 or len(self.nodes) >= 2:
             super().start(node)
 

@@ -9,7 +9,7 @@ from tests.unit.kafka.controller.metadata import registration, settings
 from quorate.common.environment import MILLISECOND
 from quorate.kafka.controller.broker_heartbeats import GRACE
 from quorate.kafka.controller.service import ControllerService
-from quorate.kafka.metadata.image import Delta, Image
+from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 
@@ -38,7 +38,7 @@ class Bench:
         self.log = Log()
         self.absent: set[int] = set()
         self.entries: list[bytes] = []
-        self.deltas: list[Delta] = []
+        self.deltas: list[MetadataDelta] = []
         self.service = self.controller(self.log)
         self.service.listen(self)
 
@@ -54,7 +54,7 @@ class Bench:
             lambda: None,
         )
 
-    def metadata_changed(self, image: Image, delta: Delta) -> None:
+    def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
         self.deltas.append(delta)
 
     def lead(self, leading: bool = True) -> None:

@@ -2,20 +2,20 @@
 
 from quorate.common.environment import MILLISECOND
 from quorate.kafka.controller.broker_heartbeats import GRACE, Sessions
-from quorate.kafka.metadata.image import BrokerInfo, Image
+from quorate.kafka.metadata.image import BrokerRegistration, MetadataImage
 
 MINUTE = 60_000 * MILLISECOND
 
 
-def an_image() -> Image:
-    image = Image("cluster")
+def an_image() -> MetadataImage:
+    image = MetadataImage("cluster")
     for id_ in (1, 2):
-        image.brokers[id_] = broker = BrokerInfo(id_, 1, bytes(16), {}, None, (), {})
+        image.brokers[id_] = broker = BrokerRegistration(id_, 1, bytes(16), {}, None, (), {})
         broker.fenced = False
     return image
 
 
-def time_to_come_back(sessions: Sessions, now: int, image: Image, broker: int) -> int:
+def time_to_come_back(sessions: Sessions, now: int, image: MetadataImage, broker: int) -> int:
     sessions.heard(now, broker)
     sessions.dropped(now, broker)
     return sessions.deadline(image) - now

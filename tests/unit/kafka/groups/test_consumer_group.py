@@ -13,7 +13,7 @@ from quorate.kafka.coordinator.group.consumer import records
 from quorate.kafka.coordinator.group.consumer.assignors import ASSIGNORS, Places
 from quorate.kafka.coordinator.group.consumer.group import Beat, Changes, ConsumerGroup
 from quorate.kafka.coordinator.group.consumer.topics import Topics, matcher
-from quorate.kafka.metadata.image import Image, Topic
+from quorate.kafka.metadata.image import MetadataImage, TopicImage
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 SESSION = 45_000
@@ -99,7 +99,7 @@ class Bench:
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
         self.now = 0
-        self.image = Image("test")
+        self.image = MetadataImage("test")
         self.topics = Topics(self.image)
         self.partitions(3)
         self.group = ConsumerGroup("g", self.random, 0)
@@ -107,7 +107,7 @@ class Bench:
 
     def partitions(self, count: int) -> None:
         states: Any = [None] * count
-        self.image.topics["t"] = topic = Topic("t", b"t" * 16, states)
+        self.image.topics["t"] = topic = TopicImage("t", b"t" * 16, states)
         self.image.topic_ids[topic.id] = topic
         self.topics.version += 1
 

@@ -11,10 +11,10 @@ from quorate.kafka.protocol.batches import (
     batches,
     build,
     check_crc,
-    place,
-    place_header,
+    pack_log_fields,
     read_batch,
     records,
+    set_log_fields,
 )
 from quorate.kafka.protocol.compression import GZIP, LZ4, NONE, SNAPPY, ZSTD, compress
 
@@ -77,11 +77,11 @@ def test_a_batch_may_be_empty() -> None:
 
 def test_a_batch_gets_its_place_without_a_new_checksum() -> None:
     data = bytearray(build(RECORDS))
-    place(data, 0, 777, 8)
+    set_log_fields(data, 0, 777, 8)
     batch = read_batch(data)
     check_crc(data, 0, batch)
     assert (batch.base_offset, batch.leader_epoch) == (777, 8)
-    assert place_header(batch, 777, 8) == data[:16]
+    assert pack_log_fields(batch, 777, 8) == data[:16]
 
 
 def test_several_batches_and_a_part_of_one() -> None:

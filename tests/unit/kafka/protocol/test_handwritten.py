@@ -9,18 +9,18 @@ from tests.unit.kafka.protocol.arbitrary import message
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.protocol import Api, Message, decode_response, encode_request, encode_response, read_header
 from quorate.kafka.protocol.fetch import (
-    Fetched,
+    FetchedPartition,
     FetchPartition,
     FetchRequest,
     FetchResponse,
-    read_fetch,
-    read_fetched,
-    write_fetch,
-    write_fetched,
+    read_fetch_request,
+    read_fetch_response,
+    write_fetch_request,
+    write_fetch_response,
 )
 from quorate.kafka.protocol.header import RequestHeader
 from quorate.kafka.protocol.messages import decode_request
-from quorate.kafka.protocol.produce import ProduceResult, read_produce, write_produced
+from quorate.kafka.protocol.produce import ProduceResult, read_produce_request, write_produce_response
 
 PRODUCE = range(3, 14)
 FETCH = range(4, 19)
@@ -38,7 +38,7 @@ def test_produce_reads_what_the_table_wrote(version: int) -> None:
     for _ in range(100):
         wanted = message(random, "ProduceRequest", version)
         data = frame(Api.PRODUCE, version, wanted)
-        read = read_produce(*_header(data))
+        read = read_produce_request(*_header(data))
         assert read.transactional_id == wanted["transactional_id"]
         assert (read.acks, read.timeout_ms) == (wanted["acks"], wanted["timeout_ms"])
         key = "topic_id" if version >= 13 else "name"
@@ -59,7 +59,7 @@ def test_the_table_reads_what_produce_answers(version: int) -> None:
     moved.leader = (2, 9)
     results = [ProduceResult(topics[0], 5, 0, 100, 200, 50), refused, moved]
     header = RequestHeader(Api.PRODUCE, version, 7, None)
-    correlation, read = decode_response(Api.PRODUCE, version, write_produced(header, results, 3, NODES)[4:])
+    correlation, read = decode_response(Api.PRODUCE, version, write_produce_response(header, results, 3, NODES)[4:])
     assert (correlation, read["throttle_time_ms"]) == (7, 3)
     one, two = read["responses"]
     key = "topic_id" if version >= 13 else "name"
@@ -95,7 +95,7 @@ def test_fetch_reads_what_the_table_wrote(version: int) -> None:
     for _ in range(100):
         wanted = message(random, "FetchRequest", version)
         data = frame(Api.FETCH, version, wanted)
-        read = read_fetch(*_header(data))
+        read = read_fetch_request(*_header(data))
         complete = decode_request(*_header(data))
         state = complete["replica_state"] if version >= 15 else complete
         assert read.replica_id == state["replica_id"]
@@ -156,8 +156,8 @@ def test_a_follower_s_fetch_is_read_as_it_was_written(version: int) -> None:
     if version >= 18:
         partitions[0].high_watermark = 99
     request = FetchRequest(partitions, 500, 1, 10 << 20, 2, 44 if version >= 15 else -1, 0, 8, 9, [(topics[1], 3)])
-    data = write_fetch(version, 7, "follower", request)[4:]
-    read = read_fetch(*_header(data))
+    data = write_fetch_request(version, 7, "follower", request)[4:]
+    read = read_fetch_request(*_header(data))
     assert [_asked(partition) for partition in read.partitions] == [_asked(partition) for partition in partitions]
     assert (read.replica_id, read.replica_epoch) == (request.replica_id, request.replica_epoch)
     assert (read.session_id, read.session_epoch, list(read.forgotten)) == (8, 9, [(topics[1], 3)])
@@ -168,15 +168,15 @@ def test_a_follower_s_fetch_is_read_as_it_was_written(version: int) -> None:
 @pytest.mark.parametrize("version", FETCH)
 def test_the_table_reads_what_fetch_answers(version: int) -> None:
     topics: list[str | bytes] = [b"1" * 16, b"2" * 16] if version >= 13 else ["one", "two"]
-    sent = Fetched(topics[0], 0, 0, 10, 9, 1, 5)
-    whole = Fetched(topics[0], 1, 0, 10, 9, 1, memoryview(b"records"))
+    sent = FetchedPartition(topics[0], 0, 0, 10, 9, 1, 5)
+    whole = FetchedPartition(topics[0], 1, 0, 10, 9, 1, memoryview(b"records"))
     whole.aborted = [(77, 3), (78, 4)]
-    empty = Fetched(topics[1], 3, 6)
+    empty = FetchedPartition(topics[1], 3, 6)
     if version >= 12:
         empty.diverging, empty.leader = (4, 99), (2, 5)
     answer = FetchResponse([sent, whole, empty], 0, 12 if version >= 7 else 0, 3)
     header = RequestHeader(Api.FETCH, version, 7, None)
-    parts = write_fetched(header, answer, NODES)
+    parts = write_fetch_response(header, answer, NODES)
     assert len(parts) == 2
     data = parts[0] + b"files" + parts[1]
     assert int.from_bytes(data[:4]) == len(data) - 4
@@ -199,7 +199,7 @@ def test_the_table_reads_what_fetch_answers(version: int) -> None:
     if version >= 12:
         assert third["diverging_epoch"] == {"epoch": 4, "end_offset": 99}
         assert third["current_leader"] == {"leader_id": 2, "leader_epoch": 5}
-        by_hand = read_fetched(version, data[4:])[1]
+        by_hand = read_fetch_response(version, data[4:])[1]
         assert [fetched.records for fetched in by_hand.partitions] == [b"files", b"records", b""]
         assert by_hand.partitions[1].aborted == whole.aborted
         assert (by_hand.partitions[2].diverging, by_hand.partitions[2].leader) == (empty.diverging, empty.leader)
@@ -216,7 +216,7 @@ def _header(data: bytes) -> tuple[RequestHeader, bytes, int]:
 @pytest.mark.parametrize("api", [Api.PRODUCE, Api.FETCH])
 def test_a_request_that_is_cut_short_is_refused(api: Api) -> None:
     random = Random(1)
-    read = read_produce if api == Api.PRODUCE else read_fetch
+    read = read_produce_request if api == Api.PRODUCE else read_fetch_request
     name = "ProduceRequest" if api == Api.PRODUCE else "FetchRequest"
     for version in PRODUCE if api == Api.PRODUCE else FETCH:
         data = frame(api, version, message(random, name, version))
@@ -228,4 +228,4 @@ def test_a_request_that_is_cut_short_is_refused(api: Api) -> None:
 
 def test_answers_leave_out_what_is_missing() -> None:
     header = RequestHeader(Api.FETCH, 13, 1, None)
-    assert write_fetched(header, FetchResponse([])) == [encode_response(header, {})]
+    assert write_fetch_response(header, FetchResponse([])) == [encode_response(header, {})]

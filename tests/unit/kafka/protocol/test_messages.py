@@ -10,7 +10,7 @@ from tests.unit.kafka.protocol.arbitrary import message
 from quorate.errors import LocalProtocolError, RemoteProtocolError
 from quorate.kafka.protocol import (
     Api,
-    UnsupportedVersion,
+    UnsupportedVersionError,
     decode_request,
     decode_response,
     encode_request,
@@ -102,7 +102,7 @@ def test_headers() -> None:
     header, at = read_header(encode_request(Api.METADATA, 12, 7, "me", {})[4:])
     assert (header.api, header.version, header.correlation_id, header.client_id) == (Api.METADATA, 12, 7, "me")
     assert at == 13
-    with pytest.raises(UnsupportedVersion):
+    with pytest.raises(UnsupportedVersionError):
         read_header(b"\0\3\x00\x63" + bytes(4) + b"\xff\xff\0")
     for frame in (b"\0\3", b"\x03\xe7\0\0" + bytes(4) + b"\xff\xff", b"\0\3\0\0" + bytes(4) + b"\0\5a"):
         with pytest.raises(RemoteProtocolError):

@@ -4,8 +4,8 @@ from typing import Final
 
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.apis.forwarding import Forwarding
-from quorate.kafka.metadata.acls import UNKNOWN, Acl, finds, is_nonsense
-from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.acls import UNKNOWN, Acl, has_unknown_fields, matches_filter
+from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, Message
 
@@ -18,7 +18,7 @@ _NO_AUTHORIZER: Final = {
 class AccessApis:
     """``authorizing``: whether this broker has an authorizer."""
 
-    def __init__(self, image: Image, forwarding: Forwarding, authorizing: bool) -> None:
+    def __init__(self, image: MetadataImage, forwarding: Forwarding, authorizing: bool) -> None:
         self._image = image
         self._forwarding = forwarding
         self._authorizing = authorizing
@@ -29,14 +29,14 @@ class AccessApis:
     def describe(self, request: Request) -> None:
         """Raises RemoteProtocolError, as the others do, for numbers that no client sends: Kafka hangs up, too."""
         if not self._authorizing:
-            request.answer(_NO_AUTHORIZER)
+            request.respond(_NO_AUTHORIZER)
             return
         _check(request.message)
         found: dict[tuple[int, str, int], list[Message]] = {}
         for acl in self._image.acls.values():
-            if finds(request.message, acl):
+            if matches_filter(request.message, acl):
                 found.setdefault((acl.type, acl.name, acl.pattern), []).append(_entry(acl))
-        request.answer(
+        request.respond(
             {
                 "resources": [
                     {"resource_type": type_, "resource_name": name, "pattern_type": pattern, "acls": rows}
@@ -48,7 +48,7 @@ class AccessApis:
     def create(self, request: Request) -> None:
         rows = request.message["creations"]
         if not self._authorizing:
-            request.answer({"results": [_NO_AUTHORIZER for _ in rows]})
+            request.respond({"results": [_NO_AUTHORIZER for _ in rows]})
             return
         for row in rows:
             names = ("resource_type", "resource_pattern_type", "operation", "permission_type")
@@ -59,7 +59,7 @@ class AccessApis:
     def delete(self, request: Request) -> None:
         filters = request.message["filters"]
         if not self._authorizing:
-            request.answer({"filter_results": [_NO_AUTHORIZER for _ in filters]})
+            request.respond({"filter_results": [_NO_AUTHORIZER for _ in filters]})
             return
         for wanted in filters:
             _check(wanted)
@@ -67,7 +67,7 @@ class AccessApis:
 
 
 def _check(wanted: Message) -> None:
-    if is_nonsense(wanted):
+    if has_unknown_fields(wanted):
         raise RemoteProtocolError("a filter of access lists for what nobody knows")
 
 

@@ -7,9 +7,9 @@ from quorate.common.environment import MILLISECOND
 from quorate.kafka.apis.admin import loggers
 from quorate.kafka.apis.admin.describe_configs import check_node
 from quorate.kafka.config import definitions
-from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, Image
-from quorate.kafka.metadata.interfaces import Controllers
-from quorate.kafka.network.error_response import failure
+from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, MetadataImage
+from quorate.kafka.metadata.interfaces import ControllerClient
+from quorate.kafka.network.error_response import controller_error_response
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
@@ -21,7 +21,7 @@ Key = tuple[int, str]
 
 
 class AlteringApis:
-    def __init__(self, node: int, image: Image, controllers: Controllers) -> None:
+    def __init__(self, node: int, image: MetadataImage, controllers: ControllerClient) -> None:
         self._node = node
         self._image = image
         self._controllers = controllers
@@ -59,7 +59,7 @@ class AlteringApis:
                     "resource_type": key[0],
                     "resource_name": key[1],
                 }
-            request.answer({"responses": [rows[key] for key in keys if key in rows]})
+            request.respond({"responses": [rows[key] for key in keys if key in rows]})
 
         if not left:
             answer({"responses": []})
@@ -67,7 +67,7 @@ class AlteringApis:
         rest = {"resources": left, "validate_only": message["validate_only"]}
 
         def stored(answered: Message | KafkaError) -> None:
-            answer(failure(api, rest, answered) if isinstance(answered, KafkaError) else answered)
+            answer(controller_error_response(api, rest, answered) if isinstance(answered, KafkaError) else answered)
 
         self._controllers.request(api, rest, stored, _TIMEOUT)
 

@@ -5,14 +5,14 @@ from typing import Final
 
 from quorate.kafka.apis.admin import loggers
 from quorate.kafka.config import definitions, groups
-from quorate.kafka.config.definitions import CLUSTER_SOURCE, DEFAULT_SOURCE, PASSWORD, TOPIC_SOURCE, Definition
+from quorate.kafka.config.definitions import CLUSTER_SOURCE, DEFAULT_SOURCE, PASSWORD, TOPIC_SOURCE, ConfigKey
 from quorate.kafka.config.server import ServerConfig
-from quorate.kafka.config.sources import Source, Sources
+from quorate.kafka.config.sources import ConfigSources, ConfigSynonym
 from quorate.kafka.controller.topics import check_name
-from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, Image
+from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, MetadataImage
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.kafka.protocol.errors import MALFORMED
+from quorate.kafka.protocol.errors import INVALID_REQUEST_MESSAGE
 
 LOGGER_SOURCE, METRICS_SOURCE, GROUP_SOURCE = 6, 7, 8
 """Further places that a value can be from."""
@@ -20,7 +20,7 @@ _RESOURCES: Final = (TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP)
 
 
 class DescribingApis:
-    def __init__(self, config: ServerConfig, image: Image) -> None:
+    def __init__(self, config: ServerConfig, image: MetadataImage) -> None:
         self._config = config
         self._image = image
 
@@ -37,7 +37,7 @@ class DescribingApis:
             wanted = (CLIENT_METRICS,)
         unknown = [type_ for type_ in wanted if type_ not in _RESOURCES]
         if unknown:
-            request.answer({"error_code": ErrorCode.UNSUPPORTED_VERSION})
+            request.respond({"error_code": ErrorCode.UNSUPPORTED_VERSION})
             return
         rows: list[Message] = []
         for type_ in dict.fromkeys(wanted):
@@ -49,7 +49,7 @@ class DescribingApis:
             else:
                 names = [name for kind, name in image.configs if kind == type_]
             rows += [{"resource_name": name, "resource_type": type_} for name in names]
-        request.answer({"config_resources": rows})
+        request.respond({"config_resources": rows})
 
     # ---- DescribeConfigs
 
@@ -70,7 +70,7 @@ class DescribingApis:
                 for row in rows:
                     row["synonyms"] = []
             results.append({**named, "configs": rows})
-        request.answer({"results": results})
+        request.respond({"results": results})
 
     def _describe(self, type_: int, name: str) -> list[Message]:
         """Raises KafkaError."""
@@ -81,7 +81,7 @@ class DescribingApis:
                 return self._cluster()
             check_node(self._config.node_id, name, " or empty string,")
             sources = self._sources()
-            return [_broker_row(each, sources.value(each), sources.of(each)) for each in sources.names()]
+            return [_broker_row(each, sources.value(each), sources.synonyms(each)) for each in sources.names()]
         if type_ == BROKER_LOGGER:
             if not name:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, "Broker id must not be empty")
@@ -92,7 +92,7 @@ class DescribingApis:
                 what = "Group" if type_ == GROUP else "Client metrics subscription"
                 raise KafkaError(ErrorCode.INVALID_REQUEST, f"{what} name must not be empty")
             return self._group(name) if type_ == GROUP else self._metrics(name)
-        raise KafkaError(ErrorCode.INVALID_REQUEST, MALFORMED)
+        raise KafkaError(ErrorCode.INVALID_REQUEST, INVALID_REQUEST_MESSAGE)
 
     def _group(self, name: str) -> list[Message]:
         own, sources = self._image.config(GROUP, name), self._sources()
@@ -100,9 +100,9 @@ class DescribingApis:
         for key, definition in groups.group().items():
             if definition.internal and key not in own:
                 continue
-            found: list[Source] = []
+            found: list[ConfigSynonym] = []
             if definition.synonyms:
-                found = sources.of(definition.synonyms[0][0])
+                found = sources.synonyms(definition.synonyms[0][0])
             elif key not in own:
                 found = [(key, definition.default_text, DEFAULT_SOURCE)]
             value = found[0][1] if found else definition.default_text
@@ -120,16 +120,16 @@ class DescribingApis:
             rows.append(_row(key, value, [(key, value, METRICS_SOURCE)] if key in own else [], definition))
         return rows
 
-    def _sources(self) -> Sources:
+    def _sources(self) -> ConfigSources:
         image = self._image
-        return Sources(self._config, image.config(BROKER, str(self._config.node_id)), image.config(BROKER, ""))
+        return ConfigSources(self._config, image.config(BROKER, str(self._config.node_id)), image.config(BROKER, ""))
 
     def _cluster(self) -> list[Message]:
         """What was set for all brokers."""
         sources = self._sources()
         rows = []
         for name, value in self._image.config(BROKER, "").items():
-            found = [source for source in sources.of(name) if source[2] == CLUSTER_SOURCE]
+            found = [source for source in sources.synonyms(name) if source[2] == CLUSTER_SOURCE]
             rows.append(_broker_row(name, value, found))
         return rows
 
@@ -147,7 +147,7 @@ class DescribingApis:
         for entry in definitions.topic_entries(own, cluster, self._config.get):
             key, value = entry["name"], entry["value"]
             definition = known[key]
-            found = sources.of(definition.synonyms[0][0]) if definition.synonyms else []
+            found = sources.synonyms(definition.synonyms[0][0]) if definition.synonyms else []
             if key in own:
                 found.insert(0, (key, value, TOPIC_SOURCE))
             rows.append(_row(key, value, found, definition))
@@ -164,14 +164,14 @@ def check_node(node: int, name: str, alternative: str, kind: str = "Broker") -> 
         )
 
 
-def _broker_row(name: str, value: str | None, sources: Sequence[Source]) -> Message:
+def _broker_row(name: str, value: str | None, sources: Sequence[ConfigSynonym]) -> Message:
     definition = definitions.broker().get(name)
     row = _row(name, value, sources, definition)
     row["read_only"] = definition is None or not definition.update
     return row
 
 
-def _row(name: str, value: str | None, sources: Sequence[Source], definition: Definition | None) -> Message:
+def _row(name: str, value: str | None, sources: Sequence[ConfigSynonym], definition: ConfigKey | None) -> Message:
     """What nobody knows may be a secret."""
     secret = definition is None or definition.type == PASSWORD
     return {

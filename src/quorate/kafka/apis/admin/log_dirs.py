@@ -66,7 +66,7 @@ class StorageApis:
                     "usable_bytes": room,
                 }
             )
-        request.answer({"results": results})
+        request.respond({"results": results})
 
     # ---- AlterReplicaLogDirs
 
@@ -81,7 +81,7 @@ class StorageApis:
                     except KafkaError as error:
                         code = error.code
                     rows.setdefault(topic["name"], []).append({"partition_index": partition, "error_code": code})
-        request.answer({"results": [{"topic_name": name, "partitions": each} for name, each in rows.items()]})
+        request.respond({"results": [{"topic_name": name, "partitions": each} for name, each in rows.items()]})
 
     def _move(self, path: str, topic: str, partition: int) -> None:
         """Raises KafkaError."""
@@ -155,25 +155,25 @@ class _Deleting:
     def settle(self) -> None:
         self.left -= 1
         if not self.left:
-            self.request.answer({"topics": [{"name": name, "partitions": rows} for name, rows in self._rows.items()]})
+            self.request.respond({"topics": [{"name": name, "partitions": rows} for name, rows in self._rows.items()]})
 
 
 class _Deletion:
     """Waits until no live replica has the deleted records any more. A deadlines.Waiting, and a replica.Deletion."""
 
-    __slots__ = ("_deleting", "_replica", "offset", "over")
+    __slots__ = ("_deleting", "_replica", "completed", "offset")
 
     def __init__(self, deleting: _Deleting, replica: PartitionReplica, offset: int) -> None:
         self._deleting = deleting
         self._replica = replica
         self.offset = offset
-        self.over = False
+        self.completed = False
 
     def end(self, outcome: int | KafkaError) -> None:
-        if not self.over:
-            self.over = True
+        if not self.completed:
+            self.completed = True
             log = self._replica.log
             self._deleting.done(log.topic, log.partition, outcome)
 
-    def late(self) -> None:
+    def on_expiration(self) -> None:
         self.end(KafkaError(ErrorCode.REQUEST_TIMED_OUT))

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
@@ -12,7 +12,7 @@ _TYPES: Final = ("user", "client-id", "ip")
 
 
 class ClientApis:
-    def __init__(self, image: Image) -> None:
+    def __init__(self, image: MetadataImage) -> None:
         self._image = image
 
     def handlers(self) -> dict[Api, Handler]:
@@ -42,7 +42,7 @@ class ClientApis:
                     "Invalid entity filter component combination, IP filter component should not be used with user or clientId filter component.",
                 )
         except KafkaError as error:
-            request.answer({"error_code": error.code, "error_message": error.message, "entries": None})
+            request.respond({"error_code": error.code, "error_message": error.message, "entries": None})
             return
         entries = []
         for entity, values in self._image.quotas.items():
@@ -56,7 +56,7 @@ class ClientApis:
                         "values": [{"key": key, "value": value} for key, value in values.items()],
                     }
                 )
-        request.answer({"error_message": "", "entries": entries})
+        request.respond({"error_message": "", "entries": entries})
 
     # ---- SCRAM
 
@@ -80,7 +80,7 @@ class ClientApis:
                 )
             found = by_user.get(user, []) if code == ErrorCode.NONE else []
             results.append({"user": user, "error_code": code, "error_message": text, "credential_infos": found})
-        request.answer({"error_message": "", "results": results})
+        request.respond({"error_message": "", "results": results})
 
 
 def _matches(name: str | None, how: int, wanted: str | None) -> bool:

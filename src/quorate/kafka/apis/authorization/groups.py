@@ -24,7 +24,7 @@ from quorate.kafka.metadata.acls import (
     TRANSACTIONAL_ID,
     WRITE,
 )
-from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import ErrorCode, Message
 
@@ -32,22 +32,22 @@ from quorate.kafka.protocol import ErrorCode, Message
 def commit(transactional: bool) -> Rule:
     """Who may commit may read the topics, and be in the group."""
 
-    def rule(request: Request, image: Image, handler: Handler) -> None:
+    def rule(request: Request, image: MetadataImage, handler: Handler) -> None:
         message = request.message
         code = ErrorCode.NONE
-        if transactional and not request.may(WRITE, TRANSACTIONAL_ID, message["transactional_id"]):
+        if transactional and not request.authorize(WRITE, TRANSACTIONAL_ID, message["transactional_id"]):
             code = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-        elif not request.may(READ, GROUP, message["group_id"]):
+        elif not request.authorize(READ, GROUP, message["group_id"]):
             code = ErrorCode.GROUP_AUTHORIZATION_FAILED
         if code:
-            request.answer({"topics": [partitions(code)(topic) for topic in message["topics"]]})
+            request.respond({"topics": [partitions(code)(topic) for topic in message["topics"]]})
         else:
             topics(READ)(request, image, handler)
 
     return rule
 
 
-def fetch_offsets(request: Request, image: Image, handler: Handler) -> None:
+def fetch_offsets(request: Request, image: MetadataImage, handler: Handler) -> None:
     message = request.message
     several = bool(message.get("groups"))
     groups = message["groups"] if several else [message]
@@ -55,20 +55,20 @@ def fetch_offsets(request: Request, image: Image, handler: Handler) -> None:
     """For each group, what is made of the handler's answer; None if the handler was not asked."""
     rest = []
     for group in groups:
-        if not request.may(DESCRIBE, GROUP, group["group_id"]):
+        if not request.authorize(DESCRIBE, GROUP, group["group_id"]):
             answers.append(_no_offsets(group))
             continue
         rest.append(group)
         answers.append(_known_offsets(request, image, group))
     if not several:
         if rest:
-            request.amend(lambda answer: answer.update(answers[0](answer)))
+            request.add_response_hook(lambda answer: answer.update(answers[0](answer)))
             handler(request)
         elif request.header.version < 2:
             refused = _offset_rows(ErrorCode.GROUP_AUTHORIZATION_FAILED)
-            request.answer({"topics": [refused(topic) for topic in message["topics"]]})
+            request.respond({"topics": [refused(topic) for topic in message["topics"]]})
         else:
-            request.answer({"error_code": ErrorCode.GROUP_AUTHORIZATION_FAILED})
+            request.respond({"error_code": ErrorCode.GROUP_AUTHORIZATION_FAILED})
         return
     message["groups"] = rest
     asked = [group["group_id"] for group in groups]
@@ -87,11 +87,11 @@ def fetch_offsets(request: Request, image: Image, handler: Handler) -> None:
                 rows.append(make(None))
         answer["groups"] = rows
 
-    request.amend(amend)
+    request.add_response_hook(amend)
     if rest:
         handler(request)
     else:
-        request.answer({"groups": []})
+        request.respond({"groups": []})
 
 
 def _no_offsets(group: Message) -> Callable[[Message | None], Message]:
@@ -99,7 +99,7 @@ def _no_offsets(group: Message) -> Callable[[Message | None], Message]:
     return lambda answer: {"group_id": group["group_id"], "topics": [], "error_code": code}
 
 
-def _known_offsets(request: Request, image: Image, group: Message) -> Callable[[Message | None], Message]:
+def _known_offsets(request: Request, image: MetadataImage, group: Message) -> Callable[[Message | None], Message]:
     """Of the topics that the client may know."""
     refused: list[Message] = []
     everything = group["topics"] is None
@@ -135,15 +135,15 @@ def _offset_rows(code: ErrorCode) -> Callable[[Message], Message]:
     return refused
 
 
-def find_coordinator(request: Request, image: Image, handler: Handler) -> None:
+def find_coordinator(request: Request, image: MetadataImage, handler: Handler) -> None:
     message = request.message
     type_ = TRANSACTIONAL_ID if message.get("key_type") == 1 else GROUP
     code = CODES[type_]
     if request.header.version < 4:
-        if request.may(DESCRIBE, type_, message["key"]):
+        if request.authorize(DESCRIBE, type_, message["key"]):
             handler(request)
         else:
-            request.answer({"error_code": code, "error_message": TEXTS[type_], **NOWHERE})
+            request.respond({"error_code": code, "error_message": TEXTS[type_], **NOWHERE})
         return
     divide(
         request,
@@ -151,16 +151,16 @@ def find_coordinator(request: Request, image: Image, handler: Handler) -> None:
         "coordinator_keys",
         "coordinators",
         lambda key: {"key": key, "error_code": code, **NOWHERE},
-        lambda key: request.may(DESCRIBE, type_, key),
+        lambda key: request.authorize(DESCRIBE, type_, key),
     )
 
 
-def describe_groups(request: Request, image: Image, handler: Handler) -> None:
+def describe_groups(request: Request, image: MetadataImage, handler: Handler) -> None:
     def amend(answer: Message) -> None:
         for row in answer["groups"]:
             limit(request, row, "authorized_operations", GROUP, row["group_id"])
 
-    request.amend(amend)
+    request.add_response_hook(amend)
     code = ErrorCode.GROUP_AUTHORIZATION_FAILED
     divide(
         request,
@@ -168,7 +168,7 @@ def describe_groups(request: Request, image: Image, handler: Handler) -> None:
         "groups",
         "groups",
         lambda group: {"group_id": group, "error_code": code},
-        lambda group: request.may(DESCRIBE, GROUP, group),
+        lambda group: request.authorize(DESCRIBE, GROUP, group),
     )
 
 
@@ -180,21 +180,21 @@ def join_refused(request: Request) -> Message:
     }
 
 
-def consumer_heartbeat(request: Request, image: Image, handler: Handler) -> None:
+def consumer_heartbeat(request: Request, image: MetadataImage, handler: Handler) -> None:
     """Members of a group whose coordinator assigns tell it their topics."""
     message = request.message
     code = ErrorCode.NONE
-    if not request.may(READ, GROUP, message["group_id"]):
+    if not request.authorize(READ, GROUP, message["group_id"]):
         code = ErrorCode.GROUP_AUTHORIZATION_FAILED
-    elif not all(request.may(DESCRIBE, TOPIC, name) for name in message["subscribed_topic_names"] or ()):
+    elif not all(request.authorize(DESCRIBE, TOPIC, name) for name in message["subscribed_topic_names"] or ()):
         code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
     if code:
-        request.answer({"error_code": code})
+        request.respond({"error_code": code})
     else:
         handler(request)
 
 
-def describe_consumers(request: Request, image: Image, handler: Handler) -> None:
+def describe_consumers(request: Request, image: MetadataImage, handler: Handler) -> None:
     """Who may not know all topics of a group is told nothing of its members."""
 
     def amend(answer: Message) -> None:
@@ -205,7 +205,7 @@ def describe_consumers(request: Request, image: Image, handler: Handler) -> None
                 for assigned in ("assignment", "target_assignment")
                 for topic in member.get(assigned, {}).get("topic_partitions", ())
             }
-            if all(request.may(DESCRIBE, TOPIC, name) for name in names):
+            if all(request.authorize(DESCRIBE, TOPIC, name) for name in names):
                 limit(request, row, "authorized_operations", GROUP, row["group_id"])
                 continue
             kept = row["group_id"]
@@ -216,19 +216,19 @@ def describe_consumers(request: Request, image: Image, handler: Handler) -> None
                 error_message="The group has described topic(s) that the client is not authorized to describe.",
             )
 
-    request.amend(amend)
+    request.add_response_hook(amend)
     divide(
         request,
         handler,
         "group_ids",
         "groups",
         lambda group: {"group_id": group, "error_code": ErrorCode.GROUP_AUTHORIZATION_FAILED},
-        lambda group: request.may(DESCRIBE, GROUP, group),
+        lambda group: request.authorize(DESCRIBE, GROUP, group),
     )
 
 
-def delete_offsets(request: Request, image: Image, handler: Handler) -> None:
-    if request.may(DELETE, GROUP, request.message["group_id"]):
+def delete_offsets(request: Request, image: MetadataImage, handler: Handler) -> None:
+    if request.authorize(DELETE, GROUP, request.message["group_id"]):
         topics(READ)(request, image, handler)
     else:
-        request.answer({"error_code": ErrorCode.GROUP_AUTHORIZATION_FAILED})
+        request.respond({"error_code": ErrorCode.GROUP_AUTHORIZATION_FAILED})

@@ -5,18 +5,18 @@ from typing import Any, Final
 
 from quorate.kafka.metadata.acls import (
     CLUSTER,
+    CLUSTER_NAME,
     DESCRIBE,
     GROUP,
-    THE_CLUSTER,
     TOPIC,
     TRANSACTIONAL_ID,
 )
-from quorate.kafka.metadata.image import Image
-from quorate.kafka.network.error_response import failure
+from quorate.kafka.metadata.image import MetadataImage
+from quorate.kafka.network.error_response import controller_error_response
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
-Rule = Callable[[Request, Image, Handler], None]
+Rule = Callable[[Request, MetadataImage, Handler], None]
 
 CODES: Final = {
     TOPIC: ErrorCode.TOPIC_AUTHORIZATION_FAILED,
@@ -42,13 +42,13 @@ _UNSAID: Final = -(1 << 31)
 def whole(operation: int, type: int, name: str = "", refused: Callable[[Request], Message] | None = None) -> Rule:
     """``name``: the request's field that has the name; the cluster's is known. ``refused``: the answer to who may not; by default its error code."""
 
-    def rule(request: Request, image: Image, handler: Handler) -> None:
-        if request.may(operation, type, request.message[name] if name else THE_CLUSTER):
+    def rule(request: Request, image: MetadataImage, handler: Handler) -> None:
+        if request.authorize(operation, type, request.message[name] if name else CLUSTER_NAME):
             handler(request)
         elif refused is None:
-            request.answer({"error_code": CODES[type]})
+            request.respond({"error_code": CODES[type]})
         else:
-            request.answer(refused(request))
+            request.respond(refused(request))
 
     return rule
 
@@ -56,7 +56,7 @@ def whole(operation: int, type: int, name: str = "", refused: Callable[[Request]
 def _told(request: Request) -> Message:
     """The answer of requests that the controllers carry out."""
     error = KafkaError(ErrorCode.CLUSTER_AUTHORIZATION_FAILED, TEXTS[CLUSTER])
-    return failure(request.header.api, request.message, error)
+    return controller_error_response(request.header.api, request.message, error)
 
 
 def administer(operation: int) -> Rule:
@@ -72,11 +72,11 @@ def parts(
     type: int,
     operation: int,
     refused: Callable[[Any], Message],
-    name: Callable[[Any, Image], str | None],
+    name: Callable[[Any, MetadataImage], str | None],
 ) -> Rule:
     """``items``: the parts of the request; ``answers``: where the answer tells of them. ``name``: of the resource that a part is about; None if there is none such."""
 
-    def rule(request: Request, image: Image, handler: Handler) -> None:
+    def rule(request: Request, image: MetadataImage, handler: Handler) -> None:
         divide(request, handler, items, answers, refused, lambda item: may(request, operation, type, name(item, image)))
 
     return rule
@@ -84,7 +84,7 @@ def parts(
 
 def may(request: Request, operation: int, type: int, name: str | None) -> bool:
     """Who asks for what there is not may hear so."""
-    return name is None or request.may(operation, type, name)
+    return name is None or request.authorize(operation, type, name)
 
 
 def divide(
@@ -103,15 +103,15 @@ def divide(
         else:
             rows.append(refused(item))
     if rows and not rest:
-        request.answer({answers: rows})
+        request.respond({answers: rows})
         return
     if rows:
         message[items] = rest
-        request.amend(lambda answer: answer.update({answers: [*(answer.get(answers) or ()), *rows]}))
+        request.add_response_hook(lambda answer: answer.update({answers: [*(answer.get(answers) or ()), *rows]}))
     handler(request)
 
 
-def named(item: Message, image: Image) -> str | None:
+def named(item: Message, image: MetadataImage) -> str | None:
     """The topic of a row that has its name or its id."""
     name: str | None = item.get("name")
     if name:
@@ -120,7 +120,7 @@ def named(item: Message, image: Image) -> str | None:
     return None if topic is None else topic.name
 
 
-def itself(item: str, image: Image) -> str:
+def itself(item: str, image: MetadataImage) -> str:
     return item
 
 
@@ -151,12 +151,12 @@ def topics(operation: int, refused: Callable[[Message], Message] = _TOPIC_REFUSE
 def filtered(answers: str, name: str, type: int) -> Rule:
     """The answer tells only of what the client may know."""
 
-    def rule(request: Request, image: Image, handler: Handler) -> None:
+    def rule(request: Request, image: MetadataImage, handler: Handler) -> None:
         def amend(answer: Message) -> None:
-            answer[answers] = [row for row in answer.get(answers) or () if request.may(DESCRIBE, type, row[name])]
+            answer[answers] = [row for row in answer.get(answers) or () if request.authorize(DESCRIBE, type, row[name])]
 
-        if type != GROUP or not request.may(DESCRIBE, CLUSTER, THE_CLUSTER):
-            request.amend(amend)
+        if type != GROUP or not request.authorize(DESCRIBE, CLUSTER, CLUSTER_NAME):
+            request.add_response_hook(amend)
         handler(request)
 
     return rule
@@ -169,4 +169,4 @@ def limit(request: Request, row: Message, field: str, type: int, name: str) -> N
     """Take out of a row's authorized operations those that the client may not do."""
     operations = row.get(field, _UNSAID)
     if operations != _UNSAID:
-        row[field] = sum(1 << bit for bit in range(16) if operations >> bit & 1 and request.may(bit, type, name))
+        row[field] = sum(1 << bit for bit in range(16) if operations >> bit & 1 and request.authorize(bit, type, name))

@@ -60,7 +60,7 @@ from quorate.kafka.metadata.acls import (
     TRANSACTIONAL_ID,
     WRITE,
 )
-from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, Image
+from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, MetadataImage
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, Message
 
@@ -98,7 +98,7 @@ def _reassignments_refused(request: Request) -> Message:
     return {**error, "responses": rows}
 
 
-def _free(request: Request, image: Image, handler: Handler) -> None:
+def _free(request: Request, image: MetadataImage, handler: Handler) -> None:
     """Anybody may ask, or the handler decides."""
     handler(request)
 
@@ -187,7 +187,7 @@ RULES: Final[dict[Api, Rule]] = {
 """Of all APIs that brokers serve: a request without a rule fails."""
 
 
-def guard(image: Image) -> Callable[[Request, Handler], None]:
+def guard(image: MetadataImage) -> Callable[[Request, Handler], None]:
     """Runs a handler if its request may be carried out."""
 
     def run(request: Request, handler: Handler) -> None:

@@ -3,22 +3,22 @@
 from quorate.kafka.apis.authorization.partial import CODES, TEXTS, ZEROS, Rule, divide, limit, may, named
 from quorate.kafka.metadata.acls import (
     CLUSTER,
+    CLUSTER_NAME,
     CREATE,
     DELETE,
     DESCRIBE,
     DESCRIBE_CONFIGS,
     GROUP,
-    THE_CLUSTER,
     TOPIC,
 )
-from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, Image
+from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, MetadataImage
 from quorate.kafka.metadata.image import GROUP as GROUP_CONFIG
 from quorate.kafka.metadata.image import TOPIC as TOPIC_CONFIG
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import ErrorCode, Message
 
 
-def metadata(request: Request, image: Image, handler: Handler) -> None:
+def metadata(request: Request, image: MetadataImage, handler: Handler) -> None:
     message = request.message
     asked = message["topics"]
     everything = asked is None or (not asked and request.header.version == 0)
@@ -45,34 +45,36 @@ def metadata(request: Request, image: Image, handler: Handler) -> None:
         message["topics"] = rest
 
     def amend(answer: Message) -> None:
-        rows = [row for row in answer["topics"] if not row["name"] or request.may(DESCRIBE, TOPIC, row["name"])]
+        rows = [row for row in answer["topics"] if not row["name"] or request.authorize(DESCRIBE, TOPIC, row["name"])]
         if not (everything or message["topics"]):
             rows = []
         for row in rows:
             limit(request, row, "topic_authorized_operations", TOPIC, row["name"] or "")
-        limit(request, answer, "cluster_authorized_operations", CLUSTER, THE_CLUSTER)
+        limit(request, answer, "cluster_authorized_operations", CLUSTER, CLUSTER_NAME)
         answer["topics"] = [*rows, *refused]
 
-    request.amend(amend)
+    request.add_response_hook(amend)
     handler(request)
 
 
 def _may_create(request: Request, name: str) -> bool:
-    return request.may(CREATE, CLUSTER, THE_CLUSTER) or request.may(CREATE, TOPIC, name)
+    return request.authorize(CREATE, CLUSTER, CLUSTER_NAME) or request.authorize(CREATE, TOPIC, name)
 
 
-def describe_cluster(request: Request, image: Image, handler: Handler) -> None:
-    request.amend(lambda answer: limit(request, answer, "cluster_authorized_operations", CLUSTER, THE_CLUSTER))
+def describe_cluster(request: Request, image: MetadataImage, handler: Handler) -> None:
+    request.add_response_hook(
+        lambda answer: limit(request, answer, "cluster_authorized_operations", CLUSTER, CLUSTER_NAME)
+    )
     handler(request)
 
 
-def describe_topic_partitions(request: Request, image: Image, handler: Handler) -> None:
+def describe_topic_partitions(request: Request, image: MetadataImage, handler: Handler) -> None:
     message = request.message
     if not message["topics"]:
         # filtered before the handler runs, or its cursor would name a hidden topic
-        message["topics"] = [{"name": name} for name in image.topics if request.may(DESCRIBE, TOPIC, name)]
+        message["topics"] = [{"name": name} for name in image.topics if request.authorize(DESCRIBE, TOPIC, name)]
         if not message["topics"]:
-            request.answer({"topics": [], "next_cursor": None})
+            request.respond({"topics": [], "next_cursor": None})
             return
 
     def amend(answer: Message) -> None:
@@ -82,7 +84,7 @@ def describe_topic_partitions(request: Request, image: Image, handler: Handler) 
                 limit(request, row, "topic_authorized_operations", TOPIC, row["name"])
         answer["topics"] = rows
 
-    request.amend(amend)
+    request.add_response_hook(amend)
     code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
     divide(
         request,
@@ -90,23 +92,23 @@ def describe_topic_partitions(request: Request, image: Image, handler: Handler) 
         "topics",
         "topics",
         lambda row: {"error_code": code, "name": row["name"], "partitions": []},
-        lambda row: request.may(DESCRIBE, TOPIC, row["name"]),
+        lambda row: request.authorize(DESCRIBE, TOPIC, row["name"]),
     )
 
 
 # ---- topics
 
 
-def create_topics(request: Request, image: Image, handler: Handler) -> None:
+def create_topics(request: Request, image: MetadataImage, handler: Handler) -> None:
     code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
 
     def amend(answer: Message) -> None:
         """Settings are told to those who may know them."""
         for row in answer["topics"]:
-            if not row["error_code"] and not request.may(DESCRIBE_CONFIGS, TOPIC, row["name"]):
+            if not row["error_code"] and not request.authorize(DESCRIBE_CONFIGS, TOPIC, row["name"]):
                 row.update(topic_config_error_code=code, num_partitions=-1, replication_factor=-1, configs=[])
 
-    request.amend(amend)
+    request.add_response_hook(amend)
     divide(
         request,
         handler,
@@ -117,7 +119,7 @@ def create_topics(request: Request, image: Image, handler: Handler) -> None:
     )
 
 
-def delete_topics(request: Request, image: Image, handler: Handler) -> None:
+def delete_topics(request: Request, image: MetadataImage, handler: Handler) -> None:
     message = request.message
     if message.get("topic_names"):
         # as older versions name them
@@ -130,7 +132,7 @@ def delete_topics(request: Request, image: Image, handler: Handler) -> None:
 
     def allowed(row: Message) -> bool:
         if unknown(row):
-            return request.may(DELETE, CLUSTER, THE_CLUSTER)
+            return request.authorize(DELETE, CLUSTER, CLUSTER_NAME)
         return may(request, DELETE, TOPIC, named(row, image))
 
     def refused(row: Message) -> Message:
@@ -160,11 +162,11 @@ def config_resource(operation: int, answers: str, silent: frozenset[int]) -> Rul
             "resource_name": row["resource_name"],
         }
 
-    def rule(request: Request, image: Image, handler: Handler) -> None:
+    def rule(request: Request, image: MetadataImage, handler: Handler) -> None:
         def allowed(row: Message) -> bool:
             type_ = types.get(row["resource_type"])
-            name = THE_CLUSTER if type_ == CLUSTER else row["resource_name"]
-            return type_ is None or request.may(operation, type_, name)
+            name = CLUSTER_NAME if type_ == CLUSTER else row["resource_name"]
+            return type_ is None or request.authorize(operation, type_, name)
 
         divide(request, handler, "resources", answers, refused, allowed)
 

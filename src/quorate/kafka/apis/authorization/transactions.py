@@ -4,46 +4,48 @@ from quorate.kafka.apis.authorization.partial import CODES, TEXTS, divide, whole
 from quorate.kafka.metadata.acls import (
     CLUSTER,
     CLUSTER_ACTION,
+    CLUSTER_NAME,
     DESCRIBE,
     GROUP,
     IDEMPOTENT_WRITE,
     READ,
-    THE_CLUSTER,
     TOPIC,
     TRANSACTIONAL_ID,
     WRITE,
 )
-from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import ErrorCode, Message
 
 
-def init_producer_id(request: Request, image: Image, handler: Handler) -> None:
+def init_producer_id(request: Request, image: MetadataImage, handler: Handler) -> None:
     name = request.message["transactional_id"]
     if name is not None:
-        type_, allowed = TRANSACTIONAL_ID, request.may(WRITE, TRANSACTIONAL_ID, name)
+        type_, allowed = TRANSACTIONAL_ID, request.authorize(WRITE, TRANSACTIONAL_ID, name)
     else:
         type_ = CLUSTER
-        allowed = request.may(IDEMPOTENT_WRITE, CLUSTER, THE_CLUSTER) or request.may_somewhere(WRITE, TOPIC)
+        allowed = request.authorize(IDEMPOTENT_WRITE, CLUSTER, CLUSTER_NAME) or request.authorize_by_resource_type(
+            WRITE, TOPIC
+        )
     if allowed:
         handler(request)
     else:
-        request.answer({"error_code": CODES[type_], "producer_epoch": -1})
+        request.respond({"error_code": CODES[type_], "producer_epoch": -1})
 
 
-def add_partitions(request: Request, image: Image, handler: Handler) -> None:
+def add_partitions(request: Request, image: MetadataImage, handler: Handler) -> None:
     message = request.message
     if request.header.version >= 4:
         # only brokers ask so
         whole(CLUSTER_ACTION, CLUSTER)(request, image, handler)
         return
     topics = message["v3_and_below_topics"]
-    mine = request.may(WRITE, TRANSACTIONAL_ID, message["v3_and_below_transactional_id"])
+    mine = request.authorize(WRITE, TRANSACTIONAL_ID, message["v3_and_below_transactional_id"])
     codes = []
     for topic in topics:
         if not mine:
             codes.append(ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
-        elif request.may(WRITE, TOPIC, topic["name"]):
+        elif request.authorize(WRITE, TOPIC, topic["name"]):
             codes.append(ErrorCode.NONE)
         else:
             codes.append(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
@@ -60,14 +62,14 @@ def add_partitions(request: Request, image: Image, handler: Handler) -> None:
         }
         for topic, code in zip(topics, codes, strict=True)
     ]
-    request.answer({"results_by_topic_v3_and_below": rows})
+    request.respond({"results_by_topic_v3_and_below": rows})
 
 
-def add_offsets(request: Request, image: Image, handler: Handler) -> None:
-    if request.may(WRITE, TRANSACTIONAL_ID, request.message["transactional_id"]):
+def add_offsets(request: Request, image: MetadataImage, handler: Handler) -> None:
+    if request.authorize(WRITE, TRANSACTIONAL_ID, request.message["transactional_id"]):
         whole(READ, GROUP, "group_id")(request, image, handler)
     else:
-        request.answer({"error_code": ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED})
+        request.respond({"error_code": ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED})
 
 
 def markers_refused(request: Request) -> Message:
@@ -91,12 +93,14 @@ def markers_refused(request: Request) -> Message:
     }
 
 
-def describe_transactions(request: Request, image: Image, handler: Handler) -> None:
+def describe_transactions(request: Request, image: MetadataImage, handler: Handler) -> None:
     def amend(answer: Message) -> None:
         for row in answer["transaction_states"]:
-            row["topics"] = [topic for topic in row.get("topics") or () if request.may(DESCRIBE, TOPIC, topic["topic"])]
+            row["topics"] = [
+                topic for topic in row.get("topics") or () if request.authorize(DESCRIBE, TOPIC, topic["topic"])
+            ]
 
-    request.amend(amend)
+    request.add_response_hook(amend)
     code = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
     divide(
         request,
@@ -104,7 +108,7 @@ def describe_transactions(request: Request, image: Image, handler: Handler) -> N
         "transactional_ids",
         "transaction_states",
         lambda name: {"transactional_id": name, "error_code": code},
-        lambda name: request.may(DESCRIBE, TRANSACTIONAL_ID, name),
+        lambda name: request.authorize(DESCRIBE, TRANSACTIONAL_ID, name),
     )
 
 
@@ -114,9 +118,9 @@ def active_producers_refused(topic: Message) -> Message:
     return {"name": topic["name"], "partitions": rows}
 
 
-def epochs(request: Request, image: Image, handler: Handler) -> None:
+def epochs(request: Request, image: MetadataImage, handler: Handler) -> None:
     """OffsetForLeaderEpoch: followers ask, too."""
-    if request.may(CLUSTER_ACTION, CLUSTER, THE_CLUSTER):
+    if request.authorize(CLUSTER_ACTION, CLUSTER, CLUSTER_NAME):
         handler(request)
         return
 
@@ -125,4 +129,6 @@ def epochs(request: Request, image: Image, handler: Handler) -> None:
         rows = [{"partition": row["partition"], "error_code": code} for row in topic["partitions"]]
         return {"topic": topic["topic"], "partitions": rows}
 
-    divide(request, handler, "topics", "topics", refused, lambda topic: request.may(DESCRIBE, TOPIC, topic["topic"]))
+    divide(
+        request, handler, "topics", "topics", refused, lambda topic: request.authorize(DESCRIBE, TOPIC, topic["topic"])
+    )

@@ -14,7 +14,7 @@ from quorate.kafka.coordinator.group.shard import Shard
 from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC, InternalTopic
 from quorate.kafka.coordinator.shards import Shards
 from quorate.kafka.coordinator.transaction_verification import Admission
-from quorate.kafka.metadata.image import Delta, Image
+from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.network.request import Handler
 from quorate.kafka.protocol import Api
 from quorate.kafka.replication.replica import PartitionReplica
@@ -28,7 +28,7 @@ class GroupCoordinator:
         self,
         env: Environment,
         settings: GroupSettings,
-        image: Image,
+        image: MetadataImage,
         replicas: Replicas,
         admission: Admission,
         finder: Finder,
@@ -58,11 +58,11 @@ class GroupCoordinator:
             **Administration(self.shards).handlers(),
         }
 
-    def metadata_changed(self, image: Image, delta: Delta) -> None:
-        if delta.everything or delta.topics or delta.deleted or delta.acls:
+    def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
+        if delta.is_snapshot or delta.topics or delta.deleted or delta.acls:
             self.topics.version += 1
         self.shards.metadata_changed(delta)
-        if delta.everything or delta.deleted:
+        if delta.is_snapshot or delta.deleted:
             # A tombstone also removes newer offsets that are not committed yet. For these names, there can be none.
             deleted = {topic.name for topic in delta.deleted.values()}
             for shard in self.shards.led.values():

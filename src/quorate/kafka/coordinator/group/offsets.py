@@ -6,7 +6,7 @@ without a transaction in the meantime, the record that is later in the log wins,
 
 from collections.abc import Iterator
 
-from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.image import MetadataImage
 
 NO_OFFSET = -1
 
@@ -121,7 +121,7 @@ class Offsets:
         }
 
 
-def topic_deleted(image: Image, topic: str, offset: CommittedOffset) -> bool:
+def topic_deleted(image: MetadataImage, topic: str, offset: CommittedOffset) -> bool:
     """Return whether the topic that the offset was committed for is deleted. A newer topic may have its name."""
     found = image.topics.get(topic)
     return found is None or (bool(offset.topic_id) and offset.topic_id != found.id)

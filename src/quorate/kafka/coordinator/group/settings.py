@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any
 
-from quorate.kafka.metadata.image import GROUP, Image
+from quorate.kafka.metadata.image import GROUP, MetadataImage
 
 
 class GroupSettings:
@@ -54,7 +54,7 @@ class GroupSettings:
         self.replication_factor: int = get("offsets.topic.replication.factor")
         self.segment_bytes: int = get("offsets.topic.segment.bytes")
 
-    def of_group(self, image: Image, group: str, name: str) -> int:
+    def of_group(self, image: MetadataImage, group: str, name: str) -> int:
         """A group's own setting, such as ``consumer.session.timeout.ms``, or the brokers'."""
         value = image.config(GROUP, group).get(name)
         return self._get(f"group.{name}") if value is None else int(value)

@@ -25,7 +25,7 @@ from quorate.kafka.coordinator.loader import Loader
 from quorate.kafka.coordinator.writer import Answered, Records, Writer
 from quorate.kafka.network.request import Request
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message, unpack
-from quorate.kafka.protocol.batches import TRANSACTIONAL, Batch, Record
+from quorate.kafka.protocol.batches import TRANSACTIONAL, BatchHeader, Record
 from quorate.kafka.replication.replica import PartitionReplica
 
 log = getLogger(__name__)
@@ -81,7 +81,7 @@ class Shard:
         self.groups.clear()
         self.offsets = Offsets()
 
-    def _replay(self, batch: Batch, record: Record) -> None:
+    def _replay(self, batch: BatchHeader, record: Record) -> None:
         """Raises RemoteProtocolError."""
         key, value = record.key, record.value
         if batch.control:
@@ -463,7 +463,7 @@ def _tombstones(group: Group) -> Records:
 
 def _answer(event: Answer) -> None:
     assert isinstance(event.request, Request)
-    event.request.answer(event.message)
+    event.request.respond(event.message)
 
 
 def _ignore(code: ErrorCode) -> None:

@@ -13,7 +13,7 @@ from quorate.kafka.coordinator.transaction.metadata import NAMES, NONE, ONGOING,
 from quorate.kafka.coordinator.transaction.producer_ids import ProducerIds
 from quorate.kafka.coordinator.transaction.settings import TransactionSettings
 from quorate.kafka.coordinator.transaction.shard import Transaction, TransactionShard
-from quorate.kafka.metadata.image import Delta, Image
+from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.replication.replica import PartitionReplica
@@ -34,7 +34,7 @@ class TransactionCoordinator:
         self,
         env: Environment,
         settings: TransactionSettings,
-        image: Image,
+        image: MetadataImage,
         replicas: Replicas,
         finder: Finder,
         ids: ProducerIds,
@@ -68,7 +68,7 @@ class TransactionCoordinator:
             Api.LIST_TRANSACTIONS: self.list,
         }
 
-    def metadata_changed(self, image: Image, delta: Delta) -> None:
+    def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
         self.shards.metadata_changed(delta)
 
     def _begin(self, replica: PartitionReplica) -> TransactionShard:
@@ -88,9 +88,9 @@ class TransactionCoordinator:
             if code == ErrorCode.PRODUCER_FENCED and request.header.version < 4:
                 code = ErrorCode.INVALID_PRODUCER_EPOCH
             if code or state is None:
-                request.answer({"error_code": code, "producer_id": NONE, "producer_epoch": NONE})
+                request.respond({"error_code": code, "producer_id": NONE, "producer_epoch": NONE})
             else:
-                request.answer({"producer_id": state.producer_id, "producer_epoch": state.epoch})
+                request.respond({"producer_id": state.producer_id, "producer_epoch": state.epoch})
 
         if (producer_id == NONE) != (epoch == NONE) or transactional_id == "":
             answer(ErrorCode.INVALID_REQUEST)
@@ -161,7 +161,7 @@ class TransactionCoordinator:
                 "topics": message["v3_and_below_topics"],
                 "verify_only": False,
             }
-            self._add(row, version, lambda topics: request.answer({"results_by_topic_v3_and_below": topics}))
+            self._add(row, version, lambda topics: request.respond({"results_by_topic_v3_and_below": topics}))
             return
         results: list[Message] = []
         rows = message["transactions"]
@@ -169,13 +169,13 @@ class TransactionCoordinator:
         def added(transactional_id: str, topics: list[Message]) -> None:
             results.append({"transactional_id": transactional_id, "topic_results": topics})
             if len(results) == len(rows):
-                request.answer({"results_by_transaction": results})
+                request.respond({"results_by_transaction": results})
 
         for row in rows:
             name = row["transactional_id"]
             self._add(row, version, lambda topics, name=name: added(name, topics))  # type: ignore[misc]
         if not rows:
-            request.answer({"results_by_transaction": results})
+            request.respond({"results_by_transaction": results})
 
     def _add(self, row: Message, version: int, answered: Callable[[list[Message]], None]) -> None:
         partitions = [(topic["name"], number) for topic in row["topics"] for number in topic["partitions"]]
@@ -220,7 +220,7 @@ class TransactionCoordinator:
         def ended(code: ErrorCode) -> None:
             if code == ErrorCode.PRODUCER_FENCED and request.header.version < 2:
                 code = ErrorCode.INVALID_PRODUCER_EPOCH
-            request.answer({"error_code": code})
+            request.respond({"error_code": code})
 
         if topic is None:
             # Clients retry this request, and look for the group's coordinator only after it has succeeded.
@@ -263,9 +263,9 @@ class TransactionCoordinator:
             if code == ErrorCode.PRODUCER_FENCED and request.header.version < 2:
                 code = ErrorCode.INVALID_PRODUCER_EPOCH
             if code or state is None:
-                request.answer({"error_code": code})
+                request.respond({"error_code": code})
             else:
-                request.answer({"producer_id": state.producer_id, "producer_epoch": state.epoch})
+                request.respond({"producer_id": state.producer_id, "producer_epoch": state.epoch})
 
         def act(fresh_id: int) -> None:
             """Raises KafkaError."""
@@ -296,7 +296,9 @@ class TransactionCoordinator:
     # ---- for administrators
 
     def describe(self, request: Request) -> None:
-        request.answer({"transaction_states": [self._described(name) for name in request.message["transactional_ids"]]})
+        request.respond(
+            {"transaction_states": [self._described(name) for name in request.message["transactional_ids"]]}
+        )
 
     def _described(self, name: str) -> Message:
         try:
@@ -325,13 +327,13 @@ class TransactionCoordinator:
         message = request.message
         shards = self.shards.led.values()
         if not all(shard.loaded for shard in shards):
-            request.answer({"error_code": ErrorCode.COORDINATOR_LOAD_IN_PROGRESS})
+            request.respond({"error_code": ErrorCode.COORDINATOR_LOAD_IN_PROGRESS})
             return
         pattern = message["transactional_id_pattern"]
         try:
             matches = matcher(pattern) if pattern else None
         except KafkaError as error:
-            request.answer({"error_code": error.code})
+            request.respond({"error_code": error.code})
             return
         wanted, producers, duration = (
             dict.fromkeys(message["state_filters"]),
@@ -353,4 +355,4 @@ class TransactionCoordinator:
             and (matches is None or matches(transaction.id))
         ]
         unknown = [name for name in wanted if name not in NAMES]
-        request.answer({"unknown_state_filters": unknown, "transaction_states": rows})
+        request.respond({"unknown_state_filters": unknown, "transaction_states": rows})

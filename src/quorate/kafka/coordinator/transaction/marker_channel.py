@@ -6,7 +6,7 @@ from logging import getLogger
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.coordinator.broker_client import Peers, Turns
 from quorate.kafka.coordinator.transaction.metadata import Partition
-from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.protocol import Api, ErrorCode, Message
 
 log = getLogger(__name__)
@@ -49,7 +49,7 @@ Task = tuple[Ending, Partition]
 
 
 class Markers:
-    def __init__(self, env: Environment, image: Image, peers: Peers) -> None:
+    def __init__(self, env: Environment, image: MetadataImage, peers: Peers) -> None:
         self._env = env
         self._image = image
         self._peers = peers

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable
 
 from quorate.common.environment import MILLISECOND
-from quorate.kafka.metadata.interfaces import Controllers
+from quorate.kafka.metadata.interfaces import ControllerClient
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 RESERVE = 100
@@ -21,7 +21,7 @@ Given = Callable[[int | KafkaError], None]
 class ProducerIds:
     """``broker_epoch()``: of this broker's registration, as the controllers want it with every request for ids."""
 
-    def __init__(self, broker: int, broker_epoch: Callable[[], int], controllers: Controllers) -> None:
+    def __init__(self, broker: int, broker_epoch: Callable[[], int], controllers: ControllerClient) -> None:
         self._broker = broker
         self._broker_epoch = broker_epoch
         self._controllers = controllers

@@ -11,7 +11,7 @@ from quorate.kafka.coordinator.transaction.metadata import PREPARE_COMMIT, State
 from quorate.kafka.coordinator.transaction.settings import TransactionSettings
 from quorate.kafka.coordinator.writer import Answered, Writer
 from quorate.kafka.protocol import ErrorCode, KafkaError, unpack
-from quorate.kafka.protocol.batches import Batch, Record
+from quorate.kafka.protocol.batches import BatchHeader, Record
 from quorate.kafka.replication.replica import PartitionReplica
 
 log = getLogger(__name__)
@@ -68,7 +68,7 @@ class TransactionShard:
     def _begin(self) -> None:
         self.transactions.clear()
 
-    def _replay(self, batch: Batch, record: Record) -> None:
+    def _replay(self, batch: BatchHeader, record: Record) -> None:
         """Raises RemoteProtocolError."""
         if batch.control or record.key is None:
             return

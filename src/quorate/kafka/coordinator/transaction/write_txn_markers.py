@@ -11,7 +11,7 @@ from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka.coordinator.group.shard import Shard
 from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC
 from quorate.kafka.coordinator.shards import Shards
-from quorate.kafka.log import Appended
+from quorate.kafka.log import LogAppendInfo
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
@@ -43,7 +43,7 @@ class Marking:
             row["error_code"] = code
             waiting -= 1
             if not waiting:
-                request.answer({"markers": answer})
+                request.respond({"markers": answer})
 
         for marker in request.message["markers"]:
             topics: list[Message] = []
@@ -77,7 +77,7 @@ class Marking:
             written(error.code)
             return
 
-        def appended(result: Appended | KafkaError) -> None:
+        def appended(result: LogAppendInfo | KafkaError) -> None:
             written(result.code if isinstance(result, KafkaError) else ErrorCode.NONE)
 
         data = build([Record(*record, self._env.wall_ms())], **header)
@@ -90,7 +90,9 @@ def _check(replica: PartitionReplica, marker: Message) -> None:
     if known is None:
         return
     epoch = marker["producer_epoch"]
-    if epoch < known.epoch or (marker["transaction_version"] >= 2 and epoch == known.epoch and known.transaction >= 0):
+    if epoch < known.epoch or (
+        marker["transaction_version"] >= 2 and epoch == known.epoch and known.txn_first_offset >= 0
+    ):
         raise KafkaError(ErrorCode.INVALID_PRODUCER_EPOCH)
     if marker["coordinator_epoch"] < known.coordinator_epoch:
         raise KafkaError(ErrorCode.TRANSACTION_COORDINATOR_FENCED)

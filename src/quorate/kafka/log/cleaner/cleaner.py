@@ -1,7 +1,7 @@
 """Compaction: of the records with one key, only the newest stays. As Kafka's Cleaner does it, a little at a time between the requests.
 
 A pass reads the *dirty* part of a log, which was written since the last pass, and notes the newest offset of each key. Then it copies all segments up to there, and leaves out what
-``sieve`` says. The active segment is never touched, nor anything beyond the last stable offset.
+``record_filter`` says. The active segment is never touched, nor anything beyond the last stable offset.
 """
 
 from collections.abc import Generator, Iterable
@@ -12,24 +12,24 @@ from typing import Any, Final
 
 from quorate.common.environment import MILLISECOND
 from quorate.errors import StorageError
-from quorate.kafka.log.cleaner.filter import Keys, Sieve, Transactions
-from quorate.kafka.log.cleaner.writer import Copy
+from quorate.kafka.log.cleaner.filter import CleanedTransactionMetadata, OffsetMap, RecordFilter
+from quorate.kafka.log.cleaner.writer import CleanedSegmentWriter
 from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.partition import PartitionLog
 from quorate.kafka.log.reader import check_end, read_aborted, scan_of
-from quorate.kafka.log.scanner import Scan
-from quorate.kafka.log.segment import MOST_OFFSETS, Segment
-from quorate.kafka.log.settings import LogSettings
+from quorate.kafka.log.scanner import SegmentScanner
+from quorate.kafka.log.segment import RELATIVE_OFFSET_MAX, LogSegment
+from quorate.kafka.log.settings import LogConfig
 from quorate.kafka.log.transaction_index import unpack_aborted
 from quorate.kafka.log.volume import Step, Steps
 from quorate.kafka.protocol import KafkaError
-from quorate.kafka.protocol.batches import Batch
+from quorate.kafka.protocol.batches import BatchHeader
 
 log = getLogger(__name__)
 
-_MOST_KEYS: Final = 500_000
+_KEYS_MAX: Final = 500_000
 """That one pass notes. The rest of the dirty part waits for the next one."""
-_TURN: Final = 2 * MILLISECOND
+_TIME_SLICE: Final = 2 * MILLISECOND
 """Work between two turns of the loop."""
 
 
@@ -42,39 +42,39 @@ def clean_dirtiest(logs: Iterable[PartitionLog], now_ms: int) -> Generator[Step,
                 continue
             dirty = max(partition.cleaned_offset, partition.start_offset)
             end = _cleanable_end(partition, now_ms)
-            ratio = _ratio(partition, dirty, end, now_ms)
+            ratio = _cleanable_ratio(partition, dirty, end, now_ms)
             if ratio > 0 and (best is None or ratio > best[0]):
                 best = (ratio, partition, dirty, end)
     if best is None:
         return False
     _, partition, dirty, end = best
-    return bool((yield partition.work(_clean(partition, dirty, end, now_ms))))
+    return bool((yield partition.run_as_step(_clean(partition, dirty, end, now_ms))))
 
 
-def _ended(partition: PartitionLog) -> list[tuple[Segment, int]]:
+def _inactive_segments(partition: PartitionLog) -> list[tuple[LogSegment, int]]:
     """The segments that are not appended to, each with the offset that follows it."""
     segments = partition.segments
-    return [(segment, following.base) for segment, following in pairwise(segments)]
+    return [(segment, following.base_offset) for segment, following in pairwise(segments)]
 
 
 def _cleanable_end(partition: PartitionLog, now_ms: int) -> int:
     """Where the segments end that may be compacted."""
     lag = partition.settings.min_compaction_lag_ms
     limit = min(partition.last_stable_offset, partition.written_offset)
-    end = partition.segments[0].base
-    for segment, following in _ended(partition):
+    end = partition.segments[0].base_offset
+    for segment, following in _inactive_segments(partition):
         if following > limit or (lag and partition.largest_time(segment) > now_ms - lag):
             break
         end = following
     return end
 
 
-def _ratio(partition: PartitionLog, dirty: int, end: int, now_ms: int) -> float:
+def _cleanable_ratio(partition: PartitionLog, dirty: int, end: int, now_ms: int) -> float:
     """Which part of the bytes up to ``end`` is dirty; 0 if that is not enough to begin."""
     settings = partition.settings
     clean_bytes = dirty_bytes = 0
     overdue = False
-    for segment, following in _ended(partition):
+    for segment, following in _inactive_segments(partition):
         if following <= dirty:
             clean_bytes += segment.size
         elif following <= end:
@@ -86,7 +86,7 @@ def _ratio(partition: PartitionLog, dirty: int, end: int, now_ms: int) -> float:
     return ratio if overdue or ratio > settings.min_cleanable_dirty_ratio else 0
 
 
-class _Turns:
+class _TimeSlice:
     """Lets the loop have a turn when the work has taken long enough."""
 
     __slots__ = ("_began", "_partition")
@@ -95,9 +95,9 @@ class _Turns:
         self._partition = partition
         self._began = partition.volume.env.now()
 
-    def rest(self) -> Steps:
+    def maybe_yield(self) -> Steps:
         env = self._partition.volume.env
-        if env.now() - self._began > _TURN:
+        if env.now() - self._began > _TIME_SLICE:
             yield self._partition.volume.pause
             self._began = env.now()
 
@@ -105,14 +105,14 @@ class _Turns:
 def _clean(partition: PartitionLog, dirty: int, end: int, now_ms: int) -> Generator[Step, Any, bool]:
     """Returns whether the pass was completed. It is not if the log was cut meanwhile, or cannot be read."""
     partition.compacting = True
-    cleaning = _Cleaning(partition)
+    cleaning = _CleaningPass(partition)
     try:
-        yield partial(partition.flushed, end)
+        yield partial(partition.wait_flushed, end)
         yield from cleaning.run(dirty, end, now_ms)
     except _InterruptedError:
         return False
     except (StorageError, KafkaError) as error:
-        if cleaning.cuts != partition.cuts:
+        if cleaning.generation != partition.generation:
             return False  # what was to be read is gone
         if isinstance(error, StorageError):
             raise
@@ -132,30 +132,30 @@ class _InterruptedError(Exception):
     """The log was cut or closed during a pass, or its settings have changed."""
 
 
-def _rules(settings: LogSettings) -> tuple[bool, int, int]:
+def _rules(settings: LogConfig) -> tuple[bool, int, int]:
     """The settings that decide which records a pass removes."""
     return settings.compact, settings.min_compaction_lag_ms, settings.delete_retention_ms
 
 
-class _Cleaning:
-    """One pass. ``cuts`` is the log's count of cuts, as far as this pass has made them."""
+class _CleaningPass:
+    """One pass. ``generation`` is the log's count of cuts, as far as this pass has made them."""
 
     def __init__(self, partition: PartitionLog) -> None:
         self._partition = partition
-        self._turns = _Turns(partition)
+        self._time_slice = _TimeSlice(partition)
         self._rules = _rules(partition.settings)
-        self.cuts = partition.cuts
+        self.generation = partition.generation
 
     def _check(self) -> None:
         partition = self._partition
-        if self.cuts != partition.cuts or partition.closing or self._rules != _rules(partition.settings):
+        if self.generation != partition.generation or partition.closing or self._rules != _rules(partition.settings):
             raise _InterruptedError
 
     def run(self, dirty: int, end: int, now_ms: int) -> Steps:
         partition = self._partition
         self._check()
-        transactions, dirty_transactions = Transactions(), Transactions()
-        first_dirty = partition.segments[partition.segment_of(dirty)].base
+        transactions, dirty_transactions = CleanedTransactionMetadata(), CleanedTransactionMetadata()
+        first_dirty = partition.segments[partition.segment_of(dirty)].base_offset
 
         def take(entries: bytes) -> None:
             transactions.add(unpack_aborted(entries))
@@ -164,19 +164,19 @@ class _Cleaning:
         for segment in [segment for segment in partition.segments if segment.aborted]:
             yield from read_aborted(partition, segment, take)
         self._check()
-        keys = yield from _note_keys(partition, dirty, end, dirty_transactions, self._turns)
+        keys = yield from _build_offset_map(partition, dirty, end, dirty_transactions, self._time_slice)
         starts = {start for _, start in partition.epochs.entries()}
         retention_ms = partition.settings.delete_retention_ms
-        sieve = Sieve(keys, transactions, partition.producers.states, now_ms, retention_ms, starts)
+        record_filter = RecordFilter(keys, transactions, partition.producers.states, now_ms, retention_ms, starts)
         before = partition.size
-        for group in _groups(partition, keys.end):
-            copy = Copy(partition, group[0])
+        for group in _group_segments(partition, keys.end):
+            copy = CleanedSegmentWriter(partition, group[0])
             try:
-                yield from self._copy(group, sieve, copy)
+                yield from self._copy(group, record_filter, copy)
             except (_InterruptedError, StorageError, KafkaError):
-                yield from copy.give_up()
+                yield from copy.discard()
                 raise
-            self.cuts = yield from copy.replace(group)
+            self.generation = yield from copy.replace(group)
             partition.save_manifest()
         # before anyone notes that this part is clean: a tombstone may go only if what it deletes has gone
         yield partition.volume.flush(partition.folder)
@@ -187,65 +187,67 @@ class _Cleaning:
             "%s: compacted up to offset %d, from %d to %d bytes", partition.folder, keys.end, before, partition.size
         )
 
-    def _copy(self, group: list[Segment], sieve: Sieve, copy: Copy) -> Steps:
+    def _copy(self, group: list[LogSegment], record_filter: RecordFilter, copy: CleanedSegmentWriter) -> Steps:
         partition = self._partition
         self._check()
-        sieve.segment_end = partition.following(group[-1])
+        record_filter.segment_end = partition.next_base_offset(group[-1])
         for segment in group:
             scan = scan_of(partition, segment)
             yield from scan.next_from(partition.start_offset)
             while (batch := scan.batch) is not None:
-                data, at = yield from _whole(partition, scan, batch)
-                yield from copy.add(sieve.sift(data, at, batch))
-                yield from self._turns.rest()
+                data, at = yield from _read_batch_bytes(partition, scan, batch)
+                yield from copy.add(record_filter.filter_batch(data, at, batch))
+                yield from self._time_slice.maybe_yield()
                 yield from scan.next_from(partition.start_offset)
             check_end(partition, segment, scan)
-        yield from copy.end(sieve.aborted)
-        sieve.aborted = []
+        yield from copy.finish(record_filter.aborted)
+        record_filter.aborted = []
         self._check()
 
 
-def _whole(partition: PartitionLog, scan: Scan, batch: Batch) -> Generator[Step, Any, tuple[bytes, int]]:
+def _read_batch_bytes(
+    partition: PartitionLog, scan: SegmentScanner, batch: BatchHeader
+) -> Generator[Step, Any, tuple[bytes, int]]:
     """All bytes of the batch that ``scan`` has come to, and where it begins in them."""
     if scan.at + batch.size <= len(scan.data):
         return scan.data, scan.at
     return (yield partition.volume.read(scan.path, scan.position, batch.size)), 0
 
 
-def _note_keys(
-    partition: PartitionLog, dirty: int, end: int, transactions: Transactions, turns: _Turns
-) -> Generator[Step, Any, Keys]:
+def _build_offset_map(
+    partition: PartitionLog, dirty: int, end: int, transactions: CleanedTransactionMetadata, time_slice: _TimeSlice
+) -> Generator[Step, Any, OffsetMap]:
     """Those of the segments that are not clean up to ``end``, or as many as may be."""
-    keys = Keys()
-    segments = [segment for segment, following in _ended(partition) if dirty < following <= end]
+    keys = OffsetMap()
+    segments = [segment for segment, following in _inactive_segments(partition) if dirty < following <= end]
     for segment in segments:
         scan = scan_of(partition, segment)
         yield from scan.next_from(partition.start_offset)
         while (batch := scan.batch) is not None:
-            data, at = yield from _whole(partition, scan, batch)
+            data, at = yield from _read_batch_bytes(partition, scan, batch)
             if batch.control:
                 transactions.end(data, at, batch)
             elif not transactions.is_aborted(batch) and batch.last_offset >= dirty:
-                if len(keys) + batch.count > _MOST_KEYS and len(keys):
+                if len(keys) + batch.count > _KEYS_MAX and len(keys):
                     keys.end = batch.base_offset
                     return keys
                 keys.add(data, at, batch)
-            yield from turns.rest()
+            yield from time_slice.maybe_yield()
             yield from scan.next_from(partition.start_offset)
         check_end(partition, segment, scan)
     keys.end = end
     return keys
 
 
-def _groups(partition: PartitionLog, end: int) -> list[list[Segment]]:
+def _group_segments(partition: PartitionLog, end: int) -> list[list[LogSegment]]:
     """Segments up to ``end``, those together that make one."""
-    groups: list[list[Segment]] = []
+    groups: list[list[LogSegment]] = []
     size = 0
-    for segment, following in _ended(partition):
-        if segment.base >= end:
+    for segment, following in _inactive_segments(partition):
+        if segment.base_offset >= end:
             break
         size += segment.size
-        if groups and size <= partition.segment_bytes and following - groups[-1][0].base <= MOST_OFFSETS:
+        if groups and size <= partition.segment_bytes and following - groups[-1][0].base_offset <= RELATIVE_OFFSET_MAX:
             groups[-1].append(segment)
         else:
             groups.append([segment])

@@ -14,29 +14,29 @@ from hashlib import blake2b
 from heapq import heappop, heappush
 from typing import Final
 
-from quorate.kafka.log.producer_state import Aborted, Producer, read_marker
+from quorate.kafka.log.producer_state import AbortedTxn, ProducerStateEntry, read_marker
 from quorate.kafka.log.settings import FOREVER
-from quorate.kafka.log.validation import MOST_OPENED
-from quorate.kafka.protocol.batches import CODECS, DELETE_HORIZON, LOG_APPEND_TIME, Batch, Record, build, records
+from quorate.kafka.log.validation import DECOMPRESSED_MAX
+from quorate.kafka.protocol.batches import CODECS, DELETE_HORIZON, LOG_APPEND_TIME, BatchHeader, Record, build, records
 
 _LONG_KEY: Final = 32
 """Of a longer key only a digest is noted."""
 
 
-class Transactions:
+class CleanedTransactionMetadata:
     """Which transactions are open where a pass through a log has come to, and how they end. As Kafka's CleanedTransactionMetadata."""
 
     __slots__ = ("_aborted", "_committed", "_next")
 
     def __init__(self) -> None:
-        self._next: list[tuple[int, Aborted]] = []
+        self._next: list[tuple[int, AbortedTxn]] = []
         """A heap of the aborted transactions that have not begun yet, by their first offsets."""
-        self._aborted: dict[int, tuple[Aborted, bool]] = {}
+        self._aborted: dict[int, tuple[AbortedTxn, bool]] = {}
         """By producer: the transaction, and whether any of its batches were met."""
         self._committed: set[int] = set()
         """Producers with batches in a transaction that is committed."""
 
-    def add(self, aborted: Iterable[Aborted]) -> None:
+    def add(self, aborted: Iterable[AbortedTxn]) -> None:
         """Before the pass: aborted transactions that end where it begins, or later."""
         for entry in aborted:
             heappush(self._next, (entry.first_offset, entry))
@@ -48,7 +48,7 @@ class Transactions:
             if known is None or known[0].last_offset < offset:
                 self._aborted[entry.producer_id] = (entry, False)
 
-    def is_aborted(self, batch: Batch) -> bool:
+    def is_aborted(self, batch: BatchHeader) -> bool:
         """Whether a batch of data is of an aborted transaction."""
         self._begin(batch.last_offset)
         if not batch.transactional:
@@ -61,7 +61,7 @@ class Transactions:
         self._aborted[batch.producer_id] = (known[0], True)
         return True
 
-    def end(self, data: bytes, at: int, batch: Batch) -> tuple[bool, Aborted | None]:
+    def end(self, data: bytes, at: int, batch: BatchHeader) -> tuple[bool, AbortedTxn | None]:
         """A control batch: whether nothing is left of what it ends, and the aborted transaction that consumers must still be told of."""
         self._begin(batch.last_offset)
         marker = read_marker(data, at, batch)
@@ -78,7 +78,7 @@ class Transactions:
         return not met, entry if met else None
 
 
-class Keys:
+class OffsetMap:
     """The newest offset of each key, up to the offset ``end``."""
 
     __slots__ = ("_newest", "end")
@@ -90,8 +90,8 @@ class Keys:
     def __len__(self) -> int:
         return len(self._newest)
 
-    def add(self, data: bytes, at: int, batch: Batch) -> None:
-        for record in records(data, at, batch, MOST_OPENED):
+    def add(self, data: bytes, at: int, batch: BatchHeader) -> None:
+        for record in records(data, at, batch, DECOMPRESSED_MAX):
             if record.key is not None:
                 self._newest[_short(record.key)] = record.offset
 
@@ -103,7 +103,7 @@ def _short(key: bytes) -> bytes:
     return key if len(key) <= _LONG_KEY else blake2b(key, digest_size=16).digest()
 
 
-class Sieve:
+class RecordFilter:
     """``aborted``: transactions that consumers must still be told of, since the last time that somebody took them."""
 
     __slots__ = (
@@ -120,9 +120,9 @@ class Sieve:
 
     def __init__(
         self,
-        keys: Keys,
-        transactions: Transactions,
-        producers: Mapping[int, Producer],
+        keys: OffsetMap,
+        transactions: CleanedTransactionMetadata,
+        producers: Mapping[int, ProducerStateEntry],
         now_ms: int,
         delete_retention_ms: int,
         epoch_starts: Collection[int],
@@ -134,11 +134,11 @@ class Sieve:
         self._horizon_ms = min(now_ms + delete_retention_ms, FOREVER)
         self._last_offsets = {state.batches[-1][3] for state in producers.values() if state.batches}
         self._last_markers = {(producer, state.epoch) for producer, state in producers.items() if not state.batches}
-        self.aborted: list[Aborted] = []
+        self.aborted: list[AbortedTxn] = []
         self.segment_end = -1
         """The first offset behind the segment that is being written."""
 
-    def sift(self, data: bytes, at: int, batch: Batch) -> bytes:
+    def filter_batch(self, data: bytes, at: int, batch: BatchHeader) -> bytes:
         """What stays of the batch at ``at``; nothing if all of it goes."""
         horizon = batch.base_timestamp if batch.attributes & DELETE_HORIZON else None
         over = horizon is not None and horizon <= self._now_ms
@@ -151,11 +151,11 @@ class Sieve:
                 self.aborted.append(aborted)
             # a marker stays whole at a boundary, because some clients cannot read an empty control batch
             if not (going and over) or self._is_boundary(batch):
-                kept = [*records(data, at, batch, MOST_OPENED)]
+                kept = [*records(data, at, batch, DECOMPRESSED_MAX)]
         elif not self._transactions.is_aborted(batch):
             if batch.base_offset >= self._keys.end:
                 return data[at : at + batch.size]
-            for record in records(data, at, batch, MOST_OPENED):
+            for record in records(data, at, batch, DECOMPRESSED_MAX):
                 if self._keys.is_newest(record) and (record.value is not None or not over):
                     going = going or record.value is None
                     kept.append(record)
@@ -164,10 +164,10 @@ class Sieve:
             return data[at : at + batch.size]
         return _rebuilt(batch, kept, new_horizon) if kept or self._must_stay(batch) else b""
 
-    def _is_boundary(self, batch: Batch) -> bool:
+    def _is_boundary(self, batch: BatchHeader) -> bool:
         return batch.next_offset == self.segment_end or batch.base_offset in self._epoch_starts
 
-    def _must_stay(self, batch: Batch) -> bool:
+    def _must_stay(self, batch: BatchHeader) -> bool:
         return (
             batch.next_offset == self._keys.end
             or self._is_boundary(batch)
@@ -176,7 +176,7 @@ class Sieve:
         )
 
 
-def _rebuilt(batch: Batch, kept: list[Record], new_horizon: int | None) -> bytes:
+def _rebuilt(batch: BatchHeader, kept: list[Record], new_horizon: int | None) -> bytes:
     attributes, base_timestamp = batch.attributes, batch.base_timestamp
     if not kept:
         attributes &= ~(CODECS | DELETE_HORIZON)

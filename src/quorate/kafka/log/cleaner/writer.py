@@ -6,28 +6,28 @@ from typing import Any, Final
 from quorate.common.disk import Allocate, Operation, Remove, Rename, Write
 from quorate.kafka.log.file_names import ABORTED, CLEANED, INDEX, LOG, SWAP, TIME_INDEX, damaged_path, path_of
 from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.producer_state import Aborted
+from quorate.kafka.log.producer_state import AbortedTxn
 from quorate.kafka.log.scanner import index_batch
-from quorate.kafka.log.segment import Segment
+from quorate.kafka.log.segment import LogSegment
 from quorate.kafka.log.transaction_index import pack_aborted
 from quorate.kafka.log.truncation import remove
 from quorate.kafka.log.volume import Step, Steps
 from quorate.kafka.protocol.batches import read_batch
 
-_WRITE: Final = 1 << 18
+_BUFFER_BYTES: Final = 1 << 18
 """Bytes that are written at once."""
 
 
-class Copy:
+class CleanedSegmentWriter:
     """``first``: the first of the segments that are copied."""
 
-    def __init__(self, partition: PartitionLog, first: Segment) -> None:
+    def __init__(self, partition: PartitionLog, first: LogSegment) -> None:
         self._partition = partition
-        self._segment = Segment(partition.folder, first.base, partition.settings.index_interval_bytes)
+        self._segment = LogSegment(partition.folder, first.base_offset, partition.settings.index_interval_bytes)
         self._buffer: list[bytes] = []
         self._buffered = 0
         self._written = 0
-        self._paths = [path_of(partition.folder, first.base, suffix) for suffix in (LOG, INDEX, TIME_INDEX)]
+        self._paths = [path_of(partition.folder, first.base_offset, suffix) for suffix in (LOG, INDEX, TIME_INDEX)]
 
     def add(self, content: bytes) -> Steps:
         """A batch, or nothing."""
@@ -38,7 +38,7 @@ class Copy:
         index_batch(segment, segment.size, batch)
         self._buffer.append(content)
         self._buffered += len(content)
-        if self._buffered >= _WRITE:
+        if self._buffered >= _BUFFER_BYTES:
             yield from self._write()
 
     def _write(self) -> Steps:
@@ -48,14 +48,14 @@ class Copy:
         self._buffered = 0
         yield self._partition.volume.submit(Write(self._segment.path + CLEANED, position, content))
 
-    def end(self, aborted: list[Aborted]) -> Steps:
+    def finish(self, aborted: list[AbortedTxn]) -> Steps:
         """The copy is whole and durable. ``aborted``: transactions that ended in it."""
         segment, volume = self._segment, self._partition.volume
         yield from self._write()
         indexes = segment.finish()
         if aborted:
             indexes.append(segment.add_aborted(pack_aborted(aborted)))
-            self._paths.append(path_of(segment.folder, segment.base, ABORTED))
+            self._paths.append(path_of(segment.folder, segment.base_offset, ABORTED))
         for operation in indexes:
             assert isinstance(operation, Allocate | Write)
             operation.path += CLEANED
@@ -64,10 +64,10 @@ class Copy:
             yield volume.flush(path + CLEANED)
         yield from self._partition.allow_rewrite(segment.end)
 
-    def give_up(self) -> Steps:
+    def discard(self) -> Steps:
         yield self._partition.volume.submit(*[Remove(path + CLEANED) for path in self._paths])
 
-    def replace(self, group: list[Segment], *, set_aside: bool = False) -> Generator[Step, Any, int]:
+    def replace(self, group: list[LogSegment], *, set_aside: bool = False) -> Generator[Step, Any, int]:
         """Replace the segments that were copied, and return the log's new count of cuts.
 
         After a crash, ``kafka.log.loader`` finds either the old segments or the copy.
@@ -82,13 +82,13 @@ class Copy:
         # the first snapshot goes, too: it may have an open transaction whose marker the copy lacks
         operations += remove(partition, group)
         operations += [Rename(path + SWAP, path) for path in paths]
-        partition.changing = segment
-        partition.touched = True  # a stop may come before the caller saves the manifest
+        partition.swapping = segment
+        partition.modified = True  # a stop may come before the caller saves the manifest
         if number < len(partition.segments):
-            segment.recent_from = partition.segments[number].base
+            segment.recent_from = partition.segments[number].base_offset
         partition.segments.insert(number, segment)
-        cuts = partition.cuts
+        generation = partition.generation
         yield partition.volume.submit(*operations)
-        partition.changing = None
-        partition.cuts += 1
-        return cuts + 1
+        partition.swapping = None
+        partition.generation += 1
+        return generation + 1

@@ -8,12 +8,12 @@ from collections.abc import Iterator
 from functools import partial
 from logging import getLogger
 
-from quorate.kafka.log.cleaner.writer import Copy
+from quorate.kafka.log.cleaner.writer import CleanedSegmentWriter
 from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.producer_state import Aborted
+from quorate.kafka.log.producer_state import AbortedTxn
 from quorate.kafka.log.reader import check_end, read_aborted, scan_of
-from quorate.kafka.log.segment import Segment
+from quorate.kafka.log.segment import LogSegment
 from quorate.kafka.log.transaction_index import unpack_aborted
 from quorate.kafka.log.volume import Steps
 from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
@@ -25,9 +25,9 @@ def salvage(log: PartitionLog) -> Steps:
     """Verify the whole log, and rewrite each damaged segment. Nothing else may use the log meanwhile."""
     if log.incomplete:
         log.accept_loss()
-    if log.segment.size:
+    if log.active_segment.size:
         log.roll(log.end_offset)
-    yield partial(log.flushed, log.segment.base)
+    yield partial(log.wait_flushed, log.active_segment.base_offset)
     for segment in log.segments[:-1]:
         yield from _rewrite(log, segment)
     log.repaired()
@@ -35,9 +35,9 @@ def salvage(log: PartitionLog) -> Steps:
     logger.info("%s is salvaged", log.folder)
 
 
-def _rewrite(log: PartitionLog, segment: Segment) -> Steps:
-    copy, scan = Copy(log, segment), scan_of(log, segment)
-    aborted: list[Aborted] = []
+def _rewrite(log: PartitionLog, segment: LogSegment) -> Steps:
+    copy, scan = CleanedSegmentWriter(log, segment), scan_of(log, segment)
+    aborted: list[AbortedTxn] = []
     yield from read_aborted(log, segment, lambda entries: aborted.extend(unpack_aborted(entries)))
     epochs = {producer: state.epoch for producer, state in log.producers.states.items()}
     damaged = False
@@ -51,22 +51,22 @@ def _rewrite(log: PartitionLog, segment: Segment) -> Steps:
             yield from copy.add((yield log.volume.read(segment.path, scan.position, scan.batch.size)))
         except DamageError as error:
             damaged = True
-            first, end = scan.following, error.damage.end
+            first, end = scan.next_offset, error.damage.end
             if scan.position >= scan.end:
-                end = scan.following = scan.limit
+                end = scan.next_offset = scan.limit
             if first < end:
                 logger.warning("%s: the records at offsets %d to %d are given up", log.folder, first, end - 1)
             for batch in _replacement(log, first, end, aborted, epochs):
                 yield from copy.add(batch)
     if damaged:
-        yield from copy.end(aborted)
+        yield from copy.finish(aborted)
         yield from copy.replace([segment], set_aside=True)
     else:
-        yield from copy.give_up()
+        yield from copy.discard()
 
 
 def _replacement(
-    log: PartitionLog, first: int, end: int, aborted: list[Aborted], producer_epochs: dict[int, int]
+    log: PartitionLog, first: int, end: int, aborted: list[AbortedTxn], producer_epochs: dict[int, int]
 ) -> Iterator[bytes]:
     """Batches for the offsets from ``first`` up to ``end``: empty ones, and the abort markers that the index names.
 

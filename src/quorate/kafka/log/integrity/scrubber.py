@@ -6,8 +6,8 @@ from typing import Final
 
 from quorate.kafka.log.damage import DamageError
 from quorate.kafka.log.partition import PartitionLog
-from quorate.kafka.log.reader import read_aborted, steady, verified
-from quorate.kafka.log.segment import Segment
+from quorate.kafka.log.reader import read_aborted, read_verified, retry_until_stable
+from quorate.kafka.log.segment import LogSegment
 from quorate.kafka.log.volume import Steps, Volume
 from quorate.kafka.protocol import KafkaError
 
@@ -38,12 +38,12 @@ class Scrubber:
             yield volume.sleep(interval_ms)
 
     def _scrub(self, log: PartitionLog) -> Steps:
-        """``steady`` reports the damage to the log."""
+        """``retry_until_stable`` reports the damage to the log."""
         volume = self._volume
         offset, end = 0, log.written_offset
         while (offset := max(offset, log.start_offset)) < min(end, log.written_offset) and volume.error is None:
             try:
-                found = yield from steady(log, partial(verified, log, offset, _STEP_BYTES, end, True))
+                found = yield from retry_until_stable(log, partial(read_verified, log, offset, _STEP_BYTES, end, True))
             except DamageError as error:
                 offset = max(error.damage.end, offset + 1)
                 continue
@@ -54,11 +54,11 @@ class Scrubber:
             yield volume.sleep(found.length * 1000 // self._rate + 1)
         for segment in [segment for segment in log.segments if segment.aborted]:
             try:
-                yield from steady(log, partial(_verify_aborted, log, segment))
+                yield from retry_until_stable(log, partial(_verify_aborted, log, segment))
             except KafkaError:
                 return
 
 
-def _verify_aborted(log: PartitionLog, segment: Segment) -> Steps:
+def _verify_aborted(log: PartitionLog, segment: LogSegment) -> Steps:
     if segment in log.segments and log.volume.error is None:
         yield from read_aborted(log, segment, lambda entries: None)

@@ -14,7 +14,7 @@ from quorate.kafka.protocol.header import (
     request_start,
     skip_tags,
 )
-from quorate.kafka.protocol.varints import at_most, pack_compact, pack_uvarint, read_uvarint
+from quorate.kafka.protocol.varints import check_limit, pack_compact, pack_uvarint, read_uvarint
 
 
 class FetchPartition:
@@ -124,7 +124,7 @@ _FLEXIBLE: Final = 12
 _REPLICA_STATE_FROM: Final = 15
 
 
-def read_fetch(header: RequestHeader, frame: bytes, at: int) -> FetchRequest:
+def read_fetch_request(header: RequestHeader, frame: bytes, at: int) -> FetchRequest:
     """Raises RemoteProtocolError."""
     try:
         return (_read_flexible if header.flexible else _read_plain)(header.version, frame, at)
@@ -145,16 +145,16 @@ def _read_flexible(version: int, frame: bytes, at: int) -> FetchRequest:
     session_id, session_epoch = _SESSION.unpack_from(frame, at)
     topics, at = read_uvarint(frame, at + 8)
     partitions: list[FetchPartition] = []
-    at_most(PARTITIONS_MAX, topics, "topics in Fetch")
+    check_limit(PARTITIONS_MAX, topics, "topics in Fetch")
     for _ in range(topics - 1):
         topic, at = read_topic(version, frame, at)
         count, at = read_uvarint(frame, at)
         if len(partitions) + count > PARTITIONS_MAX:
             raise RemoteProtocolError(f"Fetch has more than {PARTITIONS_MAX} partitions")
         for _ in range(count - 1):
-            partition, epoch, offset, last_epoch, log_start, most = _PARTITION.unpack_from(frame, at)
+            partition, epoch, offset, last_epoch, log_start, partition_max_bytes = _PARTITION.unpack_from(frame, at)
             at += 32
-            found = FetchPartition(topic, partition, offset, most, epoch, last_epoch, log_start)
+            found = FetchPartition(topic, partition, offset, partition_max_bytes, epoch, last_epoch, log_start)
             partitions.append(found)
             if frame[at]:
                 tags, at = read_tags(frame, at)
@@ -167,7 +167,7 @@ def _read_flexible(version: int, frame: bytes, at: int) -> FetchRequest:
         at = skip_tags(frame, at)
     forgotten: list[tuple[str | bytes, int]] = []
     topics, at = read_uvarint(frame, at)
-    at_most(PARTITIONS_MAX, topics, "topics in Fetch")
+    check_limit(PARTITIONS_MAX, topics, "topics in Fetch")
     for _ in range(topics - 1):
         topic, at = read_topic(version, frame, at)
         count, at = read_uvarint(frame, at)
@@ -207,7 +207,7 @@ def _read_plain(version: int, frame: bytes, at: int) -> FetchRequest:
     (topics,) = _I32.unpack_from(frame, at)
     at += 4
     partitions: list[FetchPartition] = []
-    at_most(PARTITIONS_MAX, topics, "topics in Fetch")
+    check_limit(PARTITIONS_MAX, topics, "topics in Fetch")
     for _ in range(topics):
         topic, at = _read_plain_string(frame, at)
         (count,) = _I32.unpack_from(frame, at)
@@ -217,20 +217,20 @@ def _read_plain(version: int, frame: bytes, at: int) -> FetchRequest:
         for _ in range(count):
             epoch = log_start = -1
             if version >= 9:
-                partition, epoch, offset, log_start, most = _PARTITION_V9.unpack_from(frame, at)
+                partition, epoch, offset, log_start, partition_max_bytes = _PARTITION_V9.unpack_from(frame, at)
                 at += 28
             elif version >= 5:
-                partition, offset, log_start, most = _PARTITION_V5.unpack_from(frame, at)
+                partition, offset, log_start, partition_max_bytes = _PARTITION_V5.unpack_from(frame, at)
                 at += 24
             else:
-                partition, offset, most = _PARTITION_V4.unpack_from(frame, at)
+                partition, offset, partition_max_bytes = _PARTITION_V4.unpack_from(frame, at)
                 at += 16
-            partitions.append(FetchPartition(topic, partition, offset, most, epoch, -1, log_start))
+            partitions.append(FetchPartition(topic, partition, offset, partition_max_bytes, epoch, -1, log_start))
     forgotten: list[tuple[str | bytes, int]] = []
     if version >= 7:
         (topics,) = _I32.unpack_from(frame, at)
         at += 4
-        at_most(PARTITIONS_MAX, topics, "topics in Fetch")
+        check_limit(PARTITIONS_MAX, topics, "topics in Fetch")
         for _ in range(topics):
             topic, at = _read_plain_string(frame, at)
             (count,) = _I32.unpack_from(frame, at)
@@ -264,7 +264,7 @@ def _read_plain_string(data: bytes, at: int) -> tuple[str, int]:
     return data[at + 2 : end].decode(), end
 
 
-def write_fetch(version: int, correlation_id: int, client_id: str | None, request: FetchRequest) -> bytes:
+def write_fetch_request(version: int, correlation_id: int, client_id: str | None, request: FetchRequest) -> bytes:
     """The whole frame of a request; ``version`` 12 or later. Partitions of one topic must be together, forgotten ones too."""
     assert version >= _FLEXIBLE
     start = (request.max_wait_ms, request.min_bytes, request.max_bytes, request.isolation_level)

@@ -18,7 +18,7 @@ from quorate.kafka.protocol.header import (
 from quorate.kafka.protocol.varints import pack_string, pack_uvarint, read_uvarint
 
 
-class Fetched:
+class FetchedPartition:
     """One partition of an answer.
 
     ``records``: bytes, or the length of what the caller sends in their place. ``diverging``: epoch and end offset at which a follower's log parts from the leader's.
@@ -66,7 +66,7 @@ class FetchResponse:
     __slots__ = ("error_code", "partitions", "session_id", "throttle_time_ms")
 
     def __init__(
-        self, partitions: list[Fetched], error_code: int = 0, session_id: int = 0, throttle_time_ms: int = 0
+        self, partitions: list[FetchedPartition], error_code: int = 0, session_id: int = 0, throttle_time_ms: int = 0
     ) -> None:
         self.partitions = partitions
         self.error_code = error_code
@@ -78,10 +78,10 @@ _I32: Final = Struct(">i")
 _I32_I64: Final = Struct(">iq")
 _I64_I64: Final = Struct(">qq")
 _SESSION: Final = Struct(">ii")
-_ANSWER: Final = Struct(">ihi")
-_ANSWERED: Final = Struct(">ihqqq")
+_RESPONSE: Final = Struct(">ihi")
+_PARTITION: Final = Struct(">ihqqq")
 """Partition, error, high watermark, last stable offset, log start offset."""
-_ANSWERED_V4: Final = Struct(">ihqq")
+_PARTITION_V4: Final = Struct(">ihqq")
 _NOTHING_ABORTED: Final = b"\0\xff\xff\xff\xff"
 """No list of aborted transactions, no preferred replica."""
 
@@ -90,7 +90,9 @@ _FLEXIBLE: Final = 12
 _NODES_FROM: Final = 16
 
 
-def write_fetched(header: RequestHeader, response: FetchResponse, nodes: Sequence[NodeEndpoint] = ()) -> list[bytes]:
+def write_fetch_response(
+    header: RequestHeader, response: FetchResponse, nodes: Sequence[NodeEndpoint] = ()
+) -> list[bytes]:
     """The answer's frame, in parts; partitions of one topic must be together.
 
     After each part but the last, the caller sends the records of the next partition whose ``records`` is a length greater than 0.
@@ -100,7 +102,7 @@ def write_fetched(header: RequestHeader, response: FetchResponse, nodes: Sequenc
     parts: list[bytes | memoryview] = []
     sent_by_caller = 0
     if version >= 7:
-        parts.append(_ANSWER.pack(response.throttle_time_ms, response.error_code, response.session_id))
+        parts.append(_RESPONSE.pack(response.throttle_time_ms, response.error_code, response.session_id))
     else:
         parts.append(_I32.pack(response.throttle_time_ms))
     topics = by_topic([partition.topic for partition in response.partitions])
@@ -138,9 +140,9 @@ def write_fetched(header: RequestHeader, response: FetchResponse, nodes: Sequenc
     return done
 
 
-def _write_flexible(parts: list[bytes | memoryview], fetched: Fetched) -> None:
+def _write_flexible(parts: list[bytes | memoryview], fetched: FetchedPartition) -> None:
     parts.append(
-        _ANSWERED.pack(
+        _PARTITION.pack(
             fetched.partition,
             fetched.error_code,
             fetched.high_watermark,
@@ -159,7 +161,7 @@ def _write_flexible(parts: list[bytes | memoryview], fetched: Fetched) -> None:
     parts.append(_I32.pack(fetched.preferred_read_replica))
 
 
-def _fetched_tags(fetched: Fetched) -> bytes:
+def _fetched_tags(fetched: FetchedPartition) -> bytes:
     if fetched.diverging is None and fetched.leader is None:
         return b"\0"
     tags = []
@@ -170,9 +172,9 @@ def _fetched_tags(fetched: Fetched) -> bytes:
     return bytes((len(tags),)) + b"".join(tags)
 
 
-def _write_plain(parts: list[bytes | memoryview], version: int, fetched: Fetched) -> None:
+def _write_plain(parts: list[bytes | memoryview], version: int, fetched: FetchedPartition) -> None:
     start = (fetched.partition, fetched.error_code, fetched.high_watermark, fetched.last_stable_offset)
-    parts.append(_ANSWERED_V4.pack(*start) if version < 5 else _ANSWERED.pack(*start, fetched.log_start_offset))
+    parts.append(_PARTITION_V4.pack(*start) if version < 5 else _PARTITION.pack(*start, fetched.log_start_offset))
     if fetched.aborted is None:
         parts.append(_I32.pack(-1))
     else:
@@ -182,28 +184,28 @@ def _write_plain(parts: list[bytes | memoryview], version: int, fetched: Fetched
         parts.append(_I32.pack(fetched.preferred_read_replica))
 
 
-def read_fetched(version: int, frame: bytes) -> tuple[int, FetchResponse]:
+def read_fetch_response(version: int, frame: bytes) -> tuple[int, FetchResponse]:
     """The correlation id and the answer; ``version`` 12 or later. Records lie within ``frame`` (memoryview). Raises RemoteProtocolError."""
     assert version >= _FLEXIBLE
     correlation_id, at = read_response_header(Api.FETCH, version, frame)
     try:
-        return correlation_id, _read_answer(version, frame, at)
+        return correlation_id, _read_body(version, frame, at)
     except (IndexError, struct.error):
         raise RemoteProtocolError(f"answer to Fetch is cut short: {len(frame)} bytes") from None
     except UnicodeDecodeError:
         raise RemoteProtocolError("answer to Fetch has a string that is not UTF-8") from None
 
 
-def _read_answer(version: int, frame: bytes, at: int) -> FetchResponse:
+def _read_body(version: int, frame: bytes, at: int) -> FetchResponse:
     view = memoryview(frame)
-    throttle_time_ms, error_code, session_id = _ANSWER.unpack_from(frame, at)
+    throttle_time_ms, error_code, session_id = _RESPONSE.unpack_from(frame, at)
     topics, at = read_uvarint(frame, at + 10)
-    partitions: list[Fetched] = []
+    partitions: list[FetchedPartition] = []
     for _ in range(topics - 1):
         topic, at = read_topic(version, frame, at)
         count, at = read_uvarint(frame, at)
         for _ in range(count - 1):
-            fetched = Fetched(topic, *_ANSWERED.unpack_from(frame, at))
+            fetched = FetchedPartition(topic, *_PARTITION.unpack_from(frame, at))
             at += 30
             if frame[at]:
                 aborted, at = read_uvarint(frame, at)

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from itertools import groupby
 
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.protocol.varints import STRING_MAX, at_most, pack_compact, read_uvarint
+from quorate.kafka.protocol.varints import STRING_MAX, check_limit, pack_compact, read_uvarint
 
 BY_ID = 13
 
@@ -28,6 +28,6 @@ def read_string(data: bytes, at: int) -> tuple[str, int]:
     size, at = read_uvarint(data, at)
     if not size:
         raise RemoteProtocolError("Fetch has null for a name")
-    at_most(STRING_MAX, size - 1, "bytes in a name of Fetch")
+    check_limit(STRING_MAX, size - 1, "bytes in a name of Fetch")
     end = at + size - 1
     return data[at:end].decode(), end

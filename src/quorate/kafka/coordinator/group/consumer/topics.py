@@ -9,7 +9,7 @@ from quorate.common.regex import Regex, RegexError, RegexLimitError
 from quorate.kafka.coordinator.group.consumer.assignors import Places
 from quorate.kafka.coordinator.group.consumer.members import ConsumerMember
 from quorate.kafka.metadata.acls import DESCRIBE, TOPIC
-from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 if TYPE_CHECKING:
@@ -27,11 +27,11 @@ class Rights(NamedTuple):
     host: str
 
     def describes(self, topic: str) -> bool:
-        return self.authorizer.allowed(self.principal, self.host, DESCRIBE, TOPIC, topic)
+        return self.authorizer.authorize(self.principal, self.host, DESCRIBE, TOPIC, topic)
 
 
 class Topics:
-    def __init__(self, image: Image) -> None:
+    def __init__(self, image: MetadataImage) -> None:
         self.version = 0
         """Another one when topics may have come, gone, or got more partitions, or when access lists have changed."""
         self._image = image

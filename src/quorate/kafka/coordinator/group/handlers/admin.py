@@ -29,7 +29,7 @@ class Administration:
             for row in rows:
                 if not row.get("error_code"):
                     row["authorized_operations"] = GROUP_OPERATIONS
-        request.answer({"groups": rows})
+        request.respond({"groups": rows})
 
     def _described(self, group_id: str, version: int) -> Message:
         try:
@@ -52,7 +52,7 @@ class Administration:
         types = {kind.strip().lower() for kind in message["types_filter"]}
         shards = self._shards.led.values()
         if not all(shard.loaded for shard in shards):
-            request.answer({"error_code": ErrorCode.COORDINATOR_LOAD_IN_PROGRESS})
+            request.respond({"error_code": ErrorCode.COORDINATOR_LOAD_IN_PROGRESS})
             return
         groups = [
             {
@@ -65,7 +65,7 @@ class Administration:
             for group in shard.groups.values()
             if (not states or group.state.lower() in states) and (not types or _type(group) in types)
         ]
-        request.answer({"groups": groups})
+        request.respond({"groups": groups})
 
     def delete(self, request: Request) -> None:
         results = {
@@ -78,10 +78,10 @@ class Administration:
             results[group_id]["error_code"] = code
             missing.discard(group_id)
             if not missing:
-                request.answer({"results": list(results.values())})
+                request.respond({"results": list(results.values())})
 
         if not results:
-            request.answer({"results": []})
+            request.respond({"results": []})
         for group_id in results:
             try:
                 self._shards.of(group_id).delete_group(group_id, partial(deleted, group_id))

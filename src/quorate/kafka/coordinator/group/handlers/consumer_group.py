@@ -12,7 +12,7 @@ from quorate.kafka.coordinator.group.consumer.topics import Rights, Topics, matc
 from quorate.kafka.coordinator.group.settings import GroupSettings
 from quorate.kafka.coordinator.group.shard import Shard
 from quorate.kafka.coordinator.shards import Shards
-from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
@@ -25,7 +25,7 @@ _OWN_ID = 1
 
 class ConsumerRequests:
     def __init__(
-        self, env: Environment, settings: GroupSettings, image: Image, topics: Topics, shards: Shards[Shard]
+        self, env: Environment, settings: GroupSettings, image: MetadataImage, topics: Topics, shards: Shards[Shard]
     ) -> None:
         self._env = env
         self._settings = settings
@@ -84,7 +84,7 @@ class ConsumerRequests:
             return
 
         def answered(code: ErrorCode) -> None:
-            request.answer({"error_code": code} if code else answer)
+            request.respond({"error_code": code} if code else answer)
 
         if changes:
             shard.change(group, changes, answered)
@@ -101,7 +101,7 @@ class ConsumerRequests:
             for row in rows:
                 if not row.get("error_code"):
                     row["authorized_operations"] = GROUP_OPERATIONS
-        request.answer({"groups": rows})
+        request.respond({"groups": rows})
 
     def _described(self, name: str) -> Message:
         try:
@@ -215,4 +215,4 @@ def _invalid(reason: str) -> None:
 
 
 def _refuse(request: Request, error: KafkaError) -> None:
-    request.answer({"error_code": error.code, "error_message": error.message})
+    request.respond({"error_code": error.code, "error_message": error.message})

@@ -61,7 +61,7 @@ class Membership:
                 shard = self._shard(group_id)
                 group = shard.joined_group(group_id)
         except KafkaError as error:
-            request.answer({"error_code": error.code, "member_id": member_id})
+            request.respond({"error_code": error.code, "member_id": member_id})
             return
         if isinstance(group, ConsumerGroup):
             shard.when_free(group, partial(self._mixing.join, request, join, shard, group))
@@ -122,7 +122,7 @@ class Membership:
                 {row["member_id"]: row["assignment"] for row in message["assignments"]},
             )
         except KafkaError as error:
-            request.answer({"error_code": error.code})
+            request.respond({"error_code": error.code})
         else:
             shard.settle(group)
 
@@ -141,7 +141,7 @@ class Membership:
         except KafkaError as error:
             # Members need not know that their coordinator is new.
             code = ErrorCode.NONE if error.code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS else error.code
-        request.answer({"error_code": code})
+        request.respond({"error_code": code})
 
     def leave(self, request: Request) -> None:
         message = request.message
@@ -158,6 +158,6 @@ class Membership:
             if error.code == ErrorCode.UNKNOWN_MEMBER_ID:
                 codes = [error.code] * len(leaving)
             else:
-                request.answer({"error_code": error.code})
+                request.respond({"error_code": error.code})
                 return
         answer_leave(request, leaving, codes)

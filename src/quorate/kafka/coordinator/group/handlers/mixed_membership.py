@@ -28,13 +28,13 @@ Leaving = list[tuple[str, str | None]]
 
 def answer_leave(request: Request, leaving: Leaving, codes: list[ErrorCode]) -> None:
     if request.header.version < SEVERAL_LEAVE:
-        request.answer({"error_code": codes[0]})
+        request.respond({"error_code": codes[0]})
         return
     rows = [
         {"member_id": member_id, "group_instance_id": instance_id, "error_code": code}
         for (member_id, instance_id), code in zip(leaving, codes, strict=True)
     ]
-    request.answer({"members": rows})
+    request.respond({"members": rows})
 
 
 class Mixing:
@@ -63,7 +63,7 @@ class Mixing:
                 self._env.now(), beat, self._topics, join.session_timeout, settings.max_consumers
             )
         except KafkaError as error:
-            request.answer({"error_code": error.code, "member_id": member_id})
+            request.respond({"error_code": error.code, "member_id": member_id})
             return
         answer = {
             "member_id": member.id,
@@ -73,7 +73,7 @@ class Mixing:
         }
 
         def answered(code: ErrorCode) -> None:
-            request.answer({"error_code": code, "member_id": member_id} if code else answer)
+            request.respond({"error_code": code, "member_id": member_id} if code else answer)
 
         if changes:
             shard.change(group, changes, answered)
@@ -115,10 +115,10 @@ class Mixing:
             if group.epoch > member.epoch and member.state != UNREVOKED:
                 raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
         except KafkaError as error:
-            request.answer({"error_code": error.code})
+            request.respond({"error_code": error.code})
             return
         assignment = classic_assignment(member, member.classic, self._topics)
-        request.answer({"protocol_type": CONSUMER, "protocol_name": chosen, "assignment": assignment})
+        request.respond({"protocol_type": CONSUMER, "protocol_name": chosen, "assignment": assignment})
 
     def heartbeat(self, request: Request, shard: Shard, group: ConsumerGroup, code: ErrorCode) -> None:
         message = request.message
@@ -129,11 +129,11 @@ class Mixing:
         except KafkaError as error:
             code = error.code
         shard.settle(group)
-        request.answer({"error_code": code})
+        request.respond({"error_code": code})
 
     def leave(self, request: Request, leaving: Leaving, shard: Shard, group: ConsumerGroup, code: ErrorCode) -> None:
         if code:
-            request.answer({"error_code": code})
+            request.respond({"error_code": code})
             return
         codes: list[ErrorCode] = []
         gone: dict[str, None] = {}
@@ -148,7 +148,7 @@ class Mixing:
 
         def answered(code: ErrorCode) -> None:
             if code:
-                request.answer({"error_code": code})
+                request.respond({"error_code": code})
             else:
                 answer_leave(request, leaving, codes)
 

@@ -9,7 +9,7 @@ from quorate.kafka.coordinator.group.settings import GroupSettings
 from quorate.kafka.coordinator.group.shard import Shard
 from quorate.kafka.coordinator.shards import Shards
 from quorate.kafka.coordinator.transaction_verification import Admission
-from quorate.kafka.metadata.image import Image, Topic
+from quorate.kafka.metadata.image import MetadataImage, TopicImage
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
@@ -29,7 +29,12 @@ _FOR_EVER = (1 << 63) - 1
 
 class Commits:
     def __init__(
-        self, env: Environment, settings: GroupSettings, image: Image, shards: Shards[Shard], admission: Admission
+        self,
+        env: Environment,
+        settings: GroupSettings,
+        image: MetadataImage,
+        shards: Shards[Shard],
+        admission: Admission,
     ) -> None:
         self._env = env
         self._settings = settings
@@ -108,7 +113,7 @@ class Commits:
         accepted: list[Message] = []
         answer: list[Message] = []
         for asked in message["topics"]:
-            topic: Topic | None
+            topic: TopicImage | None
             if by_id:
                 topic, unknown = self._image.topic_ids.get(asked["topic_id"]), ErrorCode.UNKNOWN_TOPIC_ID
             else:
@@ -133,7 +138,7 @@ class Commits:
         def answered(code: ErrorCode) -> None:
             for result in accepted:
                 result["error_code"] = code
-            request.answer({"topics": answer})
+            request.respond({"topics": answer})
 
         return offsets, answered
 

@@ -6,7 +6,7 @@ from quorate.kafka.coordinator.group.offsets import NO_OFFSET, CommittedOffset, 
 from quorate.kafka.coordinator.group.shard import Shard
 from quorate.kafka.coordinator.group.subscription import CONSUMER
 from quorate.kafka.coordinator.shards import Shards
-from quorate.kafka.metadata.image import Image
+from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
@@ -21,7 +21,7 @@ _GROUP_ERRORS = 2
 
 
 class Lookups:
-    def __init__(self, image: Image, shards: Shards[Shard]) -> None:
+    def __init__(self, image: MetadataImage, shards: Shards[Shard]) -> None:
         self._image = image
         self._shards = shards
 
@@ -34,7 +34,7 @@ class Lookups:
         message, version = request.message, request.header.version
         stable = message["require_stable"]
         if version >= _SEVERAL_GROUPS:
-            request.answer({"groups": [self._fetch(group, version, stable) for group in message["groups"]]})
+            request.respond({"groups": [self._fetch(group, version, stable) for group in message["groups"]]})
             return
         answer = self._fetch(message, version, stable)
         code = answer["error_code"]
@@ -47,7 +47,7 @@ class Lookups:
                 for asked in message["topics"]
             ]
         del answer["group_id"]
-        request.answer(answer)
+        request.respond(answer)
 
     def _fetch(self, message: Message, version: int, stable: bool) -> Message:
         """The offsets of one group; ``topics`` None: all of them."""
@@ -116,7 +116,7 @@ class Lookups:
             if group.state != EMPTY and group.protocol_type != CONSUMER:
                 raise KafkaError(ErrorCode.NON_EMPTY_GROUP)
         except KafkaError as error:
-            request.answer({"error_code": error.code})
+            request.respond({"error_code": error.code})
             return
         keys: list[Key] = []
         answer: list[Message] = []
@@ -139,7 +139,7 @@ class Lookups:
             answer.append({"name": name, "partitions": rows})
 
         def answered(code: ErrorCode) -> None:
-            request.answer({"error_code": code} if code else {"topics": answer})
+            request.respond({"error_code": code} if code else {"topics": answer})
 
         shard.delete_offsets(keys, answered)
 
