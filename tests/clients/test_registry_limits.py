@@ -8,7 +8,7 @@ import pytest
 from tests.clients.test_registry_tokens import ACL, ask
 from tests.support.registrynodes import RegistryNodes
 
-from quorate.eureka.instances import DATA_CENTER_CLASS
+from quorate.eureka.instance_info import DATA_CENTER_CLASS
 
 ALL, WEB = "secret", "other"
 

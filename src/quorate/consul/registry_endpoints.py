@@ -8,8 +8,8 @@ from quorate.consul.agent.events import EventFamily
 from quorate.consul.agent.registry_status import StatusFamily
 from quorate.consul.agent.services import AgentFamily
 from quorate.consul.catalog.backend import Backend
-from quorate.consul.catalog.catalog import CatalogFamily
-from quorate.consul.catalog.health import HealthFamily
+from quorate.consul.catalog.catalog_endpoints import CatalogFamily
+from quorate.consul.catalog.health_endpoints import HealthFamily
 from quorate.consul.catalog.read_barrier import listed, named
 from quorate.consul.http.responses import answer
 from quorate.consul.http.router import Endpoint

@@ -1,12 +1,12 @@
 """Eureka's REST API over the registry: Eureka clients, and Eureka servers that replicate to us, find what they know.
 
-``service``
+``endpoints``
     the endpoints below ``/eureka/``;
-``leases``, ``changes``
+``leases``, ``edits``
     calls on one instance, and what they make of its record;
 ``statuses``
     Eureka's rules on who decides an instance's status;
-``instances``, ``registrations``
+``instance_info``, ``registrations``
     records in Eureka's words, and a client's words as a record;
 ``applications``
     the catalogue by application, its recent changes and its hash code;

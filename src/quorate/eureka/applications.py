@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Se
 from typing import Any, Final, NamedTuple
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.eureka.instances import (
+from quorate.eureka.instance_info import (
     ADDED,
     DELETED,
     MODIFIED,

@@ -5,7 +5,7 @@ import zlib
 from typing import Any, Final
 
 from quorate.eureka.applications import JSON, XML, Shape
-from quorate.eureka.instances import DATA_CENTER_CLASS
+from quorate.eureka.instance_info import DATA_CENTER_CLASS
 from quorate.eureka.registrations import Unreadable
 from quorate.eureka.xml_codec import element, parse
 from quorate.net.http import json_body

@@ -6,8 +6,8 @@ from typing import Final, NamedTuple
 
 from quorate.common.environment import Environment
 from quorate.eureka.applications import Applications
-from quorate.eureka.changes import annotating, deciding_again, heard_from, overriding, registration
-from quorate.eureka.instances import dirty
+from quorate.eureka.edits import annotating, deciding_again, heard_from, overriding, registration
+from quorate.eureka.instance_info import dirty
 from quorate.eureka.registrations import read
 from quorate.eureka.statuses import FACE, PEER, UNKNOWN, lease_id, status
 from quorate.registry.catalog.records import PASSING, Instance, Key

@@ -15,7 +15,7 @@ from zlib import crc32
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.eureka.applications import Applications
-from quorate.eureka.instances import RENEWAL_S, app_name, dirty, eureka_id
+from quorate.eureka.instance_info import RENEWAL_S, app_name, dirty, eureka_id
 from quorate.eureka.leases import CONFLICT, NOT_FOUND, Leases
 from quorate.eureka.registrations import Incomplete, Unreadable
 from quorate.eureka.settings import Peer

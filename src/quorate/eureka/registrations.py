@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from quorate.eureka.instances import ADDRESSES, DATA_CENTER_CLASS, DURATION_S, RENEWAL_S
+from quorate.eureka.instance_info import ADDRESSES, DATA_CENTER_CLASS, DURATION_S, RENEWAL_S
 from quorate.eureka.statuses import FACE, STATUSES, UNKNOWN, lease_id
 from quorate.registry.catalog.records import PASSING, TTL, UP, Check, Instance
 

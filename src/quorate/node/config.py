@@ -40,7 +40,7 @@ file::
 
     [page]                          # the addresses of the servers that the dashboard shows, by service
 
-    [acl]                           # see ``quorate.consul.acl.access``
+    [acl]                           # see ``quorate.consul.acl.resolver``
 
     [tls]                           # applies to the peer, client and HTTP ports; without it they use plain text
     certificate = "node1.pem"       # PEM; lists the names and addresses by which this node is reached
@@ -60,8 +60,8 @@ from quorate.common import toml
 from quorate.common.address import is_host_port, split_address
 from quorate.common.toml import Table
 from quorate.consensus.paxos.members import Members, PaxosMember
-from quorate.consul.acl.access import OPEN, Access
-from quorate.consul.acl.access import load as load_access
+from quorate.consul.acl.resolver import OPEN, Access
+from quorate.consul.acl.resolver import load as load_access
 from quorate.consul.kv.settings import ConsulSettings
 from quorate.consul.kv.settings import load as load_consul
 from quorate.errors import ConfigError

@@ -1,6 +1,6 @@
 """The registry's DNS port, UDP and TCP."""
 
-from quorate.consul.acl.access import Rights
+from quorate.consul.acl.resolver import Rights
 from quorate.consul.catalog.backend import Backend
 from quorate.consul.dns.tcp import NameConnections
 from quorate.consul.query.prepared_queries import QueryFamily

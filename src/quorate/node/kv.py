@@ -11,8 +11,8 @@ from quorate.consensus.paxos.group import Limits
 from quorate.consensus.paxos.handshake import Keys, no_key
 from quorate.consensus.paxos.host import Host, HostSettings
 from quorate.consensus.state_machine import LogReplica
-from quorate.consul.acl import static_endpoints
-from quorate.consul.acl.access import OPEN, Access
+from quorate.consul.acl.resolver import OPEN, Access
+from quorate.consul.acl_api import static_endpoints
 from quorate.consul.http.router import Router
 from quorate.consul.kv.backend import Backend
 from quorate.consul.kv.forwarder import Forwarder

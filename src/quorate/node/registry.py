@@ -6,9 +6,9 @@ from functools import partial
 
 from quorate.common.address import split_address
 from quorate.common.environment import Listener
-from quorate.consul.acl import managed_endpoints as registry_acl
-from quorate.consul.acl import static_endpoints
-from quorate.consul.acl.access import OPEN, Access, Rights
+from quorate.consul.acl.resolver import OPEN, Access, Rights
+from quorate.consul.acl_api import managed_endpoints as registry_acl
+from quorate.consul.acl_api import static_endpoints
 from quorate.consul.catalog.backend import Backend
 from quorate.consul.http.router import Endpoint, Router
 from quorate.consul.query.prepared_queries import QueryFamily
@@ -16,8 +16,8 @@ from quorate.consul.registry_endpoints import endpoints
 from quorate.dashboard.endpoints import Page
 from quorate.errors import UsageError
 from quorate.eureka.bodies import BODY_MAX
-from quorate.eureka.service import PREFIX as EUREKA
-from quorate.eureka.service import Eureka
+from quorate.eureka.endpoints import PREFIX as EUREKA
+from quorate.eureka.endpoints import Eureka
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, not_found
 from quorate.net.http.origin_check import Browsers

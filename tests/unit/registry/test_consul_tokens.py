@@ -6,8 +6,8 @@ from pathlib import Path
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.registry import call, run
 
-from quorate.consul.acl.access import Access, Rights
-from quorate.consul.acl.tokens import Shapes, Tokens, digest
+from quorate.consul.acl.resolver import Access, Rights
+from quorate.consul.acl_api.token_store import Shapes, Tokens, digest
 from quorate.consul.catalog import acl_filter
 from quorate.consul.catalog.backend import Backend
 from quorate.net.backlog import Backlog

@@ -2,7 +2,7 @@
 
 from quorate.consul.catalog import selectors
 from quorate.consul.catalog.backend import Backend, CheckPlace
-from quorate.consul.catalog.catalog import node_without_check, without_check
+from quorate.consul.catalog.catalog_endpoints import node_without_check, without_check
 from quorate.consul.catalog.definitions import STATUSES, WRONG, agent_check, fields, only_with_scripts
 from quorate.consul.catalog.json import Shape, check_shape, checks_of, host_of, id_on_host, shown_node_id
 from quorate.consul.catalog.query_params import filter_of

@@ -5,10 +5,11 @@ from hashlib import blake2b
 from typing import Any
 
 from quorate.common.callbacks import recursive
-from quorate.consul.acl.access import Rights, denied
+from quorate.consul.acl.resolver import Rights, denied
 from quorate.consul.catalog import selectors
 from quorate.consul.catalog.backend import Backend
-from quorate.consul.catalog.catalog import node_without_check
+from quorate.consul.catalog.blocking_queries import CatalogueRead
+from quorate.consul.catalog.catalog_endpoints import node_without_check
 from quorate.consul.catalog.definitions import SOURCE, fields, instance, only_with_scripts
 from quorate.consul.catalog.json import (
     NODE_MAINTENANCE,
@@ -26,7 +27,6 @@ from quorate.consul.catalog.json import (
 )
 from quorate.consul.catalog.query_params import filter_of
 from quorate.consul.catalog.read_barrier import NOTHING_TO_DO, Missing
-from quorate.consul.catalog.reads import CatalogueRead
 from quorate.consul.http.blocking_query import Answer
 from quorate.consul.http.parameters import has
 from quorate.consul.http.responses import JSON, Refusal, answer

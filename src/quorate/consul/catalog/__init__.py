@@ -2,7 +2,7 @@
 
 ``consul.registry_endpoints``
     all of it, for ``quorate.consul.http.router``;
-``agent``, ``consul.agent.checks``, ``catalog``, ``health``, ``consul.agent.events``, ``consul.agent.registry_status``
+``agent``, ``consul.agent.checks``, ``catalog_endpoints``, ``health_endpoints``, ``consul.agent.events``, ``consul.agent.registry_status``
     the families of endpoints;
 ``definitions``, ``json``
     JSON to records, and records to JSON;

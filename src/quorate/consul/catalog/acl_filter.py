@@ -8,7 +8,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.consul.acl.access import Rights
+from quorate.consul.acl.resolver import Rights
 from quorate.consul.acl.rules import Rules
 
 See = Callable[[Rights, Any], Any]

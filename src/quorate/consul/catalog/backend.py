@@ -9,11 +9,11 @@ from typing import NamedTuple
 
 from quorate import __version__
 from quorate.common.environment import Environment
-from quorate.consul.acl.access import EVERYTHING, Rights
+from quorate.consul.acl.resolver import EVERYTHING, Rights
 from quorate.consul.catalog.acl_filter import See, Visible
+from quorate.consul.catalog.blocking_queries import Listing, Look
 from quorate.consul.catalog.definitions import SOURCE
 from quorate.consul.catalog.json import given_id, host_of, id_on_host, shown_node_id
-from quorate.consul.catalog.reads import Listing, Look
 from quorate.consul.http.responses import JSON, Refusal, headers, later
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response

@@ -23,7 +23,7 @@ import dns.rdataclass
 import dns.rdatatype
 import dns.rrset
 
-from quorate.consul.acl.access import EVERYTHING, Rights
+from quorate.consul.acl.resolver import EVERYTHING, Rights
 from quorate.consul.catalog.backend import Backend
 from quorate.consul.catalog.json import given_address, host_of, node_checks
 from quorate.consul.dns.names import (

@@ -6,7 +6,7 @@ from html import escape
 from typing import NamedTuple
 from urllib.parse import quote, urlencode
 
-from quorate.consul.acl.access import OPEN, Access
+from quorate.consul.acl.resolver import OPEN, Access
 from quorate.consul.http.parameters import has, only_here
 from quorate.consul.http.responses import JSON, Refusal
 from quorate.net.http.message import Pending, Request, Response

@@ -3,7 +3,7 @@
 from functools import partial
 from urllib.parse import urlencode
 
-from quorate.consul.acl.access import Rights, denied
+from quorate.consul.acl.resolver import Rights, denied
 from quorate.consul.http.blocking_query import Answer
 from quorate.consul.http.parameters import has, number
 from quorate.consul.http.responses import Refusal, answer, headers, later

@@ -9,7 +9,7 @@ from base64 import b64decode
 from functools import partial
 from typing import Any, NamedTuple
 
-from quorate.consul.acl.access import DENIED, Rights
+from quorate.consul.acl.resolver import DENIED, Rights
 from quorate.consul.http.go_json import Fields, decode, of_kind
 from quorate.consul.http.responses import Refusal, answer, later
 from quorate.consul.kv.backend import Backend

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
-from quorate.consul.acl.access import OPEN, Access, Rights, denied
+from quorate.consul.acl.resolver import OPEN, Access, Rights, denied
 from quorate.consul.catalog import acl_filter
 from quorate.consul.catalog.backend import PLACE, Backend, packed
 from quorate.consul.catalog.definitions import WRONG

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any
 
 from quorate.common.environment import Environment
-from quorate.consul.acl.access import Rights, denied
+from quorate.consul.acl.resolver import Rights, denied
 from quorate.consul.http.blocking_query import Answer, BlockingRead
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.parameters import duration, go_duration

@@ -12,7 +12,7 @@ from http import HTTPStatus
 from typing import Any, Final, NamedTuple, TypeVar
 
 from quorate.common.environment import Environment
-from quorate.consul.acl.access import unauthorized
+from quorate.consul.acl.resolver import unauthorized
 from quorate.eureka.applications import JSON, XML, Applications, Shape
 from quorate.eureka.bodies import acceptable, document, shape, written
 from quorate.eureka.leases import LeaseAnswer, Leases

@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator
 
 from quorate.consul.catalog import acl_filter, selectors
 from quorate.consul.catalog.backend import ITSELF, Backend, packed
+from quorate.consul.catalog.blocking_queries import Listing
 from quorate.consul.catalog.filters import Test
 from quorate.consul.catalog.json import (
     Shape,
@@ -13,7 +14,6 @@ from quorate.consul.catalog.json import (
     node_check_shapes,
 )
 from quorate.consul.catalog.query_params import filter_of, has_meta, has_tags, named, node_meta, tags
-from quorate.consul.catalog.reads import Listing
 from quorate.consul.catalog.response_cache import Written
 from quorate.consul.http.parameters import has
 from quorate.consul.http.responses import Refusal

@@ -3,14 +3,14 @@
 from collections.abc import Callable, Iterator
 
 from quorate.common.callbacks import recursive
-from quorate.consul.acl.access import DENIED, Rights, denied
+from quorate.consul.acl.resolver import DENIED, Rights, denied
 from quorate.consul.catalog import acl_filter, selectors
 from quorate.consul.catalog.backend import ITSELF, PLACE, Backend, packed
-from quorate.consul.catalog.entries import ServiceEntry, deregistration, entry
+from quorate.consul.catalog.blocking_queries import Listing
 from quorate.consul.catalog.json import Shape, catalog_service_shape, host_of, node_shape, service_shape
 from quorate.consul.catalog.query_params import filter_of, has_meta, has_tags, named, node_meta, tags
 from quorate.consul.catalog.read_barrier import Missing
-from quorate.consul.catalog.reads import Listing
+from quorate.consul.catalog.register_request import ServiceEntry, deregistration, entry
 from quorate.consul.catalog.response_cache import Written
 from quorate.consul.http.responses import DATACENTER, Refusal, answer
 from quorate.net.http.message import Pending, Request, Response

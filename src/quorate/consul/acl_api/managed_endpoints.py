@@ -1,4 +1,4 @@
-"""``/v1/acl`` where tokens and policies are made over HTTP: in place of those of ``quorate.consul.acl.static_endpoints``, which show the nodes' files alone.
+"""``/v1/acl`` where tokens and policies are made over HTTP: in place of those of ``quorate.consul.acl_api.static_endpoints``, which show the nodes' files alone.
 
 Source: the behaviour of Consul 1.8.7. A secret is told once, to the client that makes the token.
 """
@@ -11,9 +11,9 @@ from hashlib import blake2b
 from typing import Final
 from uuid import UUID
 
-from quorate.consul.acl.access import Access, denied, token_of
+from quorate.consul.acl.resolver import Access, denied, token_of
 from quorate.consul.acl.rules import parse
-from quorate.consul.acl.tokens import EVERYTHING, Edit, Shapes, Tokens, digest
+from quorate.consul.acl_api.token_store import EVERYTHING, Edit, Shapes, Tokens, digest
 from quorate.consul.catalog.backend import Backend, packed
 from quorate.consul.catalog.json import Shape
 from quorate.consul.http.go_json import Fields, decode

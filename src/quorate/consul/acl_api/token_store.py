@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from hashlib import blake2b
 from typing import Final
 
-from quorate.consul.acl.access import MANAGEMENT, Access, Rights
+from quorate.consul.acl.resolver import MANAGEMENT, Access, Rights
 from quorate.consul.acl.rules import NAMED, WHOLE, Rules, parse
 from quorate.consul.catalog.backend import PLACE, Backend
 from quorate.consul.catalog.json import Shape

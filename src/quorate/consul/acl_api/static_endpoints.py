@@ -7,7 +7,7 @@ from base64 import b64encode
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.consul.acl.access import MANAGEMENT, Access, Rights, denied
+from quorate.consul.acl.resolver import MANAGEMENT, Access, Rights, denied
 from quorate.consul.http.responses import Refusal, answer
 from quorate.consul.http.router import Endpoint
 from quorate.net.http.message import Request, Response

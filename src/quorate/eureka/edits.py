@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from quorate.eureka.instances import MODIFIED, dirty
+from quorate.eureka.instance_info import MODIFIED, dirty
 from quorate.eureka.statuses import FACE, PEER, passes, registered, report_id, reported, status
 from quorate.registry.catalog.records import OUT_OF_SERVICE, UP, Check, Instance
 from quorate.registry.registry import UNKNOWN, Edit, Refused

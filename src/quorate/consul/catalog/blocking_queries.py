@@ -4,7 +4,7 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
-from quorate.consul.acl.access import Rights
+from quorate.consul.acl.resolver import Rights
 from quorate.consul.catalog.acl_filter import See
 from quorate.consul.http.blocking_query import Answer, BlockingRead
 from quorate.consul.http.parameters import STALE, has
