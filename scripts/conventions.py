@@ -58,7 +58,7 @@ CORES = (
     "consul",
     "eureka",
 )
-TWIN_MODULES = ("aio.py", "blocking.py")
+TWIN_MODULES = ("aio.py", "blocking.py", "sync.py")
 """The asyncio or blocking variant of a sibling module has the same class names."""
 PER_SIMULATION = ("Run", "World", "Nemesis")
 

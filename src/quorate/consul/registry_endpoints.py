@@ -1,39 +1,21 @@
 """The registry's endpoints for ``quorate.consul``."""
 
-import json
-from collections.abc import Mapping
-
 from quorate.consul.agent.checks import CheckFamily
 from quorate.consul.agent.events import EventFamily
-from quorate.consul.agent.registry_status import StatusFamily
+from quorate.consul.agent.registry_status import RegistryStatus
 from quorate.consul.agent.services import AgentFamily
+from quorate.consul.agent.status import status_endpoints
 from quorate.consul.catalog.backend import Backend
 from quorate.consul.catalog.catalog_endpoints import CatalogFamily
 from quorate.consul.catalog.health_endpoints import HealthFamily
 from quorate.consul.catalog.read_barrier import listed, named
-from quorate.consul.http.responses import answer
 from quorate.consul.http.router import Endpoint
 from quorate.consul.query.prepared_queries import QueryFamily
-from quorate.net.http.message import Request, Response
-
-
-def beside(store: Mapping[str, Endpoint], registry: Mapping[str, Endpoint]) -> dict[str, Endpoint]:
-    """Of a member that has both. What an agent tells of itself has the store's settings, too."""
-    path = "/v1/agent/self"
-    of_store, of_registry = store[path].answer, registry[path].answer
-
-    def itself(request: Request, rest: str) -> Response:
-        answers = [of_store(request, rest), of_registry(request, rest)]
-        settings, whole = (json.loads(found.body) for found in answers if isinstance(found, Response))
-        config = {**settings["Config"], **whole["Config"]}
-        return answer({**whole, "Config": config, "DebugConfig": settings["DebugConfig"]})
-
-    return {**store, **registry, path: Endpoint("GET", itself)}
 
 
 def endpoints(backend: Backend, query: QueryFamily) -> dict[str, Endpoint]:
     agent, check, catalog = AgentFamily(backend), CheckFamily(backend), CatalogFamily(backend)
-    health, event, status = HealthFamily(backend), EventFamily(backend), StatusFamily(backend)
+    health, event, status = HealthFamily(backend), EventFamily(backend), RegistryStatus(backend)
     return {
         "/v1/agent/service/register": Endpoint("PUT", agent.register),
         "/v1/agent/service/deregister/": Endpoint("PUT", named(backend, agent.deregister)),
@@ -50,7 +32,6 @@ def endpoints(backend: Backend, query: QueryFamily) -> dict[str, Endpoint]:
         "/v1/agent/check/warn/": Endpoint("PUT", named(backend, check.warning)),
         "/v1/agent/check/fail/": Endpoint("PUT", named(backend, check.failing)),
         "/v1/agent/check/update/": Endpoint("PUT", named(backend, check.update)),
-        "/v1/agent/self": Endpoint("GET", status.self),
         "/v1/agent/members": Endpoint("GET", status.members),
         "/v1/agent/join/": Endpoint("PUT", status.done),
         "/v1/agent/reload": Endpoint("PUT", status.done),
@@ -77,6 +58,5 @@ def endpoints(backend: Backend, query: QueryFamily) -> dict[str, Endpoint]:
         "/v1/coordinate/node/": Endpoint("GET", status.missing),
         "/v1/query": Endpoint("GET,POST", listed(backend, query.all)),
         "/v1/query/": Endpoint("GET,PUT,DELETE", listed(backend, query.one)),
-        "/v1/status/leader": Endpoint("GET", status.leader, public=True),
-        "/v1/status/peers": Endpoint("GET", status.peers, public=True),
+        **status_endpoints(status),
     }

@@ -1,6 +1,7 @@
 """The store's endpoints for ``quorate.consul``."""
 
-from quorate.consul.agent.store_status import StatusFamily
+from quorate.consul.agent.status import status_endpoints
+from quorate.consul.agent.store_status import StoreStatus
 from quorate.consul.http.router import Endpoint
 from quorate.consul.kv.backend import Backend
 from quorate.consul.kv.keys import KvFamily
@@ -12,7 +13,7 @@ _OPTIONS = "https://www.consul.io/docs/agent/options.html"
 
 
 def endpoints(backend: Backend, settings: ConsulSettings) -> dict[str, Endpoint]:
-    session, status = SessionFamily(backend, settings), StatusFamily(backend, settings)
+    session, status = SessionFamily(backend, settings), StoreStatus(backend, settings)
     value_max, txn_max = settings.kv_max_value_size, settings.txn_max_req_len
     return {
         "/v1/kv/": Endpoint("GET,PUT,DELETE", KvFamily(backend), value_max, f"{_OPTIONS}#kv_max_value_size"),
@@ -23,7 +24,5 @@ def endpoints(backend: Backend, settings: ConsulSettings) -> dict[str, Endpoint]
         "/v1/session/info/": Endpoint("GET", session.info),
         "/v1/session/node/": Endpoint("GET", session.node),
         "/v1/session/list": Endpoint("GET", session.list),
-        "/v1/status/leader": Endpoint("GET", status.leader, public=True),
-        "/v1/status/peers": Endpoint("GET", status.peers, public=True),
-        "/v1/agent/self": Endpoint("GET", status.self),
+        **status_endpoints(status),
     }

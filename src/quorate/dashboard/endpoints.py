@@ -8,7 +8,7 @@ from typing import Final
 from quorate.cluster.services.table import Address
 from quorate.common.environment import Environment
 from quorate.consul.catalog.backend import Backend
-from quorate.consul.http.responses import Refusal
+from quorate.consul.errors import Refusal
 from quorate.dashboard.members import Members
 from quorate.dashboard.services import Services
 from quorate.net.http.message import Pending, Request, Response, method_not_allowed

@@ -7,6 +7,7 @@ from collections import Counter
 from typing import Any
 
 from quorate.consul.catalog.backend import Backend, packed
+from quorate.consul.catalog.blocking_queries import read_list
 from quorate.net.http.message import Pending, Request
 from quorate.registry.catalog.catalog import Service
 from quorate.registry.catalog.records import CRITICAL, PASSING, WARNING, Instance
@@ -24,7 +25,7 @@ class Services:
             index = catalogue.index
             return index, lambda: self._backend.cached(("page",), index, lambda: packed(self._list()))
 
-        return self._backend.read(request, None, look, None)
+        return read_list(self._backend, request, None, look, None)
 
     def one(self, request: Request, name: str) -> Pending:
         """Raises Refusal."""
@@ -34,7 +35,7 @@ class Services:
             found = catalogue.instances(name)
             return catalogue.index_of(name), lambda: packed([_instance(instance) for instance in found])
 
-        return self._backend.read(request, name, look, None)
+        return read_list(self._backend, request, name, look, None)
 
     def _list(self) -> list[dict[str, Any]]:
         services = self._backend.catalogue.services()

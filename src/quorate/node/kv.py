@@ -12,11 +12,9 @@ from quorate.consensus.paxos.handshake import Keys, no_key
 from quorate.consensus.paxos.host import Host, HostSettings
 from quorate.consensus.state_machine import LogReplica
 from quorate.consul.acl.resolver import OPEN, Access
-from quorate.consul.acl_api import static_endpoints
-from quorate.consul.http.router import Router
+from quorate.consul.api import create_router
 from quorate.consul.kv.backend import Backend
 from quorate.consul.kv.forwarder import Forwarder
-from quorate.consul.registry_endpoints import beside
 from quorate.consul.store_endpoints import endpoints
 from quorate.errors import UsageError
 from quorate.kv.server.admin import SOCKET, STATUS, Administration
@@ -25,12 +23,12 @@ from quorate.kv.server.server import Front
 from quorate.kv.server.service import KvService
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, not_found
-from quorate.net.http.origin_check import Browsers
 from quorate.net.http.server import HttpServer
 from quorate.node import open_ports as exposure
 from quorate.node.config import KvConfig, RegistryConfig
+from quorate.node.http_server import create_http_server
 from quorate.node.open_ports import OpenPort
-from quorate.node.registry import HOSTS_SETTING, HTTP_CONNECTIONS, HTTP_IDLE_MS, RegistryPart, open_http
+from quorate.node.registry import RegistryPart, open_http
 from quorate.node.session_checks import SessionChecks
 from quorate.node.session_queries import SessionQueries
 from quorate.node.tls import NodeTls
@@ -78,9 +76,7 @@ class KvProcess:
         self._registry: RegistryPart | None = None
         self._registry_config = registry
         self._access = access
-        self._browsers = Browsers(
-            [*hosts, *[split_address(member.addresses["http"])[0] for member in config.members]], HOSTS_SETTING
-        )
+        self._hosts = [*hosts, *[split_address(member.addresses["http"])[0] for member in config.members]]
         self._session_checks: SessionChecks | None = None
         self._session_queries: SessionQueries | None = None
         if registry is not None:
@@ -124,9 +120,7 @@ class KvProcess:
             self._session_checks = SessionChecks(env, backend, registry.consul)
             self._session_queries = SessionQueries(env, backend, registry.registry, registry.queries)
         store = endpoints(backend, config.consul)
-        served = store if registry is None else beside(store, registry.endpoints)
-        tokens = static_endpoints.endpoints(self._access) if registry is None else registry.acl
-        consul = Router({**served, **tokens}, self._access)
+        consul = create_router(self._access, store=store, registry=None if registry is None else registry.endpoints)
 
         def route(request: Request) -> Response | Pending:
             if request.path == STATUS:
@@ -139,15 +133,7 @@ class KvProcess:
 
         self._administer(administration)
         self._listeners.append(self._tls.clients.listen(*config.address("client"), self.front.accept))
-        http = HttpServer(
-            env,
-            self._browsers.shield(route),
-            max_body=consul.max_body,
-            larger=consul.larger,
-            idle_ms=HTTP_IDLE_MS,
-            max_connections=HTTP_CONNECTIONS,
-            backlog=self._backlog,
-        )
+        http = create_http_server(env, route, consul, self._hosts, self._backlog)
         self._listeners.append(self._tls.clients.listen(*config.address("http"), http.accept))
         http_address = config.address("http")
         exposure.tell([*open_ports(config), *open_http(http_address, config.tls, self._access, self._registry_config)])

@@ -7,10 +7,10 @@ from functools import partial
 from quorate.common.address import split_address
 from quorate.common.environment import Listener
 from quorate.consul.acl.resolver import OPEN, Access, Rights
-from quorate.consul.acl_api import managed_endpoints as registry_acl
-from quorate.consul.acl_api import static_endpoints
+from quorate.consul.acl_api import managed_endpoints
+from quorate.consul.api import create_router
 from quorate.consul.catalog.backend import Backend
-from quorate.consul.http.router import Endpoint, Router
+from quorate.consul.http.router import Endpoint
 from quorate.consul.query.prepared_queries import QueryFamily
 from quorate.consul.registry_endpoints import endpoints
 from quorate.dashboard.endpoints import Page
@@ -20,11 +20,10 @@ from quorate.eureka.endpoints import PREFIX as EUREKA
 from quorate.eureka.endpoints import Eureka
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, not_found
-from quorate.net.http.origin_check import Browsers
-from quorate.net.http.server import HttpServer
 from quorate.node import open_ports
 from quorate.node.config import RegistryConfig, TlsConfig
 from quorate.node.dns_listener import Names
+from quorate.node.http_server import create_http_server
 from quorate.node.open_ports import OpenPort
 from quorate.node.tls import NodeTls, checking
 from quorate.registry.health.witnesses import PATHS
@@ -36,11 +35,6 @@ from quorate.security.tls_settings import REQUIRED
 
 log = logging.getLogger(__name__)
 
-HTTP_IDLE_MS = 150_000
-"""Consul's client for Go keeps idle connections for 90 s, and loses a PUT on one that the server closes just then: the client is to be the first."""
-HOSTS_SETTING = "node.hosts in the node's file"
-HTTP_CONNECTIONS = 20_000
-"""Each blocking read has one to itself, and there may be 10,000 of them."""
 _ROLE = "member"
 
 
@@ -73,9 +67,8 @@ class RegistryPart:
         backend = self.consul = Backend(env, self.registry, config.address, backlog)
         queries = self.queries = QueryFamily(backend, access)
         self.endpoints: dict[str, Endpoint] = endpoints(backend, queries)
-        self.acl = static_endpoints.endpoints(access)
         if access.enabled and config.credentials:
-            self.acl.update(registry_acl.endpoints(backend, access))
+            self.endpoints.update(managed_endpoints.endpoints(backend, access))
         page = Page(env, backend, config.page)
         self._show = access.guarded(lambda request: page.route(request) or not_found(), _sees_all)
         self._lease = access.guarded(self._eureka)
@@ -135,20 +128,12 @@ class RegistryProcess:
         self._tls = NodeTls(env, tls)
         backlog = Backlog(env)
         self._part = part = RegistryPart(env, self._tls.members, config, access, backlog)
-        consul = Router({**part.endpoints, **part.acl}, access)
+        consul = create_router(access, registry=part.endpoints)
 
         def route(request: Request) -> Response | Pending:
             return consul(request) if request.path.startswith("/v1/") else part.route(request)
 
-        http = HttpServer(
-            env,
-            Browsers([*hosts, split_address(config.address)[0]], HOSTS_SETTING).shield(route),
-            max_body=consul.max_body,
-            larger=consul.larger,
-            idle_ms=HTTP_IDLE_MS,
-            max_connections=HTTP_CONNECTIONS,
-            backlog=backlog,
-        )
+        http = create_http_server(env, route, consul, [*hosts, split_address(config.address)[0]], backlog)
         try:
             self._listener: Listener = self._tls.clients.listen(*split_address(config.listen), http.accept)
         except UsageError:

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
-from quorate.consul.http.responses import NO_LEADER, Refusal
+from quorate.consul.errors import NO_LEADER, Refusal
 from quorate.consul.kv.backend import Backend as Store
 from quorate.consul.kv.json import known_lease_of, session_meta
 from quorate.consul.query.prepared_queries import QueryFamily, Told

@@ -7,8 +7,9 @@ import pytest
 from tests.support.virtualconsul import Asked, VirtualConsul
 
 from quorate.common.environment import Environment
+from quorate.consul.errors import Refusal
 from quorate.consul.http.blocking_query import HOLD, Answer, BlockingRead
-from quorate.consul.http.responses import Refusal, answer
+from quorate.consul.http.responses import answer
 from quorate.consul.http.router import Endpoint
 from quorate.net.http.message import Pending, Request, Response
 

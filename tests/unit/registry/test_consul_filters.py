@@ -9,7 +9,7 @@ from tests.support import soaking
 from quorate.common.regex import Regex, RegexError
 from quorate.consul.catalog.filters import DEPTH_MAX, LENGTH_MAX, compiled
 from quorate.consul.catalog.selectors import INSTANCE
-from quorate.consul.http.responses import Refusal
+from quorate.consul.errors import Refusal
 
 WEB = {
     "Node": {"Node": "n1", "Meta": None},

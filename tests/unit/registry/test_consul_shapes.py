@@ -7,7 +7,7 @@ import pytest
 from quorate.consul.catalog.definitions import agent_check, fields, instance
 from quorate.consul.catalog.json import health_shape, id_on_host
 from quorate.consul.dns.names import Question, question
-from quorate.consul.http.responses import Refusal
+from quorate.consul.errors import Refusal
 from quorate.registry.catalog.records import OWN_NODE, Check, Instance, Node, pack, unpack_instance
 
 

@@ -7,7 +7,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from quorate.consul.acl.resolver import EVERYTHING
-from quorate.consul.http.responses import Refusal
+from quorate.consul.errors import Refusal
 from quorate.consul.query.prepared_queries import QueryFamily
 from quorate.consul.query.templates import BadTemplate, rendered
 from quorate.net.http.message import Request

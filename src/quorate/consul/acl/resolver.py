@@ -24,12 +24,17 @@ from uuid import UUID
 
 from quorate.common.toml import Table
 from quorate.consul.acl.rules import WRITE, Rules, parse
-from quorate.consul.http.responses import Refusal
+from quorate.consul.errors import Refusal
 from quorate.errors import ConfigError
 from quorate.net.http.message import Pending, Request, Response, Router
 
 HEADER: Final = "X-Consul-Token"
 MANAGEMENT: Final = "initial_management"
+MANAGEMENT_POLICY: Final = "global-management"
+HIDDEN: Final = "<hidden>"
+"""The text that replaces a secret in a response."""
+ZERO_TIME: Final = "0001-01-01T00:00:00Z"
+"""Go's zero time, which stands for "never" in a response."""
 _DEFAULT: Final = "default"
 _POLICIES: Final = ("allow", "deny")
 _ASK: Final = (("WWW-Authenticate", 'Basic realm="quorate"'),)
@@ -91,6 +96,11 @@ def denied(why: str = "") -> Refusal:
     return Refusal(status, text + why)
 
 
+def acl_not_found() -> Refusal:
+    """Return Consul's error for an unknown token or policy."""
+    return Refusal(403, "ACL not found")
+
+
 EVERYTHING: Final = Rights()
 
 
@@ -127,7 +137,7 @@ class Access:
             return EVERYTHING
         found = self._known.get(secret) or self.made(secret)
         if found is None:
-            raise Refusal(403, "ACL not found")
+            raise acl_not_found()
         return found
 
     def is_in_a_file(self, secret: str) -> bool:

@@ -11,18 +11,18 @@ from hashlib import blake2b
 from typing import Final
 from uuid import UUID
 
-from quorate.consul.acl.resolver import Access, denied, token_of
+from quorate.consul.acl.resolver import HIDDEN, Access, acl_not_found, denied, token_of
 from quorate.consul.acl.rules import parse
 from quorate.consul.acl_api.token_store import EVERYTHING, Edit, Shapes, Tokens, digest
 from quorate.consul.catalog.backend import Backend, packed
 from quorate.consul.catalog.json import Shape
+from quorate.consul.errors import NO_LEADER, Refusal
 from quorate.consul.http.go_json import Fields, decode
-from quorate.consul.http.responses import NO_LEADER, Refusal, answer, later
+from quorate.consul.http.responses import answer, later
 from quorate.consul.http.router import Endpoint
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.registry import Done, Refused
 
-_HIDDEN: Final = "<hidden>"
 _NAME: Final = re.compile("[A-Za-z0-9_-]{1,128}")
 _NO_ID: Final = "index error: UUID must be 36 characters"
 _FILES: Final = ": this one is in the table [acl] of the nodes' files"
@@ -206,7 +206,7 @@ class _TokenFamily(_Family):
             return self._update(id_, given)
         found = self._tokens.tokens.get(id_)
         if clone != "clone" or found is None:
-            raise Refusal(403, "ACL not found")
+            raise acl_not_found()
         links = [(policy, "") for policy in found["Policies"]]
         return self._create(given, links, found["Local"], given.text("Description") or found["Description"])
 
@@ -221,7 +221,7 @@ class _TokenFamily(_Family):
             before = tokens.get(id_)
             if before is None:
                 raise Refused(f'Cannot find token "{id_}"')
-            if secret not in ("", _HIDDEN) and digest(secret) != before["Digest"]:
+            if secret not in ("", HIDDEN) and digest(secret) != before["Digest"]:
                 raise Refused("Changing a tokens SecretID is not permitted")
             if given.flag("Local") != before["Local"]:
                 raise Refused(f"cannot toggle local mode of {id_}")
@@ -229,7 +229,7 @@ class _TokenFamily(_Family):
             changed = {"Description": given.text("Description"), "Policies": linked, "ModifyIndex": index}
             tokens[id_] = {**before, **changed}
 
-        return self._write(edit, lambda: self._shown(id_, secret or _HIDDEN))
+        return self._write(edit, lambda: self._shown(id_, secret or HIDDEN))
 
     def _delete(self, id_: str, request: Request) -> Pending:
         if not _is_id(id_):
@@ -249,11 +249,11 @@ class _TokenFamily(_Family):
         rights = request.rights
         return "" if not token_of(request) else rights.name if rights.name in self._tokens.tokens else rights.id
 
-    def _shown(self, id_: str, secret: str = _HIDDEN) -> Shape:
+    def _shown(self, id_: str, secret: str = HIDDEN) -> Shape:
         """Raises Refusal."""
         token, policies = self._tokens.tokens.get(id_), self._tokens.policies
         if token is None:
-            raise Refusal(403, "ACL not found")
+            raise acl_not_found()
         links = [{"ID": policy, "Name": policies[policy]["Name"]} for policy in token["Policies"] if policy in policies]
         return {
             "AccessorID": id_,
@@ -286,7 +286,7 @@ def _hash(content: object) -> str:
 def _shown_policy(policy: Shape | None) -> Shape:
     """Raises Refusal."""
     if policy is None:
-        raise Refusal(403, "ACL not found")
+        raise acl_not_found()
     shown = {**_listed_policy(policy), "Rules": policy["Rules"]}
     return shown if shown["Datacenters"] else {name: value for name, value in shown.items() if name != "Datacenters"}
 

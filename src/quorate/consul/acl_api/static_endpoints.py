@@ -7,12 +7,12 @@ from base64 import b64encode
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.consul.acl.resolver import MANAGEMENT, Access, Rights, denied
-from quorate.consul.http.responses import Refusal, answer
+from quorate.consul.acl.resolver import MANAGEMENT, MANAGEMENT_POLICY, ZERO_TIME, Access, Rights, acl_not_found, denied
+from quorate.consul.errors import Refusal
+from quorate.consul.http.responses import answer
 from quorate.consul.http.router import Endpoint
 from quorate.net.http.message import Request, Response
 
-_NEVER: Final = "0001-01-01T00:00:00Z"
 _REPLICATION: Final = {
     "Enabled": False,
     "Running": False,
@@ -21,10 +21,9 @@ _REPLICATION: Final = {
     "ReplicatedIndex": 0,
     "ReplicatedRoleIndex": 0,
     "ReplicatedTokenIndex": 0,
-    "LastSuccess": _NEVER,
-    "LastError": _NEVER,
+    "LastSuccess": ZERO_TIME,
+    "LastError": ZERO_TIME,
 }
-_ALL: Final = "global-management"
 _FIXED: Final = "tokens and their rules are in the table [acl] of the nodes' files; others can be made where registry.credentials is set"
 
 
@@ -65,7 +64,7 @@ class _AclFamily:
         """Raises Refusal."""
         rights: Rights = request.rights
         if rights not in self._tokens:
-            raise Refusal(403, "ACL not found")
+            raise acl_not_found()
         return answer({**_shape(rights), "SecretID": rights.secret})
 
     def token(self, request: Request, rest: str) -> Response:
@@ -75,7 +74,7 @@ class _AclFamily:
         request.rights.need("acl")
         found = next((rights for rights in self._tokens if rights.id == rest), None)
         if found is None:
-            raise Refusal(403, "ACL not found")
+            raise acl_not_found()
         return answer(_shape(found))
 
     def tokens(self, request: Request, rest: str) -> Response:
@@ -101,13 +100,13 @@ class _AclFamily:
 
 def _shape(rights: Rights) -> dict[str, Any]:
     """Without the secret."""
-    policy = _ALL if rights.name == MANAGEMENT else rights.name
+    policy = MANAGEMENT_POLICY if rights.name == MANAGEMENT else rights.name
     return {
         "AccessorID": rights.id,
         "Description": rights.name,
         "Policies": [{"ID": rights.id, "Name": policy}],
         "Local": False,
-        "CreateTime": _NEVER,
+        "CreateTime": ZERO_TIME,
         "Hash": b64encode(rights.id.encode()).decode(),
         "CreateIndex": 1,
         "ModifyIndex": 1,

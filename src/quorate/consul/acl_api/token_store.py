@@ -9,11 +9,12 @@ from collections.abc import Callable, Mapping
 from hashlib import blake2b
 from typing import Final
 
-from quorate.consul.acl.resolver import MANAGEMENT, Access, Rights
+from quorate.consul.acl.resolver import MANAGEMENT, MANAGEMENT_POLICY, ZERO_TIME, Access, Rights
 from quorate.consul.acl.rules import NAMED, WHOLE, Rules, parse
 from quorate.consul.catalog.backend import PLACE, Backend
 from quorate.consul.catalog.json import Shape
-from quorate.consul.http.responses import DATACENTER, NO_LEADER, Refusal
+from quorate.consul.errors import NO_LEADER, Refusal
+from quorate.consul.http.responses import DATACENTER
 from quorate.registry.catalog.records import Node
 from quorate.registry.registry import Done
 
@@ -41,7 +42,7 @@ class Tokens:
         self.is_in_a_file = access.is_in_a_file
         self.fixed: Shapes = {
             EVERYTHING: _policy(
-                EVERYTHING, "global-management", "Builtin Policy that grants unlimited access", _ALL_RULES
+                EVERYTHING, MANAGEMENT_POLICY, "Builtin Policy that grants unlimited access", _ALL_RULES
             )
         }
         """Policies that nobody changes over HTTP."""
@@ -122,7 +123,7 @@ def _policy(id_: str, name: str, description: str, rules: str) -> Shape:
 
 
 def _token(id_: str, name: str, policy: str) -> Shape:
-    created = {"CreateTime": "0001-01-01T00:00:00Z", "CreateIndex": 1, "ModifyIndex": 1}
+    created = {"CreateTime": ZERO_TIME, "CreateIndex": 1, "ModifyIndex": 1}
     return {"AccessorID": id_, "Description": name, "Policies": [policy], "Local": False, **created}
 
 

@@ -2,13 +2,14 @@
 
 from quorate.consul.catalog import selectors
 from quorate.consul.catalog.backend import Backend, CheckPlace
-from quorate.consul.catalog.catalog_endpoints import node_without_check, without_check
-from quorate.consul.catalog.definitions import STATUSES, WRONG, agent_check, fields, only_with_scripts
+from quorate.consul.catalog.catalog_endpoints import without_check
+from quorate.consul.catalog.definitions import STATUSES, agent_check, fields, only_with_scripts
 from quorate.consul.catalog.json import Shape, check_shape, checks_of, host_of, id_on_host, shown_node_id
 from quorate.consul.catalog.query_params import filter_of
 from quorate.consul.catalog.read_barrier import NOTHING_TO_DO, Missing
+from quorate.consul.errors import DECODE_FAILED, Refusal
 from quorate.consul.http.go_json import Fields, decode
-from quorate.consul.http.responses import Refusal, answer
+from quorate.consul.http.responses import answer
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.records import CRITICAL, OWN_NODE, PASSING, TTL, WARNING, Check, Instance, Node
 from quorate.registry.health.checks import OUTPUT_MAX
@@ -79,7 +80,7 @@ class CheckFamily:
                 done("" if problem == UNKNOWN else problem)
 
             if key is None:
-                registry.change_node(OWN_NODE, lambda before: node_without_check(before, id_), gone)
+                registry.change_node(OWN_NODE, lambda before: without_check(before, id_), gone)
             else:
                 registry.change(key, lambda before: without_check(before, id_), gone)
 
@@ -98,7 +99,7 @@ class CheckFamily:
 
     def update(self, request: Request, rest: str) -> Pending:
         """Raises Refusal."""
-        given = Fields(decode(request.body, WRONG, dict), WRONG)
+        given = Fields(decode(request.body, DECODE_FAILED, dict), DECODE_FAILED)
         given.only(("status", "output"))
         status = given.text("Status")
         if status not in STATUSES:

@@ -7,7 +7,9 @@ from uuid import UUID
 
 from quorate.consul.catalog import acl_filter
 from quorate.consul.catalog.backend import PLACE, Backend, packed
-from quorate.consul.http.responses import Refusal, answer
+from quorate.consul.catalog.blocking_queries import read_list
+from quorate.consul.errors import Refusal
+from quorate.consul.http.responses import answer
 from quorate.net.http.message import Pending, Request
 from quorate.registry.catalog.records import Node
 
@@ -64,7 +66,7 @@ class EventFamily:
             index = self._backend.catalogue.index_of_node(EVENTS)
             return index, lambda: packed([event for event in found if not name or event.get("Name") == name])
 
-        return self._backend.read(request, None, look, acl_filter.events)
+        return read_list(self._backend, request, None, look, acl_filter.events)
 
 
 def _events(place: Node) -> list[dict[str, Any]]:

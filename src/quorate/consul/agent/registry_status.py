@@ -1,59 +1,58 @@
 """What clients ask of an agent about itself and its cluster. There is no gossip and no mesh here: what is empty is empty in Consul's shape."""
 
-from quorate.consul.catalog.backend import VERSION, Backend
+from typing import Any
+
+from quorate.consul.acl.resolver import Rights
+from quorate.consul.catalog.backend import Backend
 from quorate.consul.catalog.json import NODE_ID
-from quorate.consul.http.responses import DATACENTER, Refusal, answer
+from quorate.consul.errors import Refusal
+from quorate.consul.http.responses import DATACENTER, VERSION, answer
 from quorate.net.http.message import Request, Response
 from quorate.registry.catalog.records import OWN_NODE
 
 
-class StatusFamily:
+class RegistryStatus:
     """Its methods are endpoints."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
 
-    def leader(self, request: Request, rest: str) -> Response:
+    def leader(self) -> str:
         """Every member takes writes. All name the same one, for some clients do on the leader's host what is to be done once."""
-        members = self._members()
-        return answer(members[0] if members and self._backend.registry.loaded else "")
+        members = self.peers()
+        return members[0] if members and self._backend.registry.loaded else ""
 
-    def peers(self, request: Request, rest: str) -> Response:
-        return answer(self._members())
-
-    def _members(self) -> list[str]:
+    def peers(self) -> list[str]:
         """The addresses of those that live."""
         return [address for _, address in sorted(self._backend.registry.members.alive.items())]
 
-    def self(self, request: Request, rest: str) -> Response:
+    def describe_agent(self, rights: Rights) -> dict[str, Any]:
         """Raises Refusal."""
-        request.rights.need("agent", OWN_NODE)
-        return answer(
-            {
-                "Config": {
-                    "Datacenter": DATACENTER,
-                    "NodeName": OWN_NODE,
-                    "NodeID": NODE_ID,
-                    "Revision": "",
-                    "Server": True,
-                    "Version": VERSION,
-                },
-                "DebugConfig": {},
-                "Coord": None,
-                "Member": _member(self._backend.address),
-                "Stats": {
-                    "agent": {"services": str(len(self._backend.agent_instances()))},
-                    "build": {"prerelease": "", "revision": "", "version": VERSION},
-                    "consul": {"acl": "disabled", "leader_addr": next(iter(self._members()), ""), "server": "true"},
-                },
-                "Meta": {"consul-network-segment": ""},
-                "xDS": {"SupportedProxies": {}},
-            }
-        )
+        rights.need("agent", OWN_NODE)
+        return {
+            "Config": {
+                "Datacenter": DATACENTER,
+                "NodeName": OWN_NODE,
+                "NodeID": NODE_ID,
+                "Revision": "",
+                "Server": True,
+                "Version": VERSION,
+            },
+            "DebugConfig": {},
+            "Coord": None,
+            "Member": _member(self._backend.address),
+            "Stats": {
+                "agent": {"services": str(len(self._backend.agent_instances()))},
+                "build": {"prerelease": "", "revision": "", "version": VERSION},
+                "consul": {"acl": "disabled", "leader_addr": next(iter(self.peers()), ""), "server": "true"},
+            },
+            "Meta": {"consul-network-segment": ""},
+            "xDS": {"SupportedProxies": {}},
+        }
 
     def members(self, request: Request, rest: str) -> Response:
         shown = not request.argument("wan") and request.rights.may("node", OWN_NODE)
-        return answer([_member(address) for address in self._members()] if shown else [])
+        return answer([_member(address) for address in self.peers()] if shown else [])
 
     def empty(self, request: Request, rest: str) -> Response:
         return answer([], 1)

@@ -9,7 +9,7 @@ from quorate.consul.acl.resolver import Rights, denied
 from quorate.consul.catalog import selectors
 from quorate.consul.catalog.backend import Backend
 from quorate.consul.catalog.blocking_queries import CatalogueRead
-from quorate.consul.catalog.catalog_endpoints import node_without_check
+from quorate.consul.catalog.catalog_endpoints import without_check
 from quorate.consul.catalog.definitions import SOURCE, fields, instance, only_with_scripts
 from quorate.consul.catalog.json import (
     NODE_MAINTENANCE,
@@ -27,14 +27,14 @@ from quorate.consul.catalog.json import (
 )
 from quorate.consul.catalog.query_params import filter_of
 from quorate.consul.catalog.read_barrier import NOTHING_TO_DO, Missing
+from quorate.consul.errors import Refusal
 from quorate.consul.http.blocking_query import Answer
-from quorate.consul.http.parameters import has
-from quorate.consul.http.responses import JSON, Refusal, answer
+from quorate.consul.http.parameters import BOOLEANS, has
+from quorate.consul.http.responses import JSON, answer
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.records import CRITICAL, OWN_NODE, PASSING, WARNING, Check, Instance, Node
 from quorate.registry.registry import UNKNOWN, Done
 
-_TRUE, _FALSE = ("1", "t", "T", "TRUE", "true", "True"), ("0", "f", "F", "FALSE", "false", "False")
 _DURATIONS = {"Interval": "0s", "Timeout": "0s", "DeregisterCriticalServiceAfter": "0s"}
 _OLD_DEFINITION = {
     **_DURATIONS,
@@ -152,7 +152,7 @@ class AgentFamily:
         check = Check(id_, "Node Maintenance Mode", CRITICAL, notes=notes, definition=definition)
 
         def edit(before: Node | None) -> Node | None:
-            return (before or Node(OWN_NODE)).with_check(check) if enable else node_without_check(before, id_)
+            return (before or Node(OWN_NODE)).with_check(check) if enable else without_check(before, id_)
 
         return self._backend.write(lambda done: self._backend.registry.change_node(OWN_NODE, edit, done))
 
@@ -243,9 +243,9 @@ def _enable(request: Request) -> bool:
     value = request.argument("enable")
     if not value:
         raise Refusal(400, "Missing value for enable")
-    if value not in _TRUE and value not in _FALSE:
+    if value not in BOOLEANS:
         raise Refusal(400, f'Invalid value for enable: "{value}"')
-    return value in _TRUE
+    return BOOLEANS[value]
 
 
 class _ServiceRead(CatalogueRead):

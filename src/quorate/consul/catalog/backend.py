@@ -7,14 +7,13 @@ from ipaddress import ip_address
 from itertools import chain
 from typing import NamedTuple
 
-from quorate import __version__
 from quorate.common.environment import Environment
 from quorate.consul.acl.resolver import EVERYTHING, Rights
-from quorate.consul.catalog.acl_filter import See, Visible
-from quorate.consul.catalog.blocking_queries import Listing, Look
+from quorate.consul.catalog.acl_filter import Visible
 from quorate.consul.catalog.definitions import SOURCE
 from quorate.consul.catalog.json import given_id, host_of, id_on_host, shown_node_id
-from quorate.consul.http.responses import JSON, Refusal, headers, later
+from quorate.consul.errors import NO_LEADER, Refusal
+from quorate.consul.http.responses import JSON, VERSION, headers, later
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.records import CRITICAL, OWN_NODE, Check, Instance, Key, Node
@@ -28,7 +27,6 @@ PLACE = "_consul_"
 """So begin the names of nodes that are none."""
 ITSELF = "consul"
 """The service that the members are."""
-VERSION = f"1.8.7+quorate{__version__}"
 
 
 def _port(address: str) -> int:
@@ -223,10 +221,6 @@ class Backend:
 
     # ---- reads
 
-    def read(self, request: Request, service: str | None, look: Look, see: See | None) -> Pending:
-        """As ``Listing.read``, for a list that only this client asks for. Raises Refusal."""
-        return Listing(self, service, look).read(request, see)
-
     def response(self, index: int, body: bytes, extra: tuple[tuple[str, str], ...]) -> Response:
         """The same object for all who get the same one after another."""
         key = index, body, self.registry.silent_ms, extra
@@ -277,7 +271,7 @@ class Backend:
 
 
 def refusal(problem: str) -> Refusal:
-    return Refusal(500, "No cluster leader" if problem == UNAVAILABLE else problem)
+    return Refusal(500, NO_LEADER if problem == UNAVAILABLE else problem)
 
 
 def packed(value: object) -> bytes:

@@ -2,17 +2,15 @@
 
 import logging
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from quorate.consul.acl.resolver import Rights
 from quorate.consul.catalog.acl_filter import See
+from quorate.consul.catalog.backend import Backend
 from quorate.consul.http.blocking_query import Answer, BlockingRead
 from quorate.consul.http.parameters import STALE, has
 from quorate.net.http.message import Pending, Request, Response, error_response
 from quorate.registry.catalog.catalog import Watch
-
-if TYPE_CHECKING:
-    from quorate.consul.catalog.backend import Backend
 
 log = logging.getLogger(__name__)
 
@@ -27,7 +25,7 @@ Parts = Callable[[], Iterator[None] | None]
 class CatalogueRead(BlockingRead):
     __slots__ = ("_backend", "_certain", "_watch")
 
-    def __init__(self, backend: "Backend", request: Request, look: Callable[[], Answer]) -> None:
+    def __init__(self, backend: Backend, request: Request, look: Callable[[], Answer]) -> None:
         """Raises Refusal."""
         super().__init__(backend.env, request, look, backend.backlog)
         self._backend = backend
@@ -77,7 +75,7 @@ class Listing:
 
     __slots__ = ("_waiting", "_watch", "backend", "look", "parts", "service")
 
-    def __init__(self, backend: "Backend", service: str | None, look: Look, parts: Parts = lambda: None) -> None:
+    def __init__(self, backend: Backend, service: str | None, look: Look, parts: Parts = lambda: None) -> None:
         self.backend = backend
         self.service = service
         self.look = look
@@ -130,6 +128,11 @@ class Listing:
             for read in reads:
                 if not read.over:
                     read.respond(error_response(500))
+
+
+def read_list(backend: Backend, request: Request, service: str | None, look: Look, see: See | None) -> Pending:
+    """Serve a blocking query that no other client shares. The arguments are those of ``Listing``."""
+    return Listing(backend, service, look).read(request, see)
 
 
 class _ListRead(CatalogueRead):

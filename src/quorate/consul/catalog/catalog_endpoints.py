@@ -6,15 +6,17 @@ from quorate.common.callbacks import recursive
 from quorate.consul.acl.resolver import DENIED, Rights, denied
 from quorate.consul.catalog import acl_filter, selectors
 from quorate.consul.catalog.backend import ITSELF, PLACE, Backend, packed
-from quorate.consul.catalog.blocking_queries import Listing
+from quorate.consul.catalog.blocking_queries import Listing, read_list
 from quorate.consul.catalog.json import Shape, catalog_service_shape, host_of, node_shape, service_shape
 from quorate.consul.catalog.query_params import filter_of, has_meta, has_tags, named, node_meta, tags
 from quorate.consul.catalog.read_barrier import Missing
 from quorate.consul.catalog.register_request import ServiceEntry, deregistration, entry
 from quorate.consul.catalog.response_cache import Written
-from quorate.consul.http.responses import DATACENTER, Refusal, answer
+from quorate.consul.errors import Refusal
+from quorate.consul.http.responses import DATACENTER, answer
 from quorate.net.http.message import Pending, Request, Response
-from quorate.registry.catalog.records import OWN_NODE, Instance, Key, Node
+from quorate.registry.catalog.records import OWN_NODE, Instance, Key
+from quorate.registry.catalog.writer import Record
 from quorate.registry.registry import UNKNOWN, Done
 
 
@@ -40,7 +42,7 @@ class CatalogFamily:
             found = [node_shape(nodes[name], backend.host) for name in sorted(nodes) if has_meta(nodes[name], meta)]
             return packed(found if test is None else [shape for shape in found if test(shape)])
 
-        return backend.read(request, None, lambda: (backend.catalogue.index, body), acl_filter.nodes)
+        return read_list(backend, request, None, lambda: (backend.catalogue.index, body), acl_filter.nodes)
 
     def services(self, request: Request, rest: str) -> Pending:
         backend, meta = self._backend, node_meta(request)
@@ -59,7 +61,7 @@ class CatalogFamily:
                 return index, lambda: backend.cached(("services",), index, lambda: packed(shape()))
             return index, lambda: packed(shape())
 
-        return backend.read(request, None, look, acl_filter.services)
+        return read_list(backend, request, None, look, acl_filter.services)
 
     def service(self, request: Request, rest: str) -> Pending:
         """Raises Refusal."""
@@ -119,7 +121,7 @@ class CatalogFamily:
                     found[id_ if id_ not in found else f"{instance.service}:{instance.id}"] = service
             return packed(shape(node_shape(node, backend.host), found))
 
-        return backend.read(request, None, lambda: (backend.catalogue.index, body), acl_filter.services_of_node)
+        return read_list(backend, request, None, lambda: (backend.catalogue.index, body), acl_filter.services_of_node)
 
     # ---- writes
 
@@ -229,7 +231,7 @@ class CatalogFamily:
         if holder is not None:
             self._backend.registry.change(holder.key, lambda before: without_check(before, check), done)
         else:
-            self._backend.registry.change_node(node, lambda before: node_without_check(before, check), done)
+            self._backend.registry.change_node(node, lambda before: without_check(before, check), done)
 
 
 def _check_name(node: str) -> None:
@@ -238,14 +240,7 @@ def _check_name(node: str) -> None:
         raise Refusal(500, f"Invalid node name '{node}': those that begin with {PLACE} are the registry's own")
 
 
-def without_check(before: Instance | None, check: str) -> Instance | None:
-    """The same object if it has no such check."""
-    if before is None or before.check(check) is None:
-        return before
-    return before._replace(checks=tuple(found for found in before.checks if found.id != check))
-
-
-def node_without_check(before: Node | None, check: str) -> Node | None:
+def without_check(before: Record | None, check: str) -> Record | None:
     """The same object if it has no such check."""
     if before is None or before.check(check) is None:
         return before

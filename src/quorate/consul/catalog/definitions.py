@@ -8,8 +8,8 @@ from collections.abc import Iterable
 from ipaddress import ip_address
 from typing import Any, Final
 
+from quorate.consul.errors import DECODE_FAILED, Refusal
 from quorate.consul.http.go_json import Fields, decode
-from quorate.consul.http.responses import Refusal
 from quorate.registry.catalog.records import (
     CRITICAL,
     GRPC,
@@ -27,7 +27,6 @@ from quorate.registry.health.checks import OUTPUT_MAX
 
 SOURCE: Final = "consul"
 STATUSES: Final = (PASSING, WARNING, CRITICAL)
-WRONG: Final = "Request decode failed"
 INTERVAL_MIN_MS: Final = 1_000
 REMOVE_AFTER_MIN_MS: Final = 60_000
 TIMEOUT_MS: Final = 10_000
@@ -126,7 +125,7 @@ def only_with_scripts(checks: Iterable[Check], allowed: bool) -> None:
 
 def fields(body: bytes) -> Fields:
     """Of a definition. Raises Refusal."""
-    return _respelt(decode(body, WRONG, dict))
+    return _respelt(decode(body, DECODE_FAILED, dict))
 
 
 def _respelt(values: dict[str, Any]) -> Fields:
@@ -141,7 +140,7 @@ def _respelt(values: dict[str, Any]) -> Fields:
                 for item in items
             ]
             found[given] = renamed if isinstance(inner, list) else renamed[0]
-    return Fields(found, WRONG)
+    return Fields(found, DECODE_FAILED)
 
 
 # ---- services
@@ -218,7 +217,7 @@ def tagged_addresses(given: Fields) -> dict[str, dict[str, Any]]:
     """Raises Refusal."""
     found = {}
     for tag, place in given.mapping("TaggedAddresses", dict).items():
-        inner = Fields(place, WRONG)
+        inner = Fields(place, DECODE_FAILED)
         found[tag] = {"Address": inner.text("Address"), "Port": inner.integer("Port")}
     return found
 

@@ -12,7 +12,8 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from quorate.common.regex import Regex, RegexError
-from quorate.consul.http.responses import Refusal
+from quorate.consul.errors import Refusal
+from quorate.consul.http.parameters import BOOLEANS
 
 TEXT, NUMBER, FLAG = "text", "number", "flag"
 
@@ -38,9 +39,6 @@ DEPTH_MAX = 50
 LENGTH_MAX = 8 << 10
 _WRONG = "Failed to create boolean expression evaluator"
 _NAMES = {"==": "Equal", "!=": "Not Equal", "in": "In", "not in": "Not In", "empty": "Is Empty", "not empty": "Is Not Empty", "matches": "Matches", "not matches": "Not Matches"}  # fmt: skip
-_FLAGS = dict.fromkeys(("1", "t", "T", "TRUE", "true", "True"), True) | dict.fromkeys(
-    ("0", "f", "F", "FALSE", "false", "False"), False
-)
 _SPACE = re.compile(r"[ \t\r\n]*")
 _SELECTOR = re.compile(r"""[a-zA-Z][a-zA-Z0-9_]*(?:\.[a-zA-Z][a-zA-Z0-9_]*|\["[^"]*"\]|\[`[^`]*`\])*""")
 _PART = re.compile(r"""\.?([a-zA-Z][a-zA-Z0-9_]*)|\["([^"]*)"\]|\[`([^`]*)`\]""")
@@ -252,7 +250,7 @@ def _number(value: str, name: str) -> int:
 
 
 def _flag(value: str, name: str) -> bool:
-    if value not in _FLAGS:
+    if value not in BOOLEANS:
         why = f'strconv.ParseBool: parsing "{value}": invalid syntax'
         raise _refusal(f'Failed to coerce value "{value}" for selector "{name}": {why}')
-    return _FLAGS[value]
+    return BOOLEANS[value]

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 
 from quorate.consul.catalog import acl_filter, selectors
 from quorate.consul.catalog.backend import ITSELF, Backend, packed
-from quorate.consul.catalog.blocking_queries import Listing
+from quorate.consul.catalog.blocking_queries import Listing, read_list
 from quorate.consul.catalog.filters import Test
 from quorate.consul.catalog.json import (
     Shape,
@@ -15,12 +15,11 @@ from quorate.consul.catalog.json import (
 )
 from quorate.consul.catalog.query_params import filter_of, has_meta, has_tags, named, node_meta, tags
 from quorate.consul.catalog.response_cache import Written
-from quorate.consul.http.parameters import has
-from quorate.consul.http.responses import Refusal
+from quorate.consul.errors import Refusal
+from quorate.consul.http.parameters import BOOLEANS, has
 from quorate.net.http.message import Pending, Request
 
 _LISTINGS_MAX = 10_000
-_TRUE, _FALSE = ("", "1", "t", "T", "TRUE", "true", "True"), ("0", "f", "F", "FALSE", "false", "False")
 
 
 class HealthFamily:
@@ -85,12 +84,12 @@ class HealthFamily:
         def look() -> tuple[int, Callable[[], bytes]]:
             return backend.catalogue.index_of(service), lambda: packed(shapes())
 
-        return backend.read(request, service, look, acl_filter.instances)
+        return read_list(backend, request, service, look, acl_filter.instances)
 
     def none(self, request: Request, rest: str) -> Pending:
         """Of Consul's own proxies, which this registry does not run."""
         named(rest, "service name")
-        return self._backend.read(request, None, lambda: (self._backend.catalogue.index, lambda: b"[]"), None)
+        return read_list(self._backend, request, None, lambda: (self._backend.catalogue.index, lambda: b"[]"), None)
 
     def checks(self, request: Request, rest: str) -> Pending:
         """Raises Refusal."""
@@ -150,7 +149,7 @@ class HealthFamily:
             catalogue = backend.catalogue
             return (catalogue.index if service is None else catalogue.index_of(service)), body
 
-        return backend.read(request, service, look, acl_filter.checks)
+        return read_list(backend, request, service, look, acl_filter.checks)
 
 
 def _by_id(shape: Shape) -> tuple[str, str]:
@@ -160,7 +159,7 @@ def _by_id(shape: Shape) -> tuple[str, str]:
 def _passing(request: Request) -> bool:
     if not has(request, "passing"):
         return False
-    value = request.argument("passing")
-    if value not in _TRUE and value not in _FALSE:
+    value = request.argument("passing") or "true"
+    if value not in BOOLEANS:
         raise Refusal(400, "Invalid value for ?passing")
-    return value in _TRUE
+    return BOOLEANS[value]

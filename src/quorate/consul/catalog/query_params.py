@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 
 from quorate.consul.catalog.filters import Kind, Test, compiled
-from quorate.consul.http.responses import Refusal
+from quorate.consul.errors import Refusal
 from quorate.net.http.message import Request
 from quorate.registry.catalog.records import Instance, Node
 

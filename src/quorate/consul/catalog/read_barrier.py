@@ -9,8 +9,8 @@ from functools import partial
 from typing import Final
 
 from quorate.consul.catalog.backend import Backend
+from quorate.consul.errors import NO_LEADER, Refusal
 from quorate.consul.http.blocking_query import HOLD, PAUSE
-from quorate.consul.http.responses import NO_LEADER, Refusal
 from quorate.net.http.message import Pending, Request, Response, error_response
 
 log = logging.getLogger(__name__)

@@ -4,9 +4,10 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from quorate.consul.catalog.definitions import KEPT, SOURCE, WRONG, kept, tagged_addresses, weights
+from quorate.consul.catalog.definitions import KEPT, SOURCE, kept, tagged_addresses, weights
+from quorate.consul.errors import DECODE_FAILED, Refusal
 from quorate.consul.http.go_json import Fields, decode
-from quorate.consul.http.responses import DATACENTER, Refusal
+from quorate.consul.http.responses import DATACENTER
 from quorate.registry.catalog.records import CRITICAL, OWN_NODE, Check, Instance, Key, Node
 
 _BODY = frozenset(
@@ -109,7 +110,7 @@ class ServiceEntry(NamedTuple):
 
 def entry(body: bytes) -> ServiceEntry:
     """Raises Refusal."""
-    given = Fields(decode(body, WRONG, dict), WRONG)
+    given = Fields(decode(body, DECODE_FAILED, dict), DECODE_FAILED)
     given.only(_BODY)
     _check_datacenter(given)
     name, address, skip = given.text("Node"), given.text("Address"), given.flag("SkipNodeUpdate")
@@ -206,7 +207,7 @@ def _check(given: Fields) -> tuple[Check, str]:
 
 def deregistration(body: bytes) -> tuple[str, str, str]:
     """(node, service, check). Raises Refusal."""
-    given = Fields(decode(body, WRONG, dict), WRONG)
+    given = Fields(decode(body, DECODE_FAILED, dict), DECODE_FAILED)
     given.only(("node", "serviceid", "checkid", "datacenter", "address", "namespace", "partition", "token"))
     _check_datacenter(given)
     if not given.text("Node"):

@@ -36,7 +36,8 @@ from quorate.consul.dns.names import (
     named_address,
     question,
 )
-from quorate.consul.http.responses import DATACENTER, Refusal
+from quorate.consul.errors import Refusal
+from quorate.consul.http.responses import DATACENTER
 from quorate.consul.query.prepared_queries import QueryFamily
 from quorate.registry.catalog.records import CRITICAL, OWN_NODE, WARNING, Instance, Node
 

@@ -4,8 +4,8 @@ import logging
 from collections.abc import Callable
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
+from quorate.consul.errors import NO_LEADER, Refusal
 from quorate.consul.http.parameters import STALE, blocking, staleness
-from quorate.consul.http.responses import NO_LEADER, Refusal
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, error_response
 

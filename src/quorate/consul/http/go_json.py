@@ -3,8 +3,8 @@
 from collections.abc import Collection
 from typing import Any, TypeVar
 
-from quorate.consul.http.parameters import duration
-from quorate.consul.http.responses import Refusal
+from quorate.common.go_duration import duration
+from quorate.consul.errors import Refusal
 from quorate.net.http import json_body
 
 Value = TypeVar("Value")

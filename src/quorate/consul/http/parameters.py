@@ -1,44 +1,19 @@
 """Parameters of a request: durations, indices, consistency, waits."""
 
-import re
-
-from quorate.consul.http.responses import DATACENTER, Refusal
+from quorate.common.go_duration import duration
+from quorate.consul.errors import Refusal
+from quorate.consul.http.responses import DATACENTER
 from quorate.net.http.message import Request
 
-_UNITS = {"ns": 1, "us": 1_000, "µs": 1_000, "ms": 1_000_000, "s": 10**9, "m": 60 * 10**9, "h": 3600 * 10**9}
-_PART = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(ns|us|µs|ms|s|m|h)")
-_NUMBER = re.compile(r"\d+(\.\d*)?|\.\d+")
 WAIT_DEFAULT = 300 * 10**9
 WAIT_MAX = 600 * 10**9
 STALE = (1 << 63) - 1
 _ENTERPRISE = (("ns", "X-Consul-Namespace", "Namespaces"), ("partition", "X-Consul-Partition", "Partitions"))
-
-
-def duration(text: str) -> int:
-    """Nanoseconds of a duration in Go's notation, "1m30s". Raises ValueError with Go's words."""
-    unsigned = text[1:] if text[:1] in ("+", "-") else text
-    if unsigned == "0":
-        return 0
-    total, at = 0.0, 0
-    # a search, unlike a match, would go through a long number again from each of its digits
-    while part := _PART.match(unsigned, at):
-        total += float(part[1]) * _UNITS[part[2]]
-        at = part.end()
-    if at == 0 or at != len(unsigned) or total >= 1 << 63:
-        wrong = "missing unit in duration" if _NUMBER.fullmatch(unsigned[at:]) else "invalid duration"
-        raise ValueError(f'time: {wrong} "{text}"')
-    return -int(total) if text.startswith("-") else int(total)
-
-
-def go_duration(ns: int) -> str:
-    """As Go prints it: "500ms", "1.5s", "1m0s", "24h0m0s"."""
-    if ns < 10**9:
-        return f"{ns / 10**6:g}ms" if ns else "0s"
-    minutes, rest = divmod(ns, 60 * 10**9)
-    seconds = f"{rest / 10**9:g}s"
-    if minutes < 60:
-        return f"{minutes}m{seconds}" if minutes else seconds
-    return f"{minutes // 60}h{minutes % 60}m{seconds}"
+BOOLEANS = {
+    **dict.fromkeys(("1", "t", "T", "TRUE", "true", "True"), True),
+    **dict.fromkeys(("0", "f", "F", "FALSE", "false", "False"), False),
+}
+"""The spellings that Go's ``strconv.ParseBool`` accepts."""
 
 
 def has(request: Request, name: str) -> bool:

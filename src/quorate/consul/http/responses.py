@@ -5,25 +5,17 @@ import logging
 from collections.abc import Callable
 from typing import TypeVar
 
+from quorate import __version__
+from quorate.consul.errors import Refusal
 from quorate.net.http.message import Pending, Response, error_response
 
 log = logging.getLogger(__name__)
 
 DATACENTER = "dc1"
 JSON = "application/json"
-NO_LEADER = "No cluster leader"
+VERSION = f"1.8.7+quorate{__version__}"
+"""The version that clients see. The API follows Consul 1.8.7."""
 Value = TypeVar("Value")
-
-
-class Refusal(Exception):
-    """Answered with ``status`` and the text as it is."""
-
-    def __init__(self, status: int, text: str) -> None:
-        super().__init__(text)
-        self.status = status
-
-    def response(self) -> Response:
-        return Response(self.status, str(self).encode(errors="replace"))
 
 
 def answer(value: object, index: int = 0, leaderless_ms: int = 0, status: int = 200) -> Response:

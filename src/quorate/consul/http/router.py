@@ -7,8 +7,9 @@ from typing import NamedTuple
 from urllib.parse import quote, urlencode
 
 from quorate.consul.acl.resolver import OPEN, Access
+from quorate.consul.errors import Refusal
 from quorate.consul.http.parameters import has, only_here
-from quorate.consul.http.responses import JSON, Refusal
+from quorate.consul.http.responses import JSON
 from quorate.net.http.message import Pending, Request, Response
 
 _BODY_MAX = 512 << 10

@@ -5,8 +5,8 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from quorate.common.environment import Environment
+from quorate.consul.errors import NO_LEADER, Refusal
 from quorate.consul.http.blocking_query import HOLD, PAUSE, Answer, BlockingRead
-from quorate.consul.http.responses import NO_LEADER, Refusal
 from quorate.consul.kv.forwarder import Forwarder
 from quorate.consul.kv.intent_resolver import Attempt, Settler, Told, locked, result_of
 from quorate.errors import RemoteProtocolError

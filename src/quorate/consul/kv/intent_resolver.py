@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from quorate.common.environment import Environment
-from quorate.consul.http.responses import NO_LEADER, Refusal
+from quorate.consul.errors import NO_LEADER, Refusal
 from quorate.consul.kv.forwarder import Forwarder
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands, intent_resolver, wire

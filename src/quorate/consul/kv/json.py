@@ -7,7 +7,8 @@ from random import Random
 from typing import Any
 from uuid import UUID
 
-from quorate.consul.http.responses import JSON, Refusal, headers
+from quorate.consul.errors import Refusal
+from quorate.consul.http.responses import JSON, headers
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.store.state_machine import CHOSEN_ELSEWHERE, Lease

@@ -4,9 +4,10 @@ from functools import partial
 from urllib.parse import urlencode
 
 from quorate.consul.acl.resolver import Rights, denied
+from quorate.consul.errors import Refusal
 from quorate.consul.http.blocking_query import Answer
 from quorate.consul.http.parameters import has, number
-from quorate.consul.http.responses import Refusal, answer, headers, later
+from quorate.consul.http.responses import answer, headers, later
 from quorate.consul.kv.backend import Backend, KeyRead
 from quorate.consul.kv.json import PUT_OPTIONS, items_answer, known_lease_of, lease_of, named
 from quorate.kv.client.records import prefix_end

@@ -7,8 +7,8 @@ They are the table ``[kv.consul]`` of a node's file:
     txn_max_req_len = 524288      # bytes of the body of a transaction; never less than kv_max_value_size
 """
 
+from quorate.common.go_duration import duration
 from quorate.common.toml import Table
-from quorate.consul.http.parameters import duration
 from quorate.errors import ConfigError
 from quorate.kv.protocol import commands
 

@@ -10,8 +10,9 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from quorate.consul.acl.resolver import DENIED, Rights
+from quorate.consul.errors import Refusal
 from quorate.consul.http.go_json import Fields, decode, of_kind
-from quorate.consul.http.responses import Refusal, answer, later
+from quorate.consul.http.responses import answer, later
 from quorate.consul.kv.backend import Backend
 from quorate.consul.kv.json import ID_SIZE, NO_ID, PUT_OPTIONS, item_shape, lease_of, named, session_id
 from quorate.consul.kv.settings import ConsulSettings

@@ -6,15 +6,17 @@ from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
-from quorate.consul.acl.resolver import OPEN, Access, Rights, denied
+from quorate.common.go_duration import duration
+from quorate.consul.acl.resolver import HIDDEN, OPEN, Access, Rights, denied
 from quorate.consul.catalog import acl_filter
 from quorate.consul.catalog.backend import PLACE, Backend, packed
-from quorate.consul.catalog.definitions import WRONG
+from quorate.consul.catalog.blocking_queries import read_list
 from quorate.consul.catalog.json import Shape, checks_of, health_shape, node_checks
 from quorate.consul.catalog.query_params import has_meta
+from quorate.consul.errors import DECODE_FAILED, Refusal
 from quorate.consul.http.go_json import Fields, decode
-from quorate.consul.http.parameters import duration, has
-from quorate.consul.http.responses import DATACENTER, Refusal, answer
+from quorate.consul.http.parameters import has
+from quorate.consul.http.responses import DATACENTER, answer
 from quorate.consul.query.templates import KIND, BadTemplate, rendered
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.records import CRITICAL, PASSING, Instance, Node
@@ -33,7 +35,6 @@ _TEMPLATE_MAX: Final = 16 << 10
 """Bytes: a template can repeat a name for each few of them."""
 _UNNAMED_MAX: Final = RECORD_MAX // 2
 """Bytes of all queries without a name. They need no right, so they must leave room for the others."""
-_HIDDEN: Final = "<hidden>"
 Told = Callable[[str], None]
 """Called with what is wrong, "" for nothing."""
 _FIELDS: Final = ("id", "name", "session", "token", "template", "service", "dns", "createindex", "modifyindex")
@@ -57,7 +58,7 @@ class QueryFamily:
             found = self._known()
             return self._backend.catalogue.index_of_node(QUERIES), lambda: packed([found[id_] for id_ in sorted(found)])
 
-        return self._backend.read(request, None, look, _readable)
+        return read_list(self._backend, request, None, look, _readable)
 
     def one(self, request: Request, rest: str) -> Response | Pending:
         """By its id, or, to be executed or explained, by its name. Raises Refusal."""
@@ -256,7 +257,7 @@ def _need(rights: Rights, query: Shape, *, write: bool = False) -> None:
 
 def _shown(rights: Rights, query: Shape) -> Shape:
     """Without the token that others have left in it."""
-    return {**query, "Token": _HIDDEN} if rights.limited and query["Token"] else query
+    return {**query, "Token": HIDDEN} if rights.limited and query["Token"] else query
 
 
 def _readable(rights: Rights, found: list[Any]) -> list[Any]:
@@ -288,9 +289,9 @@ def _without_empty_tags(shape: Shape) -> Shape:
 
 def _parsed(body: bytes) -> Shape:
     """Raises Refusal."""
-    given = Fields(decode(body, WRONG, dict), WRONG)
+    given = Fields(decode(body, DECODE_FAILED, dict), DECODE_FAILED)
     given.only(_FIELDS)
-    nothing = Fields({}, WRONG)
+    nothing = Fields({}, DECODE_FAILED)
     template, service = given.object("Template") or nothing, given.object("Service") or nothing
     failover, dns = service.object("Failover") or nothing, given.object("DNS") or nothing
     return {

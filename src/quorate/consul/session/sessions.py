@@ -10,11 +10,12 @@ from functools import partial
 from typing import Any
 
 from quorate.common.environment import Environment
+from quorate.common.go_duration import duration, go_duration
 from quorate.consul.acl.resolver import Rights, denied
+from quorate.consul.errors import DECODE_FAILED, Refusal
 from quorate.consul.http.blocking_query import Answer, BlockingRead
 from quorate.consul.http.go_json import Fields, decode
-from quorate.consul.http.parameters import duration, go_duration
-from quorate.consul.http.responses import Refusal, answer, later
+from quorate.consul.http.responses import answer, later
 from quorate.consul.kv.backend import Backend
 from quorate.consul.kv.json import (
     BEHAVIOURS,
@@ -36,7 +37,6 @@ _DELAY_DEFAULT, _DELAY_MAX = 15 * 10**9, 60 * 10**9
 CRITICAL = "critical"
 NODE_CHECK = "serfHealth"
 """The only check that every node has: the node is reachable."""
-_WRONG = "Request decode failed"
 
 
 class SessionFamily:
@@ -49,7 +49,7 @@ class SessionFamily:
     # ---- changes
 
     def create(self, request: Request, rest: str) -> Pending:
-        wanted = Fields(decode(request.body, _WRONG, dict) if request.body else {}, _WRONG)
+        wanted = Fields(decode(request.body, DECODE_FAILED, dict) if request.body else {}, DECODE_FAILED)
         id_, lease = new_session_id(self._backend.env.random)
         behaviour = wanted.text("Behavior") or "release"
         lock_delay = _lock_delay(wanted)
@@ -79,7 +79,9 @@ class SessionFamily:
         )
         if len(body) > commands.GRANT.size + commands.META_MAX:
             size = len(body) - commands.GRANT.size
-            raise Refusal(400, f"{_WRONG}: session too large: {size} bytes, expected at most {commands.META_MAX}")
+            raise Refusal(
+                400, f"{DECODE_FAILED}: session too large: {size} bytes, expected at most {commands.META_MAX}"
+            )
         return later(partial(self._backend.everywhere, commands.GRANT_LEASE, body), lambda results: answer({"ID": id_}))
 
     def _ttl(self, text: str) -> int:
@@ -196,7 +198,7 @@ def _checks(wanted: Fields, status_of: Callable[[str], str]) -> dict[str, object
 
 def checks_of(session: Mapping[str, Any]) -> list[str]:
     """Ids of the checks with which a session ends, but for that of its node."""
-    service = [Fields(item, _WRONG).text("ID") for item in session.get("ServiceChecks") or []]
+    service = [Fields(item, DECODE_FAILED).text("ID") for item in session.get("ServiceChecks") or []]
     return [check for check in [*(session.get("NodeChecks") or []), *service] if check != NODE_CHECK]
 
 
@@ -209,7 +211,7 @@ def _lock_delay(wanted: Fields) -> int:
         try:
             delay = duration(given)
         except ValueError as error:
-            raise Refusal(400, f"{_WRONG}: {error}") from None
+            raise Refusal(400, f"{DECODE_FAILED}: {error}") from None
     elif type(given) in (int, float) and abs(given) < 1 << 63:
         delay = int(given)
     else:

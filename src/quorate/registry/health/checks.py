@@ -7,7 +7,7 @@ from typing import Any, Final, Protocol
 from urllib.parse import urljoin, urlsplit
 
 from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment, Timer
-from quorate.consul.http.parameters import go_duration
+from quorate.common.go_duration import go_duration
 from quorate.net.http.client import Exchange
 from quorate.registry.catalog.records import CRITICAL, GRPC, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
 from quorate.registry.health.grpc import ALPN, GrpcCheck

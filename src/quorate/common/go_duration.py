@@ -1,0 +1,34 @@
+"""Durations in Go's notation, such as "1m30s", which Consul uses in its API and its settings."""
+
+import re
+
+_UNITS = {"ns": 1, "us": 1_000, "µs": 1_000, "ms": 1_000_000, "s": 10**9, "m": 60 * 10**9, "h": 3600 * 10**9}
+_PART = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(ns|us|µs|ms|s|m|h)")
+_NUMBER = re.compile(r"\d+(\.\d*)?|\.\d+")
+
+
+def duration(text: str) -> int:
+    """Nanoseconds of a duration in Go's notation, "1m30s". Raises ValueError with Go's words."""
+    unsigned = text[1:] if text[:1] in ("+", "-") else text
+    if unsigned == "0":
+        return 0
+    total, at = 0.0, 0
+    # a search, unlike a match, would go through a long number again from each of its digits
+    while part := _PART.match(unsigned, at):
+        total += float(part[1]) * _UNITS[part[2]]
+        at = part.end()
+    if at == 0 or at != len(unsigned) or total >= 1 << 63:
+        wrong = "missing unit in duration" if _NUMBER.fullmatch(unsigned[at:]) else "invalid duration"
+        raise ValueError(f'time: {wrong} "{text}"')
+    return -int(total) if text.startswith("-") else int(total)
+
+
+def go_duration(ns: int) -> str:
+    """As Go prints it: "500ms", "1.5s", "1m0s", "24h0m0s"."""
+    if ns < 10**9:
+        return f"{ns / 10**6:g}ms" if ns else "0s"
+    minutes, rest = divmod(ns, 60 * 10**9)
+    seconds = f"{rest / 10**9:g}s"
+    if minutes < 60:
+        return f"{minutes}m{seconds}" if minutes else seconds
+    return f"{minutes // 60}h{minutes % 60}m{seconds}"

@@ -1,0 +1,31 @@
+"""``/v1/status`` and ``/v1/agent/self``, which both the key-value store and the registry serve."""
+
+from typing import Any, Protocol
+
+from quorate.consul.acl.resolver import Rights
+from quorate.consul.http.responses import answer
+from quorate.consul.http.router import Endpoint
+
+AGENT_SELF = "/v1/agent/self"
+
+
+class ClusterStatus(Protocol):
+    """The status of the cluster behind the API."""
+
+    def leader(self) -> str:
+        """Return the leader's address, or an empty string if there is no leader."""
+
+    def peers(self) -> list[str]:
+        """Return the addresses of the members."""
+
+    def describe_agent(self, rights: Rights) -> dict[str, Any]:
+        """Return the body of ``/v1/agent/self``. Raises Refusal if the client may not read the agent."""
+
+
+def status_endpoints(status: ClusterStatus) -> dict[str, Endpoint]:
+    """Return the status endpoints by path."""
+    return {
+        "/v1/status/leader": Endpoint("GET", lambda request, rest: answer(status.leader()), public=True),
+        "/v1/status/peers": Endpoint("GET", lambda request, rest: answer(status.peers()), public=True),
+        AGENT_SELF: Endpoint("GET", lambda request, rest: answer(status.describe_agent(request.rights))),
+    }

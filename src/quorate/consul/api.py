@@ -1,0 +1,42 @@
+"""Builds Consul's whole HTTP API from the endpoints of the services that a node runs."""
+
+import json
+from collections.abc import Mapping
+
+from quorate.consul.acl.resolver import Access
+from quorate.consul.acl_api import static_endpoints
+from quorate.consul.agent.status import AGENT_SELF
+from quorate.consul.http.responses import answer
+from quorate.consul.http.router import Endpoint, Router
+from quorate.net.http.message import Request, Response
+
+
+def create_router(
+    access: Access, *, store: Mapping[str, Endpoint] | None = None, registry: Mapping[str, Endpoint] | None = None
+) -> Router:
+    """Return the router for a node that runs the key-value store, the registry or both.
+
+    Where both serve a path, the registry's endpoint is used, except that ``/v1/agent/self`` combines the two.
+
+    Args:
+        access: Resolves the clients' tokens.
+        store: The endpoints from ``store_endpoints``.
+        registry: The endpoints from ``registry_endpoints``, and those from ``managed_endpoints`` if tokens can be
+            created over HTTP.
+    """
+    endpoints = {**static_endpoints.endpoints(access), **(store or {}), **(registry or {})}
+    if store and registry:
+        endpoints[AGENT_SELF] = _combine_agent_self(store[AGENT_SELF], registry[AGENT_SELF])
+    return Router(endpoints, access)
+
+
+def _combine_agent_self(store: Endpoint, registry: Endpoint) -> Endpoint:
+    """Return the registry's ``/v1/agent/self`` with the store's settings added."""
+
+    def agent_self(request: Request, rest: str) -> Response:
+        responses = [store.answer(request, rest), registry.answer(request, rest)]
+        settings, agent = (json.loads(response.body) for response in responses if isinstance(response, Response))
+        config = {**settings["Config"], **agent["Config"]}
+        return answer({**agent, "Config": config, "DebugConfig": settings["DebugConfig"]})
+
+    return Endpoint("GET", agent_self)

@@ -1,0 +1,38 @@
+"""The HTTP server of a node, which is the same with the key-value store, the registry or both."""
+
+from collections.abc import Callable, Sequence
+
+from quorate.common.environment import Environment
+from quorate.consul.http.router import Router
+from quorate.net.backlog import Backlog
+from quorate.net.http.message import Pending, Request, Response
+from quorate.net.http.origin_check import Browsers
+from quorate.net.http.server import HttpServer
+
+_IDLE_MS = 150_000
+"""Longer than the 90 s of Consul's Go client, which loses a PUT if the server closes an idle connection first."""
+_CONNECTIONS_MAX = 20_000
+"""Each blocking query has its own connection, and there may be 10,000 of them."""
+_HOSTS_SETTING = "node.hosts in the node's file"
+
+
+def create_http_server(
+    env: Environment,
+    route: Callable[[Request], Response | Pending],
+    consul: Router,
+    hosts: Sequence[str],
+    backlog: Backlog,
+) -> HttpServer:
+    """Return a server that passes requests to ``route``, with the body limits of Consul's endpoints.
+
+    ``hosts`` are the host names by which clients may reach the node.
+    """
+    return HttpServer(
+        env,
+        Browsers(hosts, _HOSTS_SETTING).shield(route),
+        max_body=consul.max_body,
+        larger=consul.larger,
+        idle_ms=_IDLE_MS,
+        max_connections=_CONNECTIONS_MAX,
+        backlog=backlog,
+    )
