@@ -8,7 +8,7 @@ from tests.bugs import Bug, Catalogue, Patch
 
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.transactions.run import SIMULATION
-from quorate.simulation.transactions.servers import PREPARED, Server
+from quorate.simulation.transactions.servers import PREPARED, SimDatabase
 from quorate.transactions.drivers.session import SqlError
 from quorate.transactions.errors import Aborted, InDoubt, UnknownBranch, VotedNo
 from quorate.transactions.gtid import Gtid
@@ -33,7 +33,7 @@ _decide = commits.decide
 _kv_decide = KvLog.decide
 _pack = Record.pack
 _forget = recovery._forget
-_crash = Server.crash
+_crash = SimDatabase.crash
 _undo = PostgresParticipant._undo
 
 
@@ -234,7 +234,7 @@ def _tidy_by_the_clock(
             yield from ask("tidy", participant, "tidy", before, space)
 
 
-def _crash_and_forget(self: Server) -> None:
+def _crash_and_forget(self: SimDatabase) -> None:
     """As MariaDB before 10.5 did, when a connection was lost."""
     for txn in list(self.txns.values()):
         if txn.state == PREPARED:
@@ -294,7 +294,7 @@ BUGS: Final = Catalogue(
     _bug("abort-not-asked-after", "an ABORT is closed without asking whether somebody has committed some of it", Patch(recovery, "_none_committed", _nobody_is_asked_after_an_abort), faults=("by_hand", "die", "store_away", "sleep"), options={**_SHORT, "mariadb": 2, "postgres": 1}),
     _bug("tidied-by-the-clock", "witnesses of transactions that can be decided yet are deleted", Patch(recovery, "_forget", _tidy_by_the_clock), issue="our own", faults=("sleep", "skew"), options={**_SHORT, "keep": SECOND, "skew": 5 * SECOND}),
     _bug("sleepers-see-heuristics", "who slept until all was forgotten takes it for ended otherwise", Patch(commits, "against", _all_is_against), Patch(recovery, "against", _all_is_against), issue="our own", faults=("sleep",), options={**_SHORT, **_BOTH, "keep": SECOND}),
-    _bug("prepared-not-kept", "a participant forgets what it has prepared when it goes down", Patch(Server, "crash", _crash_and_forget), issue="MariaDB before 10.5", faults=("crash", "die"), options=_BOTH),
+    _bug("prepared-not-kept", "a participant forgets what it has prepared when it goes down", Patch(SimDatabase, "crash", _crash_and_forget), issue="MariaDB before 10.5", faults=("crash", "die"), options=_BOTH),
     _bug("one-phase-error-is-abort", "any error of a commit in one phase is taken for an abort", Patch(commits, "_one_phase", _error_is_abort), issue="our own", faults=("reset",), options={"postgres": 1, "mariadb": 0, "reset_rate": 0.1}),
     _bug("waits-without-end", "a participant that is silent is waited for", Patch(commits, "within", _without_limit), issue="our own", faults=("silent",), options={**_SHORT, **_BOTH, "early": 0.0, "think": 200 * MILLISECOND, "strands": 3, "transactions": 100, "duration": 40 * SECOND}),
     _bug("numbers-are-for-ever", "after a crash a transaction is asked after by a number that may be another's", Patch(PostgresParticipant, "_crashed", _never_crashed), issue="our own", faults=("crash",), options={**_SHORT, "postgres": 1, "mariadb": 0, "read_only": 0.0, "effects": 0.0, "ends_itself": 0.0}),

@@ -7,7 +7,7 @@ from tests.support.ensembles import Ensemble
 from tests.support.trees import Tree
 
 from quorate.common.disk import Done, File, Operation
-from quorate.simulation.zookeeper.requests import described
+from quorate.simulation.zookeeper.requests import stat_fields
 from quorate.verification.checkers import zookeeper
 from quorate.verification.history import History
 from quorate.zookeeper.client.requests import unpack_stat
@@ -75,7 +75,7 @@ def findings(history: History, log: zookeeper.Log | None, tree: Tree) -> list[st
     if log is None:
         return [*zookeeper.check(history), *left_behind]
     replay = zookeeper.Replay(history, log)
-    shown = {path: (node.data or b"", described(unpack_stat(node.stat))) for path, node in tree.items()}
+    shown = {path: (node.data or b"", stat_fields(unpack_stat(node.stat))) for path, node in tree.items()}
     left = [
         finding for finding in zookeeper.differences(replay.tree, shown) if not finding.startswith("state: /zookeeper")
     ]

@@ -114,7 +114,7 @@ class Session:
             raise Lost(str(error)) from None
         self._events(before)
         self._zxid = max(self._zxid, reply.zxid)
-        record.end(operation, *requests.ended(name, value, request.reply(_whole(reply))))
+        record.end(operation, *requests.completion(name, value, request.reply(_whole(reply))))
         if operation.outcome == "ok" and request.watch:
             self._watches.add(request, reply.err == 0)
         if reply.err in REFUSALS:

@@ -8,9 +8,9 @@ import pytest
 
 from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND, RandomStream
 from quorate.simulation.zookeeper import options as swarm
-from quorate.simulation.zookeeper.client import Client
+from quorate.simulation.zookeeper.client import ZooKeeperClient
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
-from quorate.simulation.zookeeper.workload import Workload
+from quorate.simulation.zookeeper.workload import ZooKeeperWorkload
 from quorate.simulation.zookeeper.world import World
 from quorate.verification.history import History, Operation
 
@@ -42,7 +42,7 @@ def ignore(operation: Operation) -> None:
     """Nobody counts these."""
 
 
-def clients(world: World) -> list[Client]:
+def clients(world: World) -> list[ZooKeeperClient]:
     """One at every member, which it never leaves."""
     found = []
     for number, sid in enumerate(world.members, 1):
@@ -50,7 +50,7 @@ def clients(world: World) -> list[Client]:
         stream = RandomStream(world.seed, f"client {number}")
         servers = [(address_of(sid), CLIENT_PORT)]
         history = History(clock=lambda: world.scheduler.now)
-        found.append(Client(env, stream, f"c{number}", servers, 40_000, history, ignore))
+        found.append(ZooKeeperClient(env, stream, f"c{number}", servers, 40_000, history, ignore))
         found[-1].start()
     return found
 
@@ -71,7 +71,7 @@ def test_a_killed_leader_is_replaced_at_once(members: int) -> None:
             killed = world.scheduler.now
             world.kill(leader, powered=True)
             survivors = [client for sid, client in zip(world.members, everybody, strict=True) if sid != leader]
-            workload = Workload(world.scheduler, RandomStream(seed, f"killed at {killed}"), survivors, SECOND)
+            workload = ZooKeeperWorkload(world.scheduler, RandomStream(seed, f"killed at {killed}"), survivors, SECOND)
             written = workload.one_write()
             # the connections that the leader's death closed must be seen as closed first
             while not world.leader() or not written():

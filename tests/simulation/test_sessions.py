@@ -7,7 +7,7 @@ import pytest
 from tests.simulation.test_recovery import ignore, quiet
 
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
-from quorate.simulation.zookeeper.client import Client
+from quorate.simulation.zookeeper.client import ZooKeeperClient
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
 from quorate.verification.history import NEVER, History
 
@@ -29,11 +29,13 @@ class Ensemble:
             assert self.world.scheduler.step()
         assert not self.world.failure
 
-    def at(self, sid: int) -> Client:
+    def at(self, sid: int) -> ZooKeeperClient:
         number = len(self.world.client_machines) + 1
         env = self.world.client_machine(number).start(Random(number))
         stream = RandomStream(self.world.seed, f"client {number}")
-        return Client(env, stream, f"c{number}", [(address_of(sid), CLIENT_PORT)], 40_000, self.history, ignore)
+        return ZooKeeperClient(
+            env, stream, f"c{number}", [(address_of(sid), CLIENT_PORT)], 40_000, self.history, ignore
+        )
 
 
 @pytest.mark.parametrize("at_leader", [False, True])

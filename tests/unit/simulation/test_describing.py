@@ -31,7 +31,7 @@ from quorate.consensus.zab.messages import (
     ZabEntry,
 )
 from quorate.consensus.zab.wire import SNAPSHOT_SIGNATURE, encode, encode_notification, greeting
-from quorate.simulation.zookeeper.trace_format import Describer, Kind
+from quorate.simulation.zookeeper.trace_format import PortKind, ZooKeeperFormatter
 from quorate.zookeeper.persistence.snapshot import snapshot_stream
 from quorate.zookeeper.protocol.acl import OPEN_ACL, pack_acl
 from quorate.zookeeper.protocol.constants import Code, Event, Op
@@ -91,11 +91,11 @@ QUORUM: list[tuple[Message, str]] = [
 
 @pytest.mark.parametrize(("message", "words"), QUORUM)
 def test_every_packet_of_the_quorum_port_is_named(message: Message, words: str) -> None:
-    assert Describer("quorum", toward_server=True).feed(encode(message)) == words
+    assert ZooKeeperFormatter("quorum", toward_server=True).feed(encode(message)) == words
 
 
 def test_frames_of_one_chunk_are_joined_and_a_part_of_one_is_said_to_be_one() -> None:
-    describer = Describer("quorum", toward_server=False)
+    describer = ZooKeeperFormatter("quorum", toward_server=False)
     data = encode(Diff(E1)) + encode(NewLeader(2 * E1))
     assert describer.feed(data[:30]) == "DIFF 0x100000000"
     assert describer.feed(data[30:32]) == "partial frame, 12 bytes so far"
@@ -105,17 +105,20 @@ def test_frames_of_one_chunk_are_joined_and_a_part_of_one_is_said_to_be_one() ->
 def test_a_snapshot_is_followed_through_its_stream() -> None:
     tree = DataTree()
     data = encode(Snap(E1)) + b"".join(snapshot_stream(tree)) + SNAPSHOT_SIGNATURE
-    describer = Describer("quorum", toward_server=False)
+    describer = ZooKeeperFormatter("quorum", toward_server=False)
     assert describer.feed(data[:40]) == "SNAP stream begins"
     assert describer.feed(data[40:60]) == "SNAP stream, 60 bytes so far"
     assert describer.feed(data[60:] + encode(UpToDate())) == "SNAP 0x100000000 complete; UPTODATE"
     # a learner sends none
-    assert Describer("quorum", toward_server=True).feed(data).startswith("garbage")
+    assert ZooKeeperFormatter("quorum", toward_server=True).feed(data).startswith("garbage")
 
 
 def test_the_election_port() -> None:
     vote = Notification(State.LOOKING, Vote(3, E1 + 4, 1), 2)
-    caller, called = Describer("election", toward_server=True), Describer("election", toward_server=False)
+    caller, called = (
+        ZooKeeperFormatter("election", toward_server=True),
+        ZooKeeperFormatter("election", toward_server=False),
+    )
     words = "Notification LOOKING round 2 vote 3 (epoch 1, 0x100000004)"
     data = greeting(5, "10.0.0.5:3888") + encode_notification(vote)
     assert caller.feed(data[:6]) == "partial frame, 6 bytes so far"
@@ -124,7 +127,7 @@ def test_the_election_port() -> None:
 
 
 def test_what_clients_send() -> None:
-    describer = Describer("client", toward_server=True)
+    describer = ZooKeeperFormatter("client", toward_server=True)
     hello = Struct(">iqiq").pack(0, E1 + 2, 4000, 0) + pack_buffer(bytes(16)) + b"\0"
     assert describer.feed(frame(hello)) == "connect new session timeout 4000 ms, seen 0x100000002"
     set_a = Struct(">ii").pack(5, Op.SET_DATA) + pack_string("/a") + pack_buffer(b"x") + INT.pack(-1)
@@ -142,7 +145,7 @@ def test_what_clients_send() -> None:
 
 
 def test_what_servers_answer() -> None:
-    describer = Describer("client", toward_server=False)
+    describer = ZooKeeperFormatter("client", toward_server=False)
     assert describer.feed(encode_connect_response(4000, SESSION, bytes(16), False)) == (
         "connected session 0x1000000000a0001 timeout 4000 ms"
     )
@@ -155,29 +158,29 @@ def test_what_servers_answer() -> None:
         == "reply xid 5 zxid 0x100000001 OK; reply xid 6 zxid 0x100000001 NO_NODE; pong zxid 0x100000000"
     )
     assert describer.feed(event_frame("/a", Event.DELETED, -1)) == "event DELETED /a zxid -1"
-    assert Describer("client", toward_server=False).feed(encode_refusal(False)) == "expired session"
+    assert ZooKeeperFormatter("client", toward_server=False).feed(encode_refusal(False)) == "expired session"
 
 
 def test_a_four_letter_word_and_its_answer() -> None:
-    describer = Describer("client", toward_server=True)
+    describer = ZooKeeperFormatter("client", toward_server=True)
     assert describer.feed(b"ruok") == "command ruok"
     assert describer.feed(b"\n") == "text 1 bytes"
 
 
 def test_control_characters_and_long_paths_stay_on_one_short_line() -> None:
-    describer = Describer("client", toward_server=True)
+    describer = ZooKeeperFormatter("client", toward_server=True)
     describer.feed(frame(Struct(">iqiq").pack(0, 0, 1, 0) + pack_buffer(bytes(16))))
     said = describer.feed(frame(Struct(">ii").pack(1, Op.SYNC) + pack_string("/a\n\u2028" + "x" * 500)))
     assert said.startswith("sync /a\\n\\u2028xxx")
     assert len(said) < 120
 
 
-KINDS: list[Kind] = ["quorum", "election", "client"]
+KINDS: list[PortKind] = ["quorum", "election", "client"]
 
 
 @given(st.sampled_from(KINDS), st.booleans(), st.lists(st.binary(max_size=80), max_size=6))
-def test_garbage_never_raises(kind: Kind, toward_server: bool, chunks: list[bytes]) -> None:
-    describer = Describer(kind, toward_server)
+def test_garbage_never_raises(kind: PortKind, toward_server: bool, chunks: list[bytes]) -> None:
+    describer = ZooKeeperFormatter(kind, toward_server)
     for chunk in chunks:
         assert describer.feed(chunk)
 
@@ -186,7 +189,7 @@ def test_garbage_never_raises(kind: Kind, toward_server: bool, chunks: list[byte
 def test_one_wrong_byte_never_raises(at: int, value: int, cut: int) -> None:
     data = bytearray(b"".join(encode(message) for message, _ in QUORUM))
     data[at % len(data)] = value
-    describer = Describer("quorum", toward_server=False)
+    describer = ZooKeeperFormatter("quorum", toward_server=False)
     assert all(describer.feed(bytes(data[n : n + cut])) for n in range(0, len(data), cut))
 
 
@@ -194,9 +197,9 @@ def test_one_wrong_byte_never_raises(at: int, value: int, cut: int) -> None:
 def test_where_the_chunks_are_cut_does_not_matter(data: st.DataObject) -> None:
     messages = [message for message, _ in QUORUM]
     stream = b"".join(encode(message) for message in messages)
-    expected = [Describer("quorum", toward_server=True).feed(encode(message)) for message in messages]
+    expected = [ZooKeeperFormatter("quorum", toward_server=True).feed(encode(message)) for message in messages]
     cuts = sorted(data.draw(st.lists(st.integers(0, len(stream)), max_size=8)))
-    describer = Describer("quorum", toward_server=True)
+    describer = ZooKeeperFormatter("quorum", toward_server=True)
     pieces = [stream[a:b] for a, b in zip([0, *cuts], [*cuts, len(stream)], strict=True)]
     said = [text for piece in pieces if not (text := describer.feed(piece)).startswith("partial")]
     # runs of like packets may be cut apart, everything else is said once and in order
@@ -208,6 +211,6 @@ def _single(said: str) -> list[str]:
 
 
 def test_after_garbage_nothing_more_is_read() -> None:
-    describer = Describer("client", toward_server=False)
+    describer = ZooKeeperFormatter("client", toward_server=False)
     assert describer.feed(LONG.pack(-5)) == "garbage 8 bytes: frame of -1 bytes"
     assert describer.feed(b"abc") == "garbage 3 bytes"

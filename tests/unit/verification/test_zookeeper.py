@@ -53,7 +53,7 @@ def original() -> Seen:
     run = Run(11, options, keep_trace=False)
     result = run.execute()
     assert not result.failure
-    log = [(zxid, unpack_txn(payload)) for zxid, payload in run.world.judge.log()]
+    log = [(zxid, unpack_txn(payload)) for zxid, payload in run.world.checker.log()]
     return Seen(run.clients.history, log)
 
 

@@ -26,33 +26,33 @@ from quorate.simulation.engine.scheduler import RandomStream
 
 _SHARE: Final = 0.3
 """Of the liar's fetches and answers."""
-_MOST: Final = 1 << 30
+_FRAME_MAX: Final = 1 << 30
 _UNKNOWN_ERROR: Final = 30_000
 _NEGATIVE: Final = -2
 """-1 means that a number is not known."""
 _ATTRIBUTES, _LAST_OFFSET_DELTA, _PRODUCER = 5, 6, 9
 """Places among the fields of a batch's header."""
 
-Lying = Callable[[], RandomStream | None]
+ByzantineStream = Callable[[], RandomStream | None]
 """The stream of a broker's lies, while it is the liar."""
 
 
-class Forger:
-    """One connection between two brokers. ``asked`` and ``answered`` take the bytes that each end writes, and return the bytes that are sent."""
+class FetchForger:
+    """One connection between two brokers. ``forge_requests`` and ``forge_responses`` take the bytes that each end writes, and return the bytes that are sent."""
 
-    def __init__(self, caller: Lying, called: Lying) -> None:
+    def __init__(self, caller: ByzantineStream, callee: ByzantineStream) -> None:
         self._caller = caller
-        self._called = called
-        self._requests = FrameReader(_MOST)
-        self._answers = FrameReader(_MOST)
+        self._callee = callee
+        self._requests = FrameReader(_FRAME_MAX)
+        self._responses = FrameReader(_FRAME_MAX)
         self._fetches: dict[int, RequestHeader] = {}
         """Those without an answer, by correlation id."""
 
-    def asked(self, data: bytes) -> bytes:
+    def forge_requests(self, data: bytes) -> bytes:
         return _each(self._requests, data, self._request)
 
-    def answered(self, data: bytes) -> bytes:
-        return _each(self._answers, data, self._answer)
+    def forge_responses(self, data: bytes) -> bytes:
+        return _each(self._responses, data, self._response)
 
     def _request(self, frame: bytes) -> bytes | None:
         header, at = read_header(frame)
@@ -66,16 +66,16 @@ class Forger:
         _change_request(stream, request)
         return encode_request(header.api, header.version, header.correlation_id, header.client_id, request)
 
-    def _answer(self, frame: bytes) -> bytes | None:
-        header, stream = self._fetches.pop(int.from_bytes(frame[: INT.size]), None), self._called()
+    def _response(self, frame: bytes) -> bytes | None:
+        header, stream = self._fetches.pop(int.from_bytes(frame[: INT.size]), None), self._callee()
         if header is None or stream is None or not stream.chance(_SHARE):
             return None
-        answer = decode_response(header.api, header.version, frame)[1]
-        rows = [row for topic in answer["responses"] for row in topic["partitions"]]
+        response = decode_response(header.api, header.version, frame)[1]
+        rows = [row for topic in response["responses"] for row in topic["partitions"]]
         if not rows:
-            return 2 * encode_response(header, answer)  # the second one answers no request
+            return 2 * encode_response(header, response)  # the second one answers no request
         _change_row(stream, stream.choice(rows))
-        return encode_response(header, answer)
+        return encode_response(header, response)
 
 
 def _each(frames: FrameReader, data: bytes, forge: Callable[[bytes], bytes | None]) -> bytes:

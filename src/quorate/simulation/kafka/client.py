@@ -13,7 +13,7 @@ _TIMEOUT: Final = 3000 * MILLISECOND
 """Longer than a broker may take for any answer here."""
 
 
-class Client:
+class KafkaClient:
     """``leaders``: (broker, leader epoch) by partition."""
 
     def __init__(self, world: World, env: SimulatedEnvironment, name: str, topic: str = TOPIC) -> None:
@@ -29,15 +29,15 @@ class Client:
     def later(self, mean: int, call: Callable[[], None]) -> None:
         self.env.call_at(self.env.now() + 1 + self.stream.around(mean), call)
 
-    def ask(self, broker: int, api: Api, version: int, message: Message, told: ResponseHandler) -> None:
-        """``told`` gets None if the answer is lost; a broker below 0 stands for any."""
+    def send(self, broker: int, api: Api, version: int, message: Message, callback: ResponseHandler) -> None:
+        """``callback`` gets None if the answer is lost; a broker below 0 stands for any."""
         sid = broker if broker >= 0 else self.stream.choice(self.world.nodes)
         connection = self._connections.get(sid)
         if connection is None:
             address = self.world.address(sid)
             connection = NodeConnection(self.env, address, self.name, lambda over: self._ended(sid, over), _TIMEOUT)
             self._connections[sid] = connection
-        connection.send_request(api, version, message, told)
+        connection.send_request(api, version, message, callback)
 
     def _ended(self, sid: int, connection: NodeConnection) -> None:
         if self._connections.get(sid) is connection:
@@ -48,20 +48,20 @@ class Client:
         if not self._refreshing:
             self._refreshing = True
             request = {"topics": [{"name": self.topic}], "allow_auto_topic_creation": False}
-            self.ask(-1, Api.METADATA, 12, request, self._refreshed)
+            self.send(-1, Api.METADATA, 12, request, self._refreshed)
 
-    def _refreshed(self, answer: Message | None) -> None:
+    def _refreshed(self, response: Message | None) -> None:
         self._refreshing = False
-        for row in [] if answer is None else answer["topics"][0]["partitions"]:
+        for row in [] if response is None else response["topics"][0]["partitions"]:
             _, epoch = self.leaders.get(row["partition_index"], (-1, -1))
             if row["leader_epoch"] >= epoch:
                 self.leaders[row["partition_index"]] = row["leader_id"], row["leader_epoch"]
 
 
-class Admin:
+class AdminClient:
     """Asks for changes of the cluster until they are made, or once."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: KafkaClient) -> None:
         self.client = client
         self.created = False
 
@@ -74,10 +74,10 @@ class Admin:
             {"name": "segment.ms", "value": str(options["segment"] // MILLISECOND)},
         ]
         request = {"topics": [topic], "timeout_ms": 1000}
-        self.client.ask(-1, Api.CREATE_TOPICS, 7, request, self._created)
+        self.client.send(-1, Api.CREATE_TOPICS, 7, request, self._created)
 
-    def _created(self, answer: Message | None) -> None:
-        code = None if answer is None else ErrorCode(answer["topics"][0]["error_code"])
+    def _created(self, response: Message | None) -> None:
+        code = None if response is None else ErrorCode(response["topics"][0]["error_code"])
         if code in (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS):
             self.created = True
         else:
@@ -86,9 +86,9 @@ class Admin:
     def reassign(self, partition: int, replicas: list[int]) -> None:
         moved: dict[str, Any] = {"partition_index": partition, "replicas": replicas}
         request = {"timeout_ms": 1000, "topics": [{"name": TOPIC, "partitions": [moved]}]}
-        self.client.ask(-1, Api.ALTER_PARTITION_REASSIGNMENTS, 0, request, lambda answer: None)
+        self.client.send(-1, Api.ALTER_PARTITION_REASSIGNMENTS, 0, request, lambda response: None)
 
-    def prefer(self) -> None:
+    def elect_preferred_leaders(self) -> None:
         """Each partition's first replica is to lead it."""
         request = {"election_type": 0, "topic_partitions": None, "timeout_ms": 1000}
-        self.client.ask(-1, Api.ELECT_LEADERS, 2, request, lambda answer: None)
+        self.client.send(-1, Api.ELECT_LEADERS, 2, request, lambda response: None)

@@ -9,30 +9,30 @@ from typing import Any
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import batches, check_crc, records
 from quorate.simulation.engine.scheduler import MILLISECOND
-from quorate.simulation.kafka.client import Client
+from quorate.simulation.kafka.client import KafkaClient
 from quorate.simulation.kafka.world import TOPIC
 from quorate.verification.history import History
 
-_PAUSE = 50 * MILLISECOND
+_BACKOFF = 50 * MILLISECOND
 _LIMIT = 1 << 20
-Found = list[tuple[int, str]]
+Records = list[tuple[int, str]]
 
 
-class Reader:
+class PartitionFetcher:
     """One partition: what comes from ``position`` on."""
 
-    def __init__(self, client: Client, partition: int) -> None:
+    def __init__(self, client: KafkaClient, partition: int) -> None:
         self.partition = partition
         self.position = 0
         self._client = client
 
-    def fetch(self, broker: int, told: Callable[[Found | None], None]) -> None:
+    def fetch(self, broker: int, callback: Callable[[Records | None], None]) -> None:
         """Ask ``broker``, or the leader if that is -1; None: nothing came of it."""
         client = self._client
         leader, epoch = client.leaders.get(self.partition, (-1, -1))
         if broker < 0 and leader < 0:
             client.refresh()
-            client.later(_PAUSE, lambda: told(None))
+            client.later(_BACKOFF, lambda: callback(None))
             return
         row = {
             "partition": self.partition,
@@ -41,20 +41,24 @@ class Reader:
             "partition_max_bytes": client.stream.choice((1, 1000, 100_000)),
         }
         request: Message = {"max_wait_ms": 200, "min_bytes": 1, "topics": [{"topic": TOPIC, "partitions": [row]}]}
-        client.ask(
-            leader if broker < 0 else broker, Api.FETCH, 12, request, lambda answer: self._answered(answer, told)
+        client.send(
+            leader if broker < 0 else broker,
+            Api.FETCH,
+            12,
+            request,
+            lambda response: self._on_response(response, callback),
         )
 
-    def _answered(self, answer: Message | None, told: Callable[[Found | None], None]) -> None:
+    def _on_response(self, response: Message | None, callback: Callable[[Records | None], None]) -> None:
         client = self._client
-        row: dict[str, Any] | None = None if answer is None else answer["responses"][0]["partitions"][0]
+        row: dict[str, Any] | None = None if response is None else response["responses"][0]["partitions"][0]
         if row is None or row["error_code"]:
             if row is not None and row["error_code"] == ErrorCode.OFFSET_OUT_OF_RANGE:
                 client.world.probe("a replica has not got that far")
             client.refresh()
-            client.later(_PAUSE, lambda: told(None))
+            client.later(_BACKOFF, lambda: callback(None))
             return
-        found: Found = []
+        found: Records = []
         data = row["records"] or b""
         for at, batch in batches(data):
             check_crc(data, at, batch)
@@ -66,19 +70,19 @@ class Reader:
                 if record.offset >= self.position:
                     found.append((record.offset, (record.value or b"").decode()))
             self.position = max(self.position, batch.next_offset)
-        told(found)
+        callback(found)
 
 
 class Consumer:
     """Reads all partitions in turns until it is stopped. ``committed``: what the coordinator has confirmed, by partition."""
 
-    def __init__(self, client: Client, history: History) -> None:
+    def __init__(self, client: KafkaClient, history: History) -> None:
         self.stopped = False
         self._client = client
         self._history = history
         self._group = f"g-{client.name}"
         self._coordinator = -1
-        self._readers = [Reader(client, number) for number in range(client.world.options["partitions"])]
+        self._readers = [PartitionFetcher(client, number) for number in range(client.world.options["partitions"])]
         self.committed: dict[int, int] = {}
         self._begin(dict.fromkeys(range(len(self._readers)), 0))
 
@@ -102,7 +106,7 @@ class Consumer:
             broker = stream.choice(client.world.nodes) if stream.chance(0.2) else -1
             reader.fetch(broker, lambda found: self._read(reader, found))
 
-    def _read(self, reader: Reader, found: Found | None) -> None:
+    def _read(self, reader: PartitionFetcher, found: Records | None) -> None:
         if found:
             operation = self._history.invoke(self._client.name, "poll")
             self._history.end(operation, "ok", {f"{TOPIC}-{reader.partition}": found})
@@ -110,45 +114,47 @@ class Consumer:
 
     # ---- committed offsets
 
-    def _coordinated(self, api: Api, version: int, message: Message, told: Callable[[Message | None], None]) -> None:
+    def _send_to_coordinator(
+        self, api: Api, version: int, message: Message, callback: Callable[[Message | None], None]
+    ) -> None:
         """Ask the group's coordinator, which may have to be found first."""
         client = self._client
 
-        def found(answer: Message | None) -> None:
-            row = None if answer is None else answer["coordinators"][0]
+        def found(response: Message | None) -> None:
+            row = None if response is None else response["coordinators"][0]
             if row is None or row["error_code"]:
-                client.later(_PAUSE, lambda: told(None))
+                client.later(_BACKOFF, lambda: callback(None))
             else:
                 self._coordinator = row["node_id"]
-                client.ask(self._coordinator, api, version, message, told)
+                client.send(self._coordinator, api, version, message, callback)
 
         if self._coordinator >= 0:
-            client.ask(self._coordinator, api, version, message, told)
+            client.send(self._coordinator, api, version, message, callback)
         else:
-            client.ask(-1, Api.FIND_COORDINATOR, 4, {"key_type": 0, "coordinator_keys": [self._group]}, found)
+            client.send(-1, Api.FIND_COORDINATOR, 4, {"key_type": 0, "coordinator_keys": [self._group]}, found)
 
     def _commit(self) -> None:
         positions = {reader.partition: reader.position for reader in self._readers}
         rows = [{"partition_index": number, "committed_offset": offset} for number, offset in positions.items()]
         request = {"group_id": self._group, "topics": [{"name": TOPIC, "partitions": rows}]}
 
-        def told(answer: Message | None) -> None:
-            if answer is not None and not any(row["error_code"] for row in answer["topics"][0]["partitions"]):
+        def callback(response: Message | None) -> None:
+            if response is not None and not any(row["error_code"] for row in response["topics"][0]["partitions"]):
                 self.committed = positions
                 self._client.world.probe("offsets are committed")
             else:
                 self._coordinator = -1
             self._next()
 
-        self._coordinated(Api.OFFSET_COMMIT, 8, request, told)
+        self._send_to_coordinator(Api.OFFSET_COMMIT, 8, request, callback)
 
     def _restart(self) -> None:
         """From where it committed."""
         wanted = {"name": TOPIC, "partition_indexes": list(range(len(self._readers)))}
         request = {"groups": [{"group_id": self._group, "topics": [wanted]}], "require_stable": True}
 
-        def told(answer: Message | None) -> None:
-            group = None if answer is None else answer["groups"][0]
+        def callback(response: Message | None) -> None:
+            group = None if response is None else response["groups"][0]
             found: dict[int, int] = {}
             if group is not None and not group["error_code"]:
                 found = {row["partition_index"]: row["committed_offset"] for row in group["topics"][0]["partitions"]}
@@ -166,47 +172,47 @@ class Consumer:
             self._client.world.probe("a consumer goes on from its committed offsets")
             self._begin(found)
 
-        self._coordinated(Api.OFFSET_FETCH, 8, request, told)
+        self._send_to_coordinator(Api.OFFSET_FETCH, 8, request, callback)
 
 
-class LastReader:
+class FinalReader:
     """Reads a partition from its beginning to the end that its leader tells, all from one replica. ``done`` when it is through."""
 
-    def __init__(self, client: Client, history: History, partition: int, broker: int) -> None:
+    def __init__(self, client: KafkaClient, history: History, partition: int, broker: int) -> None:
         self.done = False
         self._client = client
         self._history = history
         self._broker = broker
-        self._reader = Reader(client, partition)
-        self._found: Found = []
+        self._reader = PartitionFetcher(client, partition)
+        self._found: Records = []
         self._end = -1
         name = f"{TOPIC}-{partition}"
         history.end(history.invoke(client.name, "assign", None, {name: 0}), "ok")
         self._poll = history.invoke(client.name, "poll", None, "end")
         self._name = name
-        self._ask_end()
+        self._request_end_offset()
 
-    def _ask_end(self) -> None:
+    def _request_end_offset(self) -> None:
         client, partition = self._client, self._reader.partition
         client.refresh()
         leader, epoch = client.leaders.get(partition, (-1, -1))
         if leader < 0:
-            client.later(_PAUSE, self._ask_end)
+            client.later(_BACKOFF, self._request_end_offset)
             return
         row = {"partition_index": partition, "current_leader_epoch": epoch, "timestamp": -1}
         request: Message = {"replica_id": -1, "topics": [{"name": TOPIC, "partitions": [row]}]}
 
-        def told(answer: Message | None) -> None:
-            found = None if answer is None else answer["topics"][0]["partitions"][0]
+        def callback(response: Message | None) -> None:
+            found = None if response is None else response["topics"][0]["partitions"][0]
             if found is None or found["error_code"]:
-                client.later(_PAUSE, self._ask_end)
+                client.later(_BACKOFF, self._request_end_offset)
             else:
                 self._end = found["offset"]
                 self._read([])
 
-        client.ask(leader, Api.LIST_OFFSETS, 7, request, told)
+        client.send(leader, Api.LIST_OFFSETS, 7, request, callback)
 
-    def _read(self, found: Found | None) -> None:
+    def _read(self, found: Records | None) -> None:
         self._found += found or []
         if self._reader.position < self._end:
             self._reader.fetch(self._broker, self._read)

@@ -7,15 +7,15 @@ from typing import Any
 from quorate.kafka.log.file_names import LOG, METADATA, parse_folder
 from quorate.simulation.engine import nemesis
 from quorate.simulation.engine.scheduler import RandomStream
-from quorate.simulation.kafka.client import Admin
-from quorate.simulation.kafka.world import STOPPED, NodeLife, World
+from quorate.simulation.kafka.client import AdminClient
+from quorate.simulation.kafka.world import STOPPED, NodeIncarnation, World
 
 _UNCLEAN = ("crash", "crash_at_effect", "full_disk")
 """The process ends, the machine goes on."""
 
 
 class Nemesis(nemesis.Nemesis):
-    def __init__(self, world: World, admin: Admin) -> None:
+    def __init__(self, world: World, admin: AdminClient) -> None:
         super().__init__(world)
         self._world = world
         self._admin = admin
@@ -105,7 +105,7 @@ class Nemesis(nemesis.Nemesis):
         if end == 1:
             world.scheduler.after(duration, self._replay, [0, "crash", leader, down])
         elif end == 2:
-            world.scheduler.after(duration, self._next_of, [leader], down)
+            world.scheduler.after(duration, self._restart_next, [leader], down)
         world.scheduler.after(duration, self._keep_up)
 
     def _keep_up(self) -> None:
@@ -119,20 +119,20 @@ class Nemesis(nemesis.Nemesis):
 
     def _rolling(self, down: int) -> None:
         """Restart one broker after the other, in the proper way."""
-        self._next_of(list(self._world.nodes), down)
+        self._restart_next(list(self._world.nodes), down)
 
-    def _next_of(self, rest: list[int], down: int) -> None:
+    def _restart_next(self, rest: list[int], down: int) -> None:
         world = self._world
         if not (self._active and rest):
             return
         incarnation = world.incarnations.get(rest[0])
-        then = partial(world.scheduler.after, down + world.time_unit, self._next_of, rest[1:], down)
+        then = partial(world.scheduler.after, down + world.time_unit, self._restart_next, rest[1:], down)
         if incarnation is None or incarnation.node is None or incarnation.stopping:
             then()
         else:
             self._stop_cleanly(incarnation, down, then)
 
-    def _stop_cleanly(self, incarnation: NodeLife, down: int, then: Callable[[], None]) -> None:
+    def _stop_cleanly(self, incarnation: NodeIncarnation, down: int, then: Callable[[], None]) -> None:
         """``then`` is called when the process has ended, unless something else ends it first."""
         world = self._world
         assert incarnation.node is not None
@@ -161,4 +161,4 @@ class Nemesis(nemesis.Nemesis):
         return []
 
     def _prefer(self) -> None:
-        self._admin.prefer()
+        self._admin.elect_preferred_leaders()

@@ -8,23 +8,23 @@ from typing import Final
 
 from quorate.kafka.protocol import Api, ErrorCode, Message, pack, unpack
 from quorate.simulation.engine.scheduler import MILLISECOND
-from quorate.simulation.kafka.client import Client
+from quorate.simulation.kafka.client import KafkaClient
 from quorate.simulation.kafka.world import TOPIC
 
 GROUP: Final = "members"
 SESSION_MS: Final = 1500
-_PAUSE: Final = 50 * MILLISECOND
-_ELSEWHERE: Final = frozenset((ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE))
+_BACKOFF: Final = 50 * MILLISECOND
+_WRONG_COORDINATOR: Final = frozenset((ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE))
 _LOST: Final = frozenset((ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.ILLEGAL_GENERATION))
 """The group goes on without the member, which has to join again."""
-_LATE: Final = _LOST | {ErrorCode.REBALANCE_IN_PROGRESS, ErrorCode.STALE_MEMBER_EPOCH}
+_STALE: Final = _LOST | {ErrorCode.REBALANCE_IN_PROGRESS, ErrorCode.STALE_MEMBER_EPOCH}
 _ASSIGNMENT: Final = "ConsumerProtocolAssignment"
 
 
-class GroupConsumer:
+class ClassicGroupMember:
     """With the classic protocol. ``committed`` is common to all members: what any of them was told to be committed, by partition."""
 
-    def __init__(self, client: Client, committed: dict[int, int]) -> None:
+    def __init__(self, client: KafkaClient, committed: dict[int, int]) -> None:
         self.stopped = False
         self.steady = False
         """It neither leaves nor falls silent any more."""
@@ -38,25 +38,25 @@ class GroupConsumer:
         self._metadata = pack("ConsumerProtocolSubscription", 0, {"topics": [TOPIC], "user_data": None})
         self._join()
 
-    def _ask(self, api: Api, version: int, message: Message, told: Callable[[Message | None], None]) -> None:
+    def _send(self, api: Api, version: int, message: Message, callback: Callable[[Message | None], None]) -> None:
         """None: no answer, or not from the coordinator; it is looked for then."""
 
-        def found(answer: Message | None) -> None:
-            row = None if answer is None else answer["coordinators"][0]
+        def found(response: Message | None) -> None:
+            row = None if response is None else response["coordinators"][0]
             if row is not None and not row["error_code"]:
                 self._coordinator = row["node_id"]
-            self._client.later(_PAUSE, lambda: told(None))
+            self._client.later(_BACKOFF, lambda: callback(None))
 
-        def answered(answer: Message | None) -> None:
-            if answer is None or answer.get("error_code") in _ELSEWHERE:
+        def on_response(response: Message | None) -> None:
+            if response is None or response.get("error_code") in _WRONG_COORDINATOR:
                 self._coordinator = -1
-                answer = None
-            told(answer)
+                response = None
+            callback(response)
 
         if self._coordinator < 0:
-            self._client.ask(-1, Api.FIND_COORDINATOR, 4, {"key_type": 0, "coordinator_keys": [GROUP]}, found)
+            self._client.send(-1, Api.FIND_COORDINATOR, 4, {"key_type": 0, "coordinator_keys": [GROUP]}, found)
         else:
-            self._client.ask(self._coordinator, api, version, message, answered)
+            self._client.send(self._coordinator, api, version, message, on_response)
 
     # ---- generations
 
@@ -70,21 +70,21 @@ class GroupConsumer:
             "protocol_type": "consumer",
             "protocols": [{"name": "range", "metadata": self._metadata}],
         }
-        self._ask(Api.JOIN_GROUP, 7, request, self._joined)
+        self._send(Api.JOIN_GROUP, 7, request, self._joined)
 
-    def _joined(self, answer: Message | None) -> None:
-        if answer is not None and answer["error_code"] == ErrorCode.NONE:
-            self.generation = answer["generation_id"]
-            self._sync(answer)
+    def _joined(self, response: Message | None) -> None:
+        if response is not None and response["error_code"] == ErrorCode.NONE:
+            self.generation = response["generation_id"]
+            self._sync(response)
             return
-        if answer is not None:
-            if answer["error_code"] == ErrorCode.MEMBER_ID_REQUIRED:
-                self._id = answer["member_id"]
+        if response is not None:
+            if response["error_code"] == ErrorCode.MEMBER_ID_REQUIRED:
+                self._id = response["member_id"]
                 self._join()
                 return
-            if answer["error_code"] in _LOST:
+            if response["error_code"] in _LOST:
                 self._id = ""
-        self._client.later(_PAUSE, self._join)
+        self._client.later(_BACKOFF, self._join)
 
     def _sync(self, joined: Message) -> None:
         members = [row["member_id"] for row in joined["members"]]
@@ -99,60 +99,60 @@ class GroupConsumer:
                 {
                     "member_id": member,
                     "assignment": pack(
-                        _ASSIGNMENT, 0, {"assigned_partitions": [{"topic": TOPIC, "partitions": places}]}
+                        _ASSIGNMENT, 0, {"assigned_partitions": [{"topic": TOPIC, "partitions": partitions}]}
                     ),
                 }
-                for member, places in owned.items()
+                for member, partitions in owned.items()
             ],
         }
 
-        def told(answer: Message | None) -> None:
-            if answer is None or answer["error_code"]:
-                self._again(answer)
+        def callback(response: Message | None) -> None:
+            if response is None or response["error_code"]:
+                self._retry(response)
             else:
-                data = answer["assignment"]
+                data = response["assignment"]
                 rows = unpack((_ASSIGNMENT,), data)[2]["assigned_partitions"] if data else []
                 self.owned = {}
-                self._begin([place for row in rows for place in row["partitions"]])
+                self._begin([partition for row in rows for partition in row["partitions"]])
 
-        self._ask(Api.SYNC_GROUP, 3, request, told)
+        self._send(Api.SYNC_GROUP, 3, request, callback)
 
-    def _again(self, answer: Message | None) -> None:
-        if answer is not None and answer["error_code"] == ErrorCode.UNKNOWN_MEMBER_ID:
+    def _retry(self, response: Message | None) -> None:
+        if response is not None and response["error_code"] == ErrorCode.UNKNOWN_MEMBER_ID:
             self._id = ""
-        self._client.later(_PAUSE, self._join)
+        self._client.later(_BACKOFF, self._join)
 
-    def _begin(self, places: list[int]) -> None:
+    def _begin(self, partitions: list[int]) -> None:
         """Go on from what is committed."""
-        before = {place: self._committed.get(place, -1) for place in places}
-        topics = [{"name": TOPIC, "partition_indexes": places}]
+        before = {partition: self._committed.get(partition, -1) for partition in partitions}
+        topics = [{"name": TOPIC, "partition_indexes": partitions}]
         request = {"groups": [{"group_id": GROUP, "topics": topics}], "require_stable": True}
-        asked = self._coordinator
+        coordinator = self._coordinator
 
-        def told(answer: Message | None) -> None:
-            group = None if answer is None else answer["groups"][0]
+        def callback(response: Message | None) -> None:
+            group = None if response is None else response["groups"][0]
             if group is None or group["error_code"]:
                 self._coordinator = -1
-                self._client.later(_PAUSE, self._join)
+                self._client.later(_BACKOFF, self._join)
                 return
             owned = self.owned
             assert owned is not None
             for row in group["topics"][0]["partitions"]:
-                place, offset = row["partition_index"], row["committed_offset"]
-                if offset < before[place] and asked != self._client.world.coordinator(GROUP):
+                partition, offset = row["partition_index"], row["committed_offset"]
+                if offset < before[partition] and coordinator != self._client.world.coordinator(GROUP):
                     # from one that was deposed; see Consumer._restart
                     self._coordinator = -1
-                    self._client.later(_PAUSE, self._join)
+                    self._client.later(_BACKOFF, self._join)
                     return
-                if offset < before[place]:
+                if offset < before[partition]:
                     self._client.world.report_violation(
-                        f"groups: generation {self.generation} finds offset {offset} of partition {place}, and {before[place]} was committed"
+                        f"groups: generation {self.generation} finds offset {offset} of partition {partition}, and {before[partition]} was committed"
                     )
-                owned[place] = offset + 1
+                owned[partition] = offset + 1
             self._client.world.probe("a member of a group gets its partitions")
             self._work()
 
-        self._ask(Api.OFFSET_FETCH, 8, request, told)
+        self._send(Api.OFFSET_FETCH, 8, request, callback)
 
     # ---- work
 
@@ -168,106 +168,106 @@ class GroupConsumer:
             self._client.world.probe("a member of a group is silent for too long")
             self._client.later(2 * SESSION_MS * MILLISECOND, self._work)
         else:
-            self._beat()
+            self._heartbeat()
 
-    def _beat(self) -> None:
+    def _heartbeat(self) -> None:
         request = {"group_id": GROUP, "generation_id": self.generation, "member_id": self._id}
-        self._ask(Api.HEARTBEAT, 3, request, self._beaten)
+        self._send(Api.HEARTBEAT, 3, request, self._on_heartbeat)
 
-    def _beaten(self, answer: Message | None) -> None:
-        code = ErrorCode.NONE if answer is None else answer["error_code"]
+    def _on_heartbeat(self, response: Message | None) -> None:
+        code = ErrorCode.NONE if response is None else response["error_code"]
         if code:
-            self._again(answer)
+            self._retry(response)
         else:
             self._client.later(self._client.world.options["think"], self._work)
 
-    def _commit(self, place: int) -> None:
+    def _commit(self, partition: int) -> None:
         owned = self.owned
         assert owned is not None
-        offset = owned[place]
+        offset = owned[partition]
         request = {
             "group_id": GROUP,
             "generation_id_or_member_epoch": self.generation,
             "member_id": self._id,
-            "topics": [{"name": TOPIC, "partitions": [{"partition_index": place, "committed_offset": offset}]}],
+            "topics": [{"name": TOPIC, "partitions": [{"partition_index": partition, "committed_offset": offset}]}],
         }
 
-        def told(answer: Message | None) -> None:
-            row = None if answer is None else answer["topics"][0]["partitions"][0]
+        def callback(response: Message | None) -> None:
+            row = None if response is None else response["topics"][0]["partitions"][0]
             if row is not None and not row["error_code"]:
-                self._committed[place] = max(self._committed.get(place, -1), offset)
-                owned[place] = offset + 1
-            elif row is not None and row["error_code"] in _ELSEWHERE:
+                self._committed[partition] = max(self._committed.get(partition, -1), offset)
+                owned[partition] = offset + 1
+            elif row is not None and row["error_code"] in _WRONG_COORDINATOR:
                 self._coordinator = -1
-            self._beaten(row if row is not None and row["error_code"] in _LATE else None)
+            self._on_heartbeat(row if row is not None and row["error_code"] in _STALE else None)
 
-        self._ask(Api.OFFSET_COMMIT, 8, request, told)
+        self._send(Api.OFFSET_COMMIT, 8, request, callback)
 
     def _leave(self) -> None:
         request = {"group_id": GROUP, "members": [{"member_id": self._id}]}
         self._id = ""
-        self._ask(Api.LEAVE_GROUP, 4, request, lambda answer: self._client.later(_PAUSE, self._join))
+        self._send(Api.LEAVE_GROUP, 4, request, lambda response: self._client.later(_BACKOFF, self._join))
 
 
-class AssignedConsumer(GroupConsumer):
+class ModernGroupMember(ClassicGroupMember):
     """With the newer protocol, in which the coordinator assigns."""
 
     def _join(self) -> None:
         self._id = self._client.name
         self.generation = 0
         self.owned = {}
-        self._places: set[int] = set()
+        self._partitions: set[int] = set()
         """Those that the coordinator was last told of; ``owned`` has them when their offsets are known."""
         self._topic = b""
-        self._beat()
+        self._heartbeat()
 
-    def _beat(self) -> None:
-        places = [{"topic_id": self._topic, "partitions": sorted(self._places)}] if self._places else []
+    def _heartbeat(self) -> None:
+        partitions = [{"topic_id": self._topic, "partitions": sorted(self._partitions)}] if self._partitions else []
         request = {
             "group_id": GROUP,
             "member_id": self._id,
             "member_epoch": self.generation,
             "rebalance_timeout_ms": SESSION_MS,
             "subscribed_topic_names": [TOPIC],
-            "topic_partitions": places,
+            "topic_partitions": partitions,
         }
-        self._ask(Api.CONSUMER_GROUP_HEARTBEAT, 1, request, self._assigned)
+        self._send(Api.CONSUMER_GROUP_HEARTBEAT, 1, request, self._assigned)
 
-    def _assigned(self, answer: Message | None) -> None:
-        if answer is None or answer["error_code"]:
-            self._again(answer)
+    def _assigned(self, response: Message | None) -> None:
+        if response is None or response["error_code"]:
+            self._retry(response)
             return
         owned = self.owned
         assert owned is not None
-        self.generation = answer["member_epoch"]
-        rows = answer["assignment"]["topic_partitions"]
-        places = {place for row in rows for place in row["partitions"]}
+        self.generation = response["member_epoch"]
+        rows = response["assignment"]["topic_partitions"]
+        partitions = {partition for row in rows for partition in row["partitions"]}
         for row in rows:
             self._topic = row["topic_id"]
-        new = places - owned.keys()
-        for place in owned.keys() - places:
-            del owned[place]
-        self._places = places
+        new = partitions - owned.keys()
+        for partition in owned.keys() - partitions:
+            del owned[partition]
+        self._partitions = partitions
         if new:
             self._begin(sorted(new))
         else:
             self._client.later(self._client.world.options["think"], self._work)
 
-    def _again(self, answer: Message | None) -> None:
-        code = ErrorCode.NONE if answer is None else answer["error_code"]
+    def _retry(self, response: Message | None) -> None:
+        code = ErrorCode.NONE if response is None else response["error_code"]
         lost = code in (ErrorCode.UNKNOWN_MEMBER_ID, ErrorCode.FENCED_MEMBER_EPOCH)
         if lost:
             self.owned = {}
-        self._client.later(_PAUSE, self._join if lost else self._beat)
+        self._client.later(_BACKOFF, self._join if lost else self._heartbeat)
 
     def _leave(self) -> None:
         request = {"group_id": GROUP, "member_id": self._id, "member_epoch": -1}
-        self._ask(Api.CONSUMER_GROUP_HEARTBEAT, 1, request, lambda answer: self._client.later(_PAUSE, self._join))
+        self._send(Api.CONSUMER_GROUP_HEARTBEAT, 1, request, lambda response: self._client.later(_BACKOFF, self._join))
 
 
-def shared(members: list[GroupConsumer], partitions: int) -> str:
+def assignment_problem(members: list[ClassicGroupMember], partitions: int) -> str:
     """What keeps the members from sharing all partitions in one generation."""
-    owned = sorted(place for member in members for place in member.owned or ())
+    owned = sorted(partition for member in members for partition in member.owned or ())
     if len({member.generation for member in members}) > 1 or owned != list(range(partitions)):
         return f"the group's members have partitions {owned} in generations {[member.generation for member in members]}"
     return ""

@@ -10,7 +10,7 @@ from typing import Final
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import Record, build
 from quorate.simulation.engine.scheduler import MILLISECOND
-from quorate.simulation.kafka.client import Client
+from quorate.simulation.kafka.client import KafkaClient
 from quorate.simulation.kafka.world import TOPIC
 from quorate.verification.history import History, Operation
 
@@ -18,12 +18,12 @@ IDEMPOTENT: Final = "idempotent"
 PLAIN: Final = "acks=all"
 LEADER: Final = "acks=1"
 
-_UNDER_WAY: Final = 5
-_PAUSE: Final = 50 * MILLISECOND
+_IN_FLIGHT_MAX: Final = 5
+_BACKOFF: Final = 50 * MILLISECOND
 _CODECS: Final = (0, 0, 1, 2, 3, 4)
-_REFUSED: Final = frozenset((ErrorCode.NOT_ENOUGH_REPLICAS,))
+_NOT_WRITTEN: Final = frozenset((ErrorCode.NOT_ENOUGH_REPLICAS,))
 """Surely nothing was written."""
-_PASSING: Final = _REFUSED | {
+_RETRIABLE: Final = _NOT_WRITTEN | {
     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
     ErrorCode.NOT_LEADER_OR_FOLLOWER,
     ErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND,
@@ -36,17 +36,17 @@ _PASSING: Final = _REFUSED | {
 class _Batch:
     """``first``: when it was sent last, all before it were acknowledged."""
 
-    __slots__ = ("data", "first", "operations", "over", "sequence", "tried", "under_way")
+    __slots__ = ("data", "finished", "first", "in_flight", "operations", "sequence", "tried")
 
     def __init__(self, data: bytes, operations: list[Operation], sequence: int) -> None:
         self.data = data
         self.operations = operations
         self.sequence = sequence
-        self.first = self.tried = self.under_way = False
-        self.over = False
+        self.first = self.tried = self.in_flight = False
+        self.finished = False
 
 
-class _Lane:
+class _PartitionQueue:
     """One partition of one producer."""
 
     def __init__(self, producer: "Producer", partition: int) -> None:
@@ -56,11 +56,11 @@ class _Lane:
         self._client = producer.client
         self._id = -1
         self._epoch = -1
-        self._asking = False
+        self._requesting_id = False
         self._sequence = 0
-        self._under_way = 0
-        self._resting = False
-        self._again = False
+        self._in_flight = 0
+        self._backing_off = False
+        self._retrying = False
         """A batch failed: nothing is sent until all that are under way came back, then everything from the first on."""
 
     def add(self, operations: list[Operation]) -> None:
@@ -81,7 +81,9 @@ class _Lane:
         batch = _Batch(data, operations, self._sequence)
         self._sequence += len(operations)
         self.batches.append(batch)
-        client.env.call_at(client.env.now() + client.world.options["patience"], lambda: self._late(batch))
+        client.env.call_at(
+            client.env.now() + client.world.options["patience"], lambda: self._on_delivery_timeout(batch)
+        )
         self.send()
 
     @property
@@ -89,53 +91,53 @@ class _Lane:
         """Whether it takes another batch. Asks for a producer id if it has to."""
         if self._producer.kind != IDEMPOTENT:
             return not self.batches
-        if self._id < 0 and not self._asking:
-            self._asking = True
+        if self._id < 0 and not self._requesting_id:
+            self._requesting_id = True
             request = {"transactional_id": None, "transaction_timeout_ms": 60_000}
-            self._client.ask(-1, Api.INIT_PRODUCER_ID, 4, request, self._identified)
-        return self._id >= 0 and len(self.batches) < 2 * _UNDER_WAY
+            self._client.send(-1, Api.INIT_PRODUCER_ID, 4, request, self._identified)
+        return self._id >= 0 and len(self.batches) < 2 * _IN_FLIGHT_MAX
 
-    def _identified(self, answer: Message | None) -> None:
-        self._asking = False
-        if answer is not None and not answer["error_code"]:
-            self._id, self._epoch, self._sequence = answer["producer_id"], answer["producer_epoch"], 0
+    def _identified(self, response: Message | None) -> None:
+        self._requesting_id = False
+        if response is not None and not response["error_code"]:
+            self._id, self._epoch, self._sequence = response["producer_id"], response["producer_epoch"], 0
             self._producer.identified(self._id)
 
     def send(self) -> None:
-        if self._again:
-            if self._under_way or self._resting:
+        if self._retrying:
+            if self._in_flight or self._backing_off:
                 return
-            self._again = False
+            self._retrying = False
         client = self._client
         leader, _ = client.leaders.get(self.partition, (-1, -1))
         if leader < 0:
             self._fail()
             return
         for batch in self.batches:
-            if self._under_way >= _UNDER_WAY:
+            if self._in_flight >= _IN_FLIGHT_MAX:
                 return
-            if not batch.under_way:
-                batch.under_way = batch.tried = True
+            if not batch.in_flight:
+                batch.in_flight = batch.tried = True
                 batch.first = batch is self.batches[0]
-                self._under_way += 1
-                self._ask(leader, batch)
+                self._in_flight += 1
+                self._produce(leader, batch)
 
-    def _ask(self, leader: int, batch: _Batch) -> None:
+    def _produce(self, leader: int, batch: _Batch) -> None:
         rows = [{"index": self.partition, "records": batch.data}]
         request: Message = {
             "acks": 1 if self._producer.kind == LEADER else -1,
             "timeout_ms": 1000,
             "topic_data": [{"name": TOPIC, "partition_data": rows}],
         }
-        self._client.ask(leader, Api.PRODUCE, 11, request, lambda answer: self._answered(batch, answer))
+        self._client.send(leader, Api.PRODUCE, 11, request, lambda response: self._on_response(batch, response))
 
-    def _answered(self, batch: _Batch, answer: Message | None) -> None:
-        self._under_way -= 1
-        batch.under_way = False
-        if batch.over:
+    def _on_response(self, batch: _Batch, response: Message | None) -> None:
+        self._in_flight -= 1
+        batch.in_flight = False
+        if batch.finished:
             self.send()
             return
-        row = None if answer is None else answer["responses"][0]["partition_responses"][0]
+        row = None if response is None else response["responses"][0]["partition_responses"][0]
         code = None if row is None else ErrorCode(row["error_code"])
         if row is not None and code == ErrorCode.NONE:
             self._done(batch, row["base_offset"])
@@ -144,8 +146,8 @@ class _Lane:
             self._done(batch, None)
             self.send()
         elif self._producer.kind != IDEMPOTENT:
-            self._unexpected(code, _PASSING)
-            self._end(batch, "fail" if code in _REFUSED else "unknown")
+            self._unexpected(code, _RETRIABLE)
+            self._end(batch, "fail" if code in _NOT_WRITTEN else "unknown")
             self.batches.remove(batch)
             self._client.refresh()
         else:
@@ -155,7 +157,7 @@ class _Lane:
                         f"sequence: partition {self.partition} does not know the batch before number {batch.sequence} of producer {self._id}, which was acknowledged"
                     )
             else:
-                self._unexpected(code, _PASSING)
+                self._unexpected(code, _RETRIABLE)
             self._fail()
 
     def _unexpected(self, code: ErrorCode | None, expected: frozenset[ErrorCode]) -> None:
@@ -164,14 +166,14 @@ class _Lane:
 
     def _fail(self) -> None:
         """Look for the leader, and try again after a while."""
-        self._again = True
-        if not self._resting:
-            self._resting = True
+        self._retrying = True
+        if not self._backing_off:
+            self._backing_off = True
             self._client.refresh()
-            self._client.later(_PAUSE, self._rested)
+            self._client.later(_BACKOFF, self._end_backoff)
 
-    def _rested(self) -> None:
-        self._resting = False
+    def _end_backoff(self) -> None:
+        self._backing_off = False
         self.send()
 
     def _done(self, batch: _Batch, offset: int | None) -> None:
@@ -179,18 +181,18 @@ class _Lane:
         for number, operation in enumerate(batch.operations):
             result = None if offset is None or not promised else offset + number
             self._producer.history.end(operation, "ok" if promised else "unknown", result)
-        batch.over = True
+        batch.finished = True
         self.batches.remove(batch)
         self._producer.acknowledged += len(batch.operations)
 
     def _end(self, batch: _Batch, outcome: str) -> None:
-        batch.over = True
+        batch.finished = True
         for operation in batch.operations:
             self._producer.history.end(operation, "fail" if outcome == "fail" else "unknown")
 
-    def _late(self, batch: _Batch) -> None:
+    def _on_delivery_timeout(self, batch: _Batch) -> None:
         """Give up on it, and on all that is behind it."""
-        if batch.over:
+        if batch.finished:
             return
         self._client.world.probe("a producer gives up")
         for other in self.batches:
@@ -202,14 +204,14 @@ class _Lane:
 class Producer:
     """Sends messages to any partition until it is stopped. ``acknowledged``: how many."""
 
-    def __init__(self, client: Client, history: History, kind: str) -> None:
+    def __init__(self, client: KafkaClient, history: History, kind: str) -> None:
         self.client = client
         self.history = history
         self.kind = kind
         self.acknowledged = 0
         self.stopped = False
         self._count = 0
-        self._lanes = [_Lane(self, number) for number in range(client.world.options["partitions"])]
+        self._queues = [_PartitionQueue(self, number) for number in range(client.world.options["partitions"])]
         self._next()
 
     def identified(self, producer_id: int) -> None:
@@ -222,17 +224,17 @@ class Producer:
     def _next(self) -> None:
         if self.stopped:
             return
-        lane = self.client.stream.choice(self._lanes)
-        if lane.ready:
+        queue = self.client.stream.choice(self._queues)
+        if queue.ready:
             operations = []
             for _ in range(self.client.stream.choice((1, 1, 2, 5))):
                 self._count += 1
                 message = f"{self.client.name}:{self._count}"
-                operations.append(self.history.invoke(self.client.name, "send", f"{TOPIC}-{lane.partition}", message))
-            lane.add(operations)
+                operations.append(self.history.invoke(self.client.name, "send", f"{TOPIC}-{queue.partition}", message))
+            queue.add(operations)
         self.client.later(self.client.world.options["think"], self._next)
 
     @property
     def idle(self) -> bool:
         """Whether all that was sent has come to an end."""
-        return not any(lane.batches for lane in self._lanes)
+        return not any(queue.batches for queue in self._queues)

@@ -10,20 +10,25 @@ from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.result import Result
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 from quorate.simulation.kafka import options as swarm
-from quorate.simulation.kafka.client import Admin, Client
-from quorate.simulation.kafka.consumers import Consumer, LastReader
+from quorate.simulation.kafka.client import AdminClient, KafkaClient
+from quorate.simulation.kafka.consumers import Consumer, FinalReader
 from quorate.simulation.kafka.faults import Nemesis
-from quorate.simulation.kafka.groups import AssignedConsumer, GroupConsumer, shared
+from quorate.simulation.kafka.groups import ClassicGroupMember, ModernGroupMember, assignment_problem
 from quorate.simulation.kafka.producers import IDEMPOTENT, LEADER, PLAIN, Producer
-from quorate.simulation.kafka.trace_format import Describer
-from quorate.simulation.kafka.transactions import TRANSACTIONS, CommittedReader, Transactor, judge
+from quorate.simulation.kafka.trace_format import KafkaFormatter
+from quorate.simulation.kafka.transactions import (
+    TRANSACTIONS,
+    CommittedReader,
+    TransactionalProducer,
+    check_transactions,
+)
 from quorate.simulation.kafka.world import TOPIC, World
 from quorate.verification.checkers.kafka import check
 from quorate.verification.history import History
 
 EVENTS_MAX: Final = 600_000
 """Of the phase with faults; a run that needs more is cut short, not failed."""
-_LOOK: Final = 50 * MILLISECOND
+_POLL_INTERVAL: Final = 50 * MILLISECOND
 _KINDS: Final = (IDEMPOTENT, PLAIN, IDEMPOTENT, LEADER)
 
 
@@ -32,7 +37,7 @@ class Run(run.Run[World]):
         super().__init__(World(seed, options, keep_trace), options)
         self.logged = self.world.logged
         if keep_trace:
-            self.world.network.new_formatter = Describer
+            self.world.network.new_formatter = KafkaFormatter
         self.history = History(lambda: self.world.scheduler.now, model="kafka")
         self._clients = 0
 
@@ -40,10 +45,10 @@ class Run(run.Run[World]):
         world, options = self.world, self.world.options
         for sid in world.member_ids:
             world.start(sid)
-        admin = Admin(self._client("admin"))
+        admin = AdminClient(self._client("admin"))
         nemesis = Nemesis(world, admin)
         admin.create_topic()
-        other = Admin(self._client("admin-x", TRANSACTIONS))
+        other = AdminClient(self._client("admin-x", TRANSACTIONS))
         other.create_topic()
         self._until(
             lambda: "" if admin.created and other.created else "there is no topic", "the cluster does not begin"
@@ -53,10 +58,12 @@ class Run(run.Run[World]):
             Producer(self._client(f"p{n}"), self.history, _KINDS[n % len(_KINDS)]) for n in range(options["producers"])
         ]
         consumers = [Consumer(self._client(f"c{n}"), self.history) for n in range(options["consumers"])]
-        transactors = [Transactor(self._client(f"x{n}", TRANSACTIONS)) for n in range(options["transactors"])]
+        transactors = [
+            TransactionalProducer(self._client(f"x{n}", TRANSACTIONS)) for n in range(options["transactors"])
+        ]
         committed: dict[int, int] = {}
-        members = [GroupConsumer(self._client(f"m{n}"), committed) for n in range(options["members"])]
-        members += [AssignedConsumer(self._client(f"a{n}"), committed) for n in range(options["assigned"])]
+        members = [ClassicGroupMember(self._client(f"m{n}"), committed) for n in range(options["members"])]
+        members += [ModernGroupMember(self._client(f"a{n}"), committed) for n in range(options["assigned"])]
         nemesis.start()
         self.run_until(world.scheduler.now + options["duration"], EVENTS_MAX)
         self._phase("faults end, all are up")
@@ -64,18 +71,22 @@ class Run(run.Run[World]):
         nemesis.stop(world.member_ids)
         before = [producer.acknowledged for producer in producers]
 
-        def unheard() -> str:
+        def stalled_producer() -> str:
             late = [p.client.name for p, count in zip(producers, before, strict=True) if p.acknowledged == count]
             return f"producer {late[0]} does not succeed" if late else ""
 
-        self._until(lambda: world.astray() or unheard(), "the cluster does not recover")
+        self._until(lambda: world.health_problem() or stalled_producer(), "the cluster does not recover")
         for member in members:
             member.steady = True
         if members:
-            self._until(lambda: shared(members, options["partitions"]), "the group does not recover")
+            self._until(lambda: assignment_problem(members, options["partitions"]), "the group does not recover")
         self.recovery = world.scheduler.now - healed
-        writers: list[Producer | Transactor] = [*producers, *transactors]
-        working: list[Producer | Transactor | Consumer | GroupConsumer] = [*writers, *consumers, *members]
+        writers: list[Producer | TransactionalProducer] = [*producers, *transactors]
+        working: list[Producer | TransactionalProducer | Consumer | ClassicGroupMember] = [
+            *writers,
+            *consumers,
+            *members,
+        ]
         for client in working:
             client.stopped = True
         self._until(
@@ -86,25 +97,25 @@ class Run(run.Run[World]):
         if not world.failure:
             self._read_transactions(transactors)
         if not world.failure:
-            for finding in check(self.history):
-                world.report_violation(finding)
+            for violation in check(self.history):
+                world.report_violation(violation)
         world.commits = sum(producer.acknowledged for producer in producers)
         machines = [*world.machines.values(), *world.client_machines]
         return self.result(nemesis.schedule, len(self.history.operations), [machine.name for machine in machines])
 
-    def _client(self, name: str, topic: str = TOPIC) -> Client:
+    def _client(self, name: str, topic: str = TOPIC) -> KafkaClient:
         self._clients += 1
         machine = self.world.client_machine(self._clients)
-        return Client(self.world, machine.start(Random(f"{self.world.seed}/{name}")), name, topic)
+        return KafkaClient(self.world, machine.start(Random(f"{self.world.seed}/{name}")), name, topic)
 
     def _phase(self, text: str) -> None:
         self.world.trace.note(self.world.scheduler.now, kinds.PHASE, "", text=text)
 
-    def _until(self, wrong: Callable[[], str], what: str) -> None:
-        """``wrong`` says what is still not as it must be."""
+    def _until(self, problem: Callable[[], str], what: str) -> None:
+        """``problem`` says what is still not as it must be."""
         options = self.world.options
-        patience = 60 * SECOND + 5 * options["session"] + 3 * options["lag"] + options["patience"]
-        self.wait_until(lambda: not wrong(), patience, _LOOK, lambda: f"{what}: {wrong()}")
+        timeout = 60 * SECOND + 5 * options["session"] + 3 * options["lag"] + options["patience"]
+        self.wait_until(lambda: not problem(), timeout, _POLL_INTERVAL, lambda: f"{what}: {problem()}")
 
     def _read_all(self) -> None:
         """Everybody must have the same records, and all that were acknowledged."""
@@ -116,10 +127,10 @@ class Run(run.Run[World]):
         for number, state in enumerate(image.topics["t"].partitions):
             for broker in state.replicas:
                 client = self._client(f"r{number}.{broker}")
-                readers.append(LastReader(client, self.history, number, broker))
+                readers.append(FinalReader(client, self.history, number, broker))
         self._until(lambda: next((str(reader) for reader in readers if not reader.done), ""), "not all can be read")
 
-    def _read_transactions(self, transactors: list[Transactor]) -> None:
+    def _read_transactions(self, transactors: list[TransactionalProducer]) -> None:
         image = self.world.image()
         assert image is not None
         readers = [
@@ -129,7 +140,7 @@ class Run(run.Run[World]):
         ]
         self._until(lambda: next((str(reader) for reader in readers if not reader.done), ""), "not all can be read")
         if not self.world.failure:
-            judge(transactors, readers, self.world.report_violation)
+            check_transactions(transactors, readers, self.world.report_violation)
 
 
 SIMULATION = run.ProtocolSimulation(Run, swarm)

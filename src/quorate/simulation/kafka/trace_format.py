@@ -5,14 +5,14 @@ from quorate.kafka.protocol import read_header
 from quorate.kafka.protocol.frames import FrameReader
 from quorate.simulation.kafka.world import PORT
 
-_MOST = 1 << 30
+_FRAME_MAX = 1 << 30
 
 
-class Describer:
+class KafkaFormatter:
     """One direction of one connection. Controllers among themselves speak Paxos on the same port as Kafka: only its size is told."""
 
     def __init__(self, port: int, toward_server: bool) -> None:
-        self._frames = FrameReader(_MOST)
+        self._frames = FrameReader(_FRAME_MAX)
         self._requests = toward_server
         self._plain = port != PORT
 
@@ -20,11 +20,11 @@ class Describer:
         if self._plain:
             return f"{len(data)} bytes"
         self._frames.add(data)
-        told = []
+        parts = []
         while self._frames.complete:
             frame = self._frames.complete.popleft()
-            told.append(_request(frame) if self._requests else f"answer {int.from_bytes(frame[:4])}")
-        return "; ".join(told) or f"a part of {len(data)} bytes"
+            parts.append(_request(frame) if self._requests else f"answer {int.from_bytes(frame[:4])}")
+        return "; ".join(parts) or f"a part of {len(data)} bytes"
 
 
 def _request(frame: bytes) -> str:

@@ -11,15 +11,15 @@ from typing import Final
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, batches, build, records
 from quorate.simulation.engine.scheduler import MILLISECOND
-from quorate.simulation.kafka.client import Client
+from quorate.simulation.kafka.client import KafkaClient
 
 TRANSACTIONS: Final = "x"
 """The topic that only they write to."""
-_PAUSE: Final = 50 * MILLISECOND
+_BACKOFF: Final = 50 * MILLISECOND
 _COMMITTED: Final = 1
 _LIMIT: Final = 1 << 20
 _TIMEOUT_MS: Final = 3000
-_PASSING: Final = frozenset(
+_RETRIABLE: Final = frozenset(
     (
         ErrorCode.NOT_LEADER_OR_FOLLOWER,
         ErrorCode.NOT_ENOUGH_REPLICAS,
@@ -34,11 +34,11 @@ _PASSING: Final = frozenset(
     )
 )
 """Worth another try."""
-_OVER: Final = frozenset((ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_ABORTABLE))
+_ABORTED: Final = frozenset((ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_ABORTABLE))
 """The coordinator has aborted the transaction, because it took too long."""
 
 
-class Transaction:
+class ProducerTransaction:
     """``committed``: whether it must be there; None if that is not known."""
 
     __slots__ = ("committed", "messages")
@@ -49,63 +49,65 @@ class Transaction:
         self.committed: bool | None = False
 
 
-class Transactor:
+class TransactionalProducer:
     """``idle`` when it is stopped and its last transaction has ended."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: KafkaClient) -> None:
         self.client = client
         self.stopped = False
         self.idle = False
-        self.transactions: list[Transaction] = []
+        self.transactions: list[ProducerTransaction] = []
         self._coordinator = -1
         self._producer_id = -1
         self._epoch = -1
         self._count = 0
-        self._live()
+        self._init_producer_id()
 
     # ---- the coordinator
 
-    def _coordinated(self, api: Api, version: int, message: Message, told: Callable[[Message], None]) -> None:
+    def _send_to_coordinator(
+        self, api: Api, version: int, message: Message, callback: Callable[[Message], None]
+    ) -> None:
         """Ask until there is an answer that means something."""
 
         def again() -> None:
-            self.client.later(_PAUSE, lambda: self._coordinated(api, version, message, told))
+            self.client.later(_BACKOFF, lambda: self._send_to_coordinator(api, version, message, callback))
 
-        def found(answer: Message | None) -> None:
-            row = None if answer is None else answer["coordinators"][0]
+        def found(response: Message | None) -> None:
+            row = None if response is None else response["coordinators"][0]
             if row is not None and not row["error_code"]:
                 self._coordinator = row["node_id"]
             again()
 
-        def answered(answer: Message | None) -> None:
-            if answer is None or answer["error_code"] in _PASSING:
-                if answer is None or answer["error_code"] != ErrorCode.CONCURRENT_TRANSACTIONS:
+        def on_response(response: Message | None) -> None:
+            if response is None or response["error_code"] in _RETRIABLE:
+                if response is None or response["error_code"] != ErrorCode.CONCURRENT_TRANSACTIONS:
                     self._coordinator = -1
                 again()
             else:
-                told(answer)
+                callback(response)
 
         if self._coordinator < 0:
             keys = {"key_type": 1, "coordinator_keys": [self.client.name]}
-            self.client.ask(-1, Api.FIND_COORDINATOR, 4, keys, found)
+            self.client.send(-1, Api.FIND_COORDINATOR, 4, keys, found)
         else:
-            self.client.ask(self._coordinator, api, version, message, answered)
+            self.client.send(self._coordinator, api, version, message, on_response)
 
-    def _live(self) -> None:
+    def _init_producer_id(self) -> None:
         """A new process begins, which fences the one before."""
         request = {"transactional_id": self.client.name, "transaction_timeout_ms": _TIMEOUT_MS}
 
-        def told(answer: Message) -> None:
-            if answer["error_code"]:
-                code = ErrorCode(answer["error_code"]).name
+        def callback(response: Message) -> None:
+            if response["error_code"]:
+                code = ErrorCode(response["error_code"]).name
                 self.client.world.report_violation(f"transactions: {self.client.name} cannot begin: {code}")
-            self._adopt(answer)
+            self._adopt(response)
             self._next()
 
-        self._coordinated(Api.INIT_PRODUCER_ID, 4, request, told)
+        self._send_to_coordinator(Api.INIT_PRODUCER_ID, 4, request, callback)
 
-    def _adopt(self, answer: Message) -> None:
-        self._producer_id, self._epoch = answer["producer_id"], answer["producer_epoch"]
+    def _adopt(self, response: Message) -> None:
+        self._producer_id, self._epoch = response["producer_id"], response["producer_epoch"]
 
     # ---- transactions
 
@@ -114,16 +116,16 @@ class Transactor:
             self.idle = True
             return
         stream, options = self.client.stream, self.client.world.options
-        transaction = Transaction()
+        transaction = ProducerTransaction()
         self.transactions.append(transaction)
-        places = stream.shuffled(range(options["partitions"]))[: stream.between(1, options["partitions"])]
-        self._write(transaction, list(places))
+        partitions = stream.shuffled(range(options["partitions"]))[: stream.between(1, options["partitions"])]
+        self._write(transaction, list(partitions))
 
-    def _write(self, transaction: Transaction, places: list[int]) -> None:
-        if not places:
+    def _write(self, transaction: ProducerTransaction, partitions: list[int]) -> None:
+        if not partitions:
             self._finish(transaction)
             return
-        partition = places.pop()
+        partition = partitions.pop()
         messages = []
         for _ in range(self.client.stream.between(1, 3)):
             self._count += 1
@@ -132,21 +134,21 @@ class Transactor:
         data = self._batch(messages)
         until = self.client.env.now() + self.client.world.options["patience"]
 
-        def told(code: ErrorCode | None) -> None:
+        def callback(code: ErrorCode | None) -> None:
             if code == ErrorCode.NONE:
-                self._write(transaction, places)
-            elif code in _OVER:
+                self._write(transaction, partitions)
+            elif code in _ABORTED:
                 self.client.world.probe("a transaction took too long")
                 self._end(transaction, commit=False)
-            elif code is not None and code not in _PASSING:
+            elif code is not None and code not in _RETRIABLE:
                 self.client.world.report_violation(f"transactions: a batch of {self.client.name} gets {code.name}")
             elif self.client.env.now() < until:
-                self.client.later(_PAUSE, lambda: self._send(partition, data, told))
+                self.client.later(_BACKOFF, lambda: self._send(partition, data, callback))
             else:
                 self.client.world.probe("a transaction is given up")
                 self._end(transaction, commit=False)
 
-        self._send(partition, data, told)
+        self._send(partition, data, callback)
 
     def _batch(self, messages: list[str]) -> bytes:
         now = self.client.env.wall_ms()
@@ -158,7 +160,7 @@ class Transactor:
             base_sequence=0,
         )
 
-    def _send(self, partition: int, data: bytes, told: Callable[[ErrorCode | None], None]) -> None:
+    def _send(self, partition: int, data: bytes, callback: Callable[[ErrorCode | None], None]) -> None:
         client = self.client
         leader, _ = client.leaders.get(partition, (-1, -1))
         rows = [{"index": partition, "records": data}]
@@ -169,19 +171,19 @@ class Transactor:
             "topic_data": [{"name": TRANSACTIONS, "partition_data": rows}],
         }
 
-        def answered(answer: Message | None) -> None:
-            row = None if answer is None else answer["responses"][0]["partition_responses"][0]
+        def on_response(response: Message | None) -> None:
+            row = None if response is None else response["responses"][0]["partition_responses"][0]
             if row is None or row["error_code"]:
                 client.refresh()
-            told(None if row is None else ErrorCode(row["error_code"]))
+            callback(None if row is None else ErrorCode(row["error_code"]))
 
         if leader < 0:
             client.refresh()
-            client.later(_PAUSE, lambda: told(None))
+            client.later(_BACKOFF, lambda: callback(None))
         else:
-            client.ask(leader, Api.PRODUCE, 12, request, answered)
+            client.send(leader, Api.PRODUCE, 12, request, on_response)
 
-    def _finish(self, transaction: Transaction) -> None:
+    def _finish(self, transaction: ProducerTransaction) -> None:
         stream = self.client.stream
         if stream.chance(0.15):
             self.client.world.probe("a transactional producer dies")
@@ -190,11 +192,11 @@ class Transactor:
                 self.client.later(
                     self.client.world.options["patience"], lambda: self._send(partition, late, lambda code: None)
                 )
-            self._live()
+            self._init_producer_id()
         else:
             self._end(transaction, commit=stream.chance(0.7))
 
-    def _end(self, transaction: Transaction, *, commit: bool) -> None:
+    def _end(self, transaction: ProducerTransaction, *, commit: bool) -> None:
         request = {
             "transactional_id": self.client.name,
             "producer_id": self._producer_id,
@@ -204,8 +206,8 @@ class Transactor:
         if commit:
             transaction.committed = None
 
-        def told(answer: Message) -> None:
-            code = answer["error_code"]
+        def callback(response: Message) -> None:
+            code = response["error_code"]
             if code == ErrorCode.INVALID_TXN_STATE and commit:
                 self.client.world.probe("a commit comes too late")
                 transaction.committed = False
@@ -218,16 +220,16 @@ class Transactor:
                 if commit:
                     self.client.world.probe("a transaction is committed")
                     transaction.committed = True
-                self._adopt(answer)
+                self._adopt(response)
                 self.client.later(self.client.world.options["think"], self._next)
 
-        self._coordinated(Api.END_TXN, 5, request, told)
+        self._send_to_coordinator(Api.END_TXN, 5, request, callback)
 
 
 class CommittedReader:
     """Reads a partition of the transactions' topic from one replica, as consumers with isolation level read_committed do, when no transaction is open there. ``done`` when it is through."""
 
-    def __init__(self, client: Client, partition: int, broker: int) -> None:
+    def __init__(self, client: KafkaClient, partition: int, broker: int) -> None:
         self.done = False
         self.found: Counter[str] = Counter()
         self.partition = partition
@@ -236,42 +238,42 @@ class CommittedReader:
         self._position = 0
         self._end = -1
         self._skipped: set[int] = set()
-        self._ask_end()
+        self._request_end_offset()
 
     def __str__(self) -> str:
         if self._end < 0:
             return f"a transaction in partition {self.partition} stays open"
         return f"transactions in partition {self.partition} at broker {self._broker}: {self._position} of {self._end}"
 
-    def _ask_end(self) -> None:
+    def _request_end_offset(self) -> None:
         """All transactions are over when both isolation levels have the same end."""
         client = self._client
         client.refresh()
         leader, epoch = client.leaders.get(self.partition, (-1, -1))
         ends: list[int] = []
 
-        def told(answer: Message | None) -> None:
-            row = None if answer is None else answer["topics"][0]["partitions"][0]
+        def callback(response: Message | None) -> None:
+            row = None if response is None else response["topics"][0]["partitions"][0]
             if row is not None and not row["error_code"]:
                 ends.append(row["offset"])
             if len(ends) == 2 and ends[0] == ends[1]:
                 self._end = ends[0]
                 self._fetch()
             elif len(ends) == 1:
-                ask(0)
+                list_offsets(0)
             else:
-                client.later(_PAUSE, self._ask_end)
+                client.later(_BACKOFF, self._request_end_offset)
 
-        def ask(level: int) -> None:
+        def list_offsets(level: int) -> None:
             row = {"partition_index": self.partition, "current_leader_epoch": epoch, "timestamp": -1}
             topics = [{"name": TRANSACTIONS, "partitions": [row]}]
             request: Message = {"replica_id": -1, "isolation_level": level, "topics": topics}
-            client.ask(leader, Api.LIST_OFFSETS, 7, request, told)
+            client.send(leader, Api.LIST_OFFSETS, 7, request, callback)
 
         if leader < 0:
-            client.later(_PAUSE, self._ask_end)
+            client.later(_BACKOFF, self._request_end_offset)
         else:
-            ask(_COMMITTED)
+            list_offsets(_COMMITTED)
 
     def _fetch(self) -> None:
         if self._position >= self._end:
@@ -280,12 +282,12 @@ class CommittedReader:
         row = {"partition": self.partition, "fetch_offset": self._position, "partition_max_bytes": 10_000}
         topics = [{"topic": TRANSACTIONS, "partitions": [row]}]
         request: Message = {"max_wait_ms": 200, "min_bytes": 1, "isolation_level": _COMMITTED, "topics": topics}
-        self._client.ask(self._broker, Api.FETCH, 12, request, self._take)
+        self._client.send(self._broker, Api.FETCH, 12, request, self._on_fetch)
 
-    def _take(self, answer: Message | None) -> None:
-        row = None if answer is None else answer["responses"][0]["partitions"][0]
+    def _on_fetch(self, response: Message | None) -> None:
+        row = None if response is None else response["responses"][0]["partitions"][0]
         if row is None or row["error_code"]:
-            self._client.later(_PAUSE, self._fetch)
+            self._client.later(_BACKOFF, self._fetch)
             return
         aborted = sorted((each["first_offset"], each["producer_id"]) for each in row["aborted_transactions"] or ())
         data = row["records"] or b""
@@ -302,14 +304,14 @@ class CommittedReader:
         self._fetch()
 
 
-def judge(
-    transactors: list[Transactor], readers: list[CommittedReader], report_violation: Callable[[str], None]
+def check_transactions(
+    transactors: list[TransactionalProducer], readers: list[CommittedReader], report_violation: Callable[[str], None]
 ) -> None:
     """Each reader has read one replica of one partition."""
     for reader in readers:
         left = reader.found.copy()
-        for transactor in transactors:
-            for transaction in transactor.transactions:
+        for producer in transactors:
+            for transaction in producer.transactions:
                 messages = transaction.messages.get(reader.partition)
                 if not messages:
                     continue

@@ -29,7 +29,7 @@ from quorate.simulation.engine.disk.volumes import Volumes
 from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
 from quorate.simulation.engine.network import ConnectionEnd
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
-from quorate.simulation.kafka.byzantine import Forger
+from quorate.simulation.kafka.byzantine import FetchForger
 
 TOPIC: Final = "t"
 PORT: Final = 9092
@@ -43,13 +43,13 @@ _DISKS: Final = 6
 """A process may open so many on one folder."""
 
 
-class Disks(Volumes):
+class NodeVolumes(Volumes):
     """A volume for each folder that a node asks for. Nobody ever writes to Apache Kafka's metadata."""
 
     def __init__(self, world: "World", sid: int, machine: Machine) -> None:
         folders = (LOGS, METADATA, f"{METADATA}/{FOLDER}", f"{METADATA}/{kraft_import.FOLDER}")
         files = {folder: VirtualFiles(RandomStream(world.seed, f"{folder} {sid}"), folder) for folder in folders}
-        self._of = {
+        self._by_folder = {
             name: [
                 VirtualDisk(
                     world.scheduler,
@@ -61,29 +61,29 @@ class Disks(Volumes):
             ]
             for name, volume in files.items()
         }
-        self._given = dict.fromkeys(files, 0)
+        self._opened = dict.fromkeys(files, 0)
         self.logs = files[LOGS]
-        super().__init__(machine, list(files.values()), [disk for disks in self._of.values() for disk in disks])
+        super().__init__(machine, list(files.values()), [disk for disks in self._by_folder.values() for disk in disks])
 
     def open(self, env: SimulatedEnvironment) -> None:
         super().open(env)
-        self._given = dict.fromkeys(self._given, 0)
+        self._opened = dict.fromkeys(self._opened, 0)
 
     def slow_logs(self, slow: bool) -> None:
         """So slow that no follower keeps up, or as fast as ever. The metadata's disk goes on."""
-        for disk in self._of[LOGS]:
+        for disk in self._by_folder[LOGS]:
             if slow:
                 disk.slowdown = 1 + 20 * SECOND // disk.latency
             else:
                 disk.restore_speed()
 
-    def give(self, folder: str) -> VirtualDisk:
+    def open_disk(self, folder: str) -> VirtualDisk:
         """kafka.node.Disks."""
-        self._given[folder] += 1
-        return self._of[folder][self._given[folder] - 1]
+        self._opened[folder] += 1
+        return self._by_folder[folder][self._opened[folder] - 1]
 
 
-class NodeLife:
+class NodeIncarnation:
     """``node`` is None until it has begun."""
 
     def __init__(self, world: "World", sid: int, env: SimulatedEnvironment) -> None:
@@ -97,7 +97,7 @@ class NodeLife:
         world = self._world
         self.node = KafkaNode(
             self.env,
-            world.disks[self.sid].give,
+            world.disks[self.sid].open_disk,
             world.config(self.sid),
             lambda reason: world.stopped(self, reason),
             lambda: world.note(kinds.ROLE, self.sid, "ready"),
@@ -105,7 +105,7 @@ class NodeLife:
         self.node.start()
 
 
-class World(Cluster[NodeLife, Disks]):
+class World(Cluster[NodeIncarnation, NodeVolumes]):
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(seed, options, keep_trace, options["session"])
         self.nodes = tuple(range(1, options["nodes"] + 1))
@@ -120,9 +120,9 @@ class World(Cluster[NodeLife, Disks]):
         """Brokers that were killed since all replicas were in sync, and their broker epochs then."""
         for sid in self.member_ids:
             machine = self.machine(f"n{sid}", self.address(sid)[0], f"machine {sid}")
-            self.register_member(sid, machine, Disks(self, sid, machine))
+            self.register_member(sid, machine, NodeVolumes(self, sid, machine))
         if "liar" in options["enabled"]:
-            self.network.on_connection = self._paired
+            self.network.on_connection = self._on_connection
 
     @property
     def member_ids(self) -> tuple[int, ...]:
@@ -131,8 +131,8 @@ class World(Cluster[NodeLife, Disks]):
     def address(self, sid: int) -> tuple[str, int]:
         return f"10.0.0.{sid}", PORT
 
-    def new_incarnation(self, sid: int, env: SimulatedEnvironment) -> NodeLife:
-        return NodeLife(self, sid, env)
+    def new_incarnation(self, sid: int, env: SimulatedEnvironment) -> NodeIncarnation:
+        return NodeIncarnation(self, sid, env)
 
     def config(self, sid: int) -> ServerConfig:
         options = self.options
@@ -172,10 +172,12 @@ class World(Cluster[NodeLife, Disks]):
 
     # ---- lies
 
-    def _paired(self, caller: ConnectionEnd, called: ConnectionEnd) -> None:
-        if caller.machine in self._names and called.local[1] == PORT:
-            forger = Forger(*[partial(self.byzantine_stream, self._names[end.machine]) for end in (caller, called)])
-            caller.forge, called.forge = forger.asked, forger.answered
+    def _on_connection(self, caller: ConnectionEnd, callee: ConnectionEnd) -> None:
+        if caller.machine in self._names and callee.local[1] == PORT:
+            forger = FetchForger(
+                *[partial(self.byzantine_stream, self._names[end.machine]) for end in (caller, callee)]
+            )
+            caller.forge, callee.forge = forger.forge_requests, forger.forge_responses
 
     def stepped(self, machine: Machine) -> None:
         """No log takes an offset from the liar. A damaged batch shows in the end, when every replica is read."""
@@ -209,7 +211,7 @@ class World(Cluster[NodeLife, Disks]):
             return -1
         return topic.partitions[partition_of(group, len(topic.partitions))].leader
 
-    def astray(self) -> str:
+    def health_problem(self) -> str:
         """What keeps the cluster from being whole: every broker is there, every partition has a leader and all its replicas in sync."""
         image = self.image()
         if image is None:
@@ -254,13 +256,13 @@ class World(Cluster[NodeLife, Disks]):
         image = self.image()
         return image.brokers[sid].epoch if image is not None and sid in image.brokers else -1
 
-    def _look(self) -> None:
+    def _update_recovery_state(self) -> None:
         """Whether everything that was committed has all its copies again. Until a broker has registered anew, the metadata tells of its life before."""
         if any(self._registered(sid) <= epoch for sid, epoch in self._unclean.items()):
             return
         if any(self.disks[sid].logs.syncs_to_fail or self.disks[sid].crashing for sid in self.nodes):
             return  # what it will lose is still to come
-        if (self.lossy or self._unclean) and not self.astray():
+        if (self.lossy or self._unclean) and not self.health_problem():
             self.lossy = self.unscrubbed = 0
             self._unclean.clear()
 
@@ -268,7 +270,7 @@ class World(Cluster[NodeLife, Disks]):
         """Whether a broker may lose records now; it is taken to do so then."""
         if sid not in self.nodes:
             return True
-        self._look()
+        self._update_recovery_state()
         if self.lossy or self._unclean.keys() - {sid}:
             return False
         self.lossy = sid
@@ -278,7 +280,7 @@ class World(Cluster[NodeLife, Disks]):
         """Whether a broker may be killed, now or soon; it is taken to be."""
         if sid not in self.nodes:
             return True
-        self._look()
+        self._update_recovery_state()
         if self.lossy not in (0, sid):
             return False
         if sid in self.incarnations:

@@ -5,17 +5,17 @@ from quorate.consensus.paxos.reconfiguration import Ended
 from quorate.errors import QuorateError
 from quorate.simulation.paxos.world import World
 
-_PATIENCE = 20
+_CATCH_UP_TIMEOUT = 20
 """Election timeouts that it may take to catch up, before it is asked for again."""
 
 
-class Growth:
+class MemberAddition:
     """An operator who asks for one new member, and again if that came to nothing."""
 
     def __init__(self, world: World, sid: int) -> None:
         self.sid = sid
         self._world = world
-        self._asked: dict[int, Host] = {}
+        self._pending: dict[int, Host] = {}
         """Who was asked to add it to a group and has not answered yet."""
 
     def begin(self) -> None:
@@ -37,15 +37,15 @@ class Growth:
         log = host.groups[group].peer.acceptor.log
         if self.sid in log.sids:
             return log.members_at <= log.decided
-        if self._asked.get(group) is not host:
-            self._asked[group] = host
-            patience = _PATIENCE * world.options["election_timeout"]
-            world.enter(leader, host.add_member, group, world.member(self.sid), patience, self._answered(group))
+        if self._pending.get(group) is not host:
+            self._pending[group] = host
+            timeout = _CATCH_UP_TIMEOUT * world.options["election_timeout"]
+            world.enter(leader, host.add_member, group, world.member(self.sid), timeout, self._callback(group))
         return False
 
-    def _answered(self, group: int) -> Ended:
-        def answered(error: QuorateError | None) -> None:
+    def _callback(self, group: int) -> Ended:
+        def on_result(error: QuorateError | None) -> None:
             self._world.probe(f"grown: {error is None}")
-            self._asked.pop(group, None)
+            self._pending.pop(group, None)
 
-        return answered
+        return on_result

@@ -4,7 +4,7 @@ It repeats itself, gives one number of what it said an absurd value, or runs for
 what it does not hold, and does not forget what it promised: no protocol for members that fail by silence bears that.
 
 The judge asks for all that it asks for without liars. So nobody stops because of a lie, whatever is acknowledged stays, and the groups recover when the liar is honest
-again. In the end no disk may hold a number that a cluster cannot go on from (``World.sane``).
+again. In the end no disk may hold a number that a cluster cannot go on from (``World.check_no_absurd_state``).
 """
 
 import copy
@@ -24,26 +24,26 @@ from quorate.consensus.paxos.messages import (
     round_of,
 )
 from quorate.simulation.engine.scheduler import RandomStream
-from quorate.simulation.paxos.world import Said
+from quorate.simulation.paxos.world import SentMessage
 
-MEMORY = 40
+REPLAY_BUFFER_SIZE = 40
 """Messages that it can repeat."""
-_JUMP = 1 << 32
+_ROUND_JUMP_MAX = 1 << 32
 """Elections that it pretends to know of, at most."""
 _ABSURD = (1 << 40, 1 << 47, (1 << 48) - 1, (1 << 63) - 1)
 """Each fits its field."""
 _BALLOTS = ("ballot", "accepted", "promised", "released")
 
 
-def lie(stream: RandomStream, host: Host, said: Sequence[Said]) -> Said | None:
+def forge(stream: RandomStream, host: Host, sent: Sequence[SentMessage]) -> SentMessage | None:
     """To whom, of which group, and what; None if it has nothing to say yet."""
-    if not said:
+    if not sent:
         return None
-    to, group, message = stream.choice(said)
-    way = stream.between(0, 2)
-    if way == 0:
+    to, group, message = stream.choice(sent)
+    mode = stream.between(0, 2)
+    if mode == 0:
         return to, group, message
-    if way == 1:
+    if mode == 1:
         numbers = [name for name in message.__slots__ if type(getattr(message, name)) is int]
         name = stream.choice(numbers)
         changed = copy.copy(message)
@@ -53,13 +53,13 @@ def lie(stream: RandomStream, host: Host, said: Sequence[Said]) -> Said | None:
         setattr(changed, name, absurd)
         return to, group, changed
     acceptor = host.groups[group].peer.acceptor
-    ballot = ballot_of(round_of(acceptor.promised) + stream.log_uniform(1, _JUMP), host.settings.sid)
-    boasts: tuple[Message, ...] = (
+    ballot = ballot_of(round_of(acceptor.promised) + stream.log_uniform(1, _ROUND_JUMP_MAX), host.settings.sid)
+    candidates: tuple[Message, ...] = (
         Probe(ballot),
         Prepare(ballot, acceptor.accepted, acceptor.log.last, acceptor.log.decided),
         Nack(ballot_of(round_of(acceptor.promised), to), ballot),
     )
-    return to, group, stream.choice(boasts)
+    return to, group, stream.choice(candidates)
 
 
 def frame(group: int, message: Message) -> bytes:

@@ -19,16 +19,16 @@ from quorate.kv.protocol.commands import (
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import unpack_result
 from quorate.simulation.engine.scheduler import RandomStream
-from quorate.simulation.paxos.invariants import Seen
+from quorate.simulation.paxos.invariants import GroupHistory
 from quorate.simulation.paxos.world import World
 from quorate.verification.history import History, Operation
 
 SESSION_MS = 3_600_000
-_GIVE_UP = 12
+_ATTEMPTS_MAX = 12
 """Attempts, after which an operation ends as unknown."""
 
 
-class Session:
+class KvSession:
     """``id`` is 0 until it is open."""
 
     def __init__(self, group: int) -> None:
@@ -40,16 +40,16 @@ class Session:
         """Commands whose answers are awaited, in their order."""
 
 
-class Client:
+class KvClient:
     def __init__(
-        self, world: World, history: History, seen: dict[int, Seen], number: int, shared: Session | None
+        self, world: World, history: History, seen: dict[int, GroupHistory], number: int, shared: KvSession | None
     ) -> None:
         self._world = world
         self._history = history
         self._stream = RandomStream(world.seed, f"client {number}")
         self._name = f"c{number}"
         group = self._stream.choice(world.groups)
-        self.session = shared or Session(group)
+        self.session = shared or KvSession(group)
         self._group = self.session.group
         self._seen = seen[self._group]
         self._keys = [b"k%d" % key for key in range(world.options["keys"])]
@@ -60,7 +60,7 @@ class Client:
         self._attempt = 0
         """Counts everything sent: an answer to an older one comes too late."""
         self._tries = 0
-        self._guess = 0
+        self._last_version = 0
         self._value = 0
         self.active = True
         self.writes = 0
@@ -109,22 +109,22 @@ class Client:
         conditions: list[Condition] = []
         write = Write(PUT, key, value.encode())
         name: str = "put"
-        wanted: object = value
+        argument: object = value
         kind = stream.between(0, 9)
         if kind < 4:
             # what it saw last is a good guess, and often wrong
-            name, wanted = "cas", {"version": self._guess or None, "value": value}
-            conditions = [Condition(VERSION, key, self._guess)]
+            name, argument = "cas", {"version": self._last_version or None, "value": value}
+            conditions = [Condition(VERSION, key, self._last_version)]
         elif kind == 4:
-            name, wanted = "cas", {"version": None, "value": value}
+            name, argument = "cas", {"version": None, "value": value}
             conditions = [Condition(ABSENT, key)]
         elif kind == 5:
-            name, wanted, write = "delete", None, Write(DELETE, key)
+            name, argument, write = "delete", None, Write(DELETE, key)
         elif kind == 6:
             conditions = [Condition(MODIFIED, b"never", 0)]
         body = commit_body(conditions, [write])
         self._begin(
-            name, key, wanted, pack_command(commands.COMMIT, body, session.id, self._seq, next(iter(session.open)))
+            name, key, argument, pack_command(commands.COMMIT, body, session.id, self._seq, next(iter(session.open)))
         )
         assert self._operation is not None
         self._seen.writes[session.id, self._seq] = self._operation
@@ -137,18 +137,18 @@ class Client:
 
     def _send(self, delay: int) -> None:
         self._attempt += 1
-        self._world.scheduler.after(max(delay, 1), self._go, self._attempt)
+        self._world.scheduler.after(max(delay, 1), self._attempt_request, self._attempt)
 
-    def _go(self, attempt: int) -> None:
+    def _attempt_request(self, attempt: int) -> None:
         world = self._world
         if attempt != self._attempt or self._operation is None or world.failure:
             return
         sid = world.leader(self._group) if self._stream.chance(0.7) else 0
         sid = sid or self._stream.choice(sorted(world.started))
-        world.scheduler.after(2 * world.options["election_timeout"], self._late, attempt)
-        world.enter(sid, self._ask, sid, attempt)
+        world.scheduler.after(2 * world.options["election_timeout"], self._on_timeout, attempt)
+        world.enter(sid, self._submit, sid, attempt)
 
-    def _ask(self, sid: int, attempt: int) -> None:
+    def _submit(self, sid: int, attempt: int) -> None:
         """In the member's process."""
         service = self._world.service(sid, self._group)
         if service is None:
@@ -159,53 +159,53 @@ class Client:
             key = str(operation.key).partition("/")[2].encode()
             # a service that is gone by then answers nobody
             service.read(
-                lambda ready: self._read(
+                lambda ready: self._on_read(
                     attempt,
                     service.machine.store.current.get(key) if ready else None,
                     service.replica.applied if ready else -1,
                 )
             )
         elif service.leading:
-            service.submit(self._command, lambda result: self._written(attempt, result))
+            service.submit(self._command, lambda result: self._on_write(attempt, result))
         else:
-            self._again(attempt)
+            self._retry(attempt)
 
-    def _late(self, attempt: int) -> None:
+    def _on_timeout(self, attempt: int) -> None:
         if attempt == self._attempt and self._operation is not None:
-            self._again(attempt)
+            self._retry(attempt)
 
-    def _again(self, attempt: int) -> None:
+    def _retry(self, attempt: int) -> None:
         if attempt != self._attempt or self._operation is None:
             return
         self._tries += 1
-        if self._tries >= _GIVE_UP and self.active:
+        if self._tries >= _ATTEMPTS_MAX and self.active:
             self._end("unknown", None)
             return
         self._send(self._stream.around(self._world.options["heartbeat"]))
 
     # ---- answers
 
-    def _read(self, attempt: int, item: StoredItem | None, index: int) -> None:
+    def _on_read(self, attempt: int, item: StoredItem | None, index: int) -> None:
         """As of ``index``; -1 if it could not be read."""
         if attempt != self._attempt:
             return
         if index < 0:
-            self._again(attempt)
+            self._retry(attempt)
             return
         assert self._operation is not None
         self._seen.reads[self._operation] = index
         if item is None:
-            self._guess = 0
+            self._last_version = 0
             self._end("ok", None)
         else:
-            self._guess = item.version
+            self._last_version = item.version
             self._end("ok", {"value": item.value.decode(), "version": item.version})
 
-    def _written(self, attempt: int, data: bytes | None) -> None:
+    def _on_write(self, attempt: int, data: bytes | None) -> None:
         if attempt != self._attempt:
             return
         if data is None:
-            self._again(attempt)
+            self._retry(attempt)
             return
         operation = self._operation
         assert operation is not None
@@ -214,15 +214,15 @@ class Client:
             self.session.id = result.numbers[0]
             self._end("ok", None)
         elif result.status == commands.CONFLICT:
-            self._guess = result.conflicts[0].version
+            self._last_version = result.conflicts[0].version
             self._end("ok", False)
         elif result.status == commands.OK:
             self.writes += 1
             if operation.name == "delete":
-                self._guess = 0
+                self._last_version = 0
                 self._end("ok", bool(result.numbers[0]))
             else:
-                self._guess = result.numbers[0]
+                self._last_version = result.numbers[0]
                 self._end(
                     "ok",
                     {"version": result.numbers[0]}
@@ -253,20 +253,20 @@ class Client:
         return self._operation is None
 
 
-class Clients:
+class KvClients:
     def __init__(self, world: World) -> None:
         self.history = History(lambda: world.scheduler.now, model="kv")
-        self.seen = {group: Seen() for group in world.groups}
-        self.clients: list[Client] = []
+        self.seen = {group: GroupHistory() for group in world.groups}
+        self.clients: list[KvClient] = []
         for number in range(world.options["clients"]):
             shared = self.clients[-1].session if number % world.options["sharing"] else None
-            self.clients.append(Client(world, self.history, self.seen, number + 1, shared))
+            self.clients.append(KvClient(world, self.history, self.seen, number + 1, shared))
 
     def start(self) -> None:
         for client in self.clients:
             client.next()
 
-    def quiet(self) -> None:
+    def quiesce(self) -> None:
         """No more operations but those that are open."""
         for client in self.clients:
             client.active = False

@@ -15,13 +15,13 @@ from quorate.simulation.engine.byzantine import FaultyPeer
 from quorate.simulation.engine.machine import Machine
 from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream
 from quorate.simulation.paxos import byzantine
-from quorate.simulation.paxos.byzantine import MEMORY
-from quorate.simulation.paxos.lease_workload import LONGEST
-from quorate.simulation.paxos.world import Promises, World
+from quorate.simulation.paxos.byzantine import REPLAY_BUFFER_SIZE
+from quorate.simulation.paxos.lease_workload import TTL_MAX
+from quorate.simulation.paxos.world import AcceptorPromises, World
 
-_SPIES = 3
+_READ_CHECKS = 3
 """Reads of the judge's own after each strike."""
-_CLOSELY = 12
+_STALE_READ_CHECKS = 12
 """The same, where a stale read is looked for."""
 
 
@@ -29,34 +29,34 @@ class Nemesis(nemesis.Nemesis):
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self._world = world
-        self._spies = RandomStream(world.seed, "spies")
+        self._read_stream = RandomStream(world.seed, "spies")
 
     def _inject(self, kind: str, arguments: list[Any]) -> None:
         super()._inject(kind, arguments)
-        for _ in range(_SPIES):
-            self._world.scheduler.after(self._spies.between(1, 2 * self._world.time_unit), self._spy)
+        for _ in range(_READ_CHECKS):
+            self._world.scheduler.after(self._read_stream.between(1, 2 * self._world.time_unit), self._check_read)
 
     def stop(self, up: tuple[int, ...]) -> None:
         self._world.snipers.clear()
-        self._world.awaited.clear()
+        self._world.on_next_start.clear()
         self._world.stranded.clear()
         super().stop(up)
 
-    def _spy(self) -> None:
+    def _check_read(self) -> None:
         """Somewhere, preferably at who was a leader and may not know that it is none any more."""
         world = self._world
-        group = self._spies.choice(world.groups)
+        group = self._read_stream.choice(world.groups)
         former = [
             sid
             for sid, incarnation in sorted(world.incarnations.items())
             if incarnation.host is not None and incarnation.host.groups[group].leading and sid != world.leader(group)
         ]
-        world.spy(self._spies.choice(former or sorted(world.started)), group)
+        world.check_read(self._read_stream.choice(former or sorted(world.started)), group)
 
-    def _watch_closely(self, sid: int, group: int, duration: int) -> None:
+    def _check_stale_reads(self, sid: int, group: int, duration: int) -> None:
         """More at the beginning, where old answers are still believed."""
-        for part in range(1, _CLOSELY + 1):
-            self._world.scheduler.after(duration * part**2 // _CLOSELY**2, self._world.spy, sid, group)
+        for part in range(1, _STALE_READ_CHECKS + 1):
+            self._world.scheduler.after(duration * part**2 // _STALE_READ_CHECKS**2, self._world.check_read, sid, group)
 
     def _draw_clock(self, stream: RandomStream) -> list[int]:
         # a lease rests on the rates that are promised, and on nothing jumping
@@ -75,12 +75,12 @@ class Nemesis(nemesis.Nemesis):
     def _crash_at_adoption(self, sid: int, operations: int, down: int) -> None:
         """Power is lost while it replaces chosen entries of its log by a leader's, which are the same."""
 
-        def look(drained: Drained, promises: Promises) -> None:
+        def sniper(drained: Drained, promises: AcceptorPromises) -> None:
             if any(isinstance(write, Adopt) and write.first <= promises.chosen for write in drained.writes):
                 del self._world.snipers[sid]
                 self._crash_at_disk(sid, operations, 0, down)
 
-        self._world.snipers[sid] = look
+        self._world.snipers[sid] = sniper
 
     def _draw_word_lost(self, stream: RandomStream) -> list[int]:
         heartbeat = self._options["heartbeat"]
@@ -91,36 +91,36 @@ class Nemesis(nemesis.Nemesis):
             self._downtime(stream),
         ]
 
-    def _word_lost(self, sid: int, operations: int, down: int, dark: int) -> None:
+    def _word_lost(self, sid: int, operations: int, down: int, outage: int) -> None:
         """The process dies while it writes what it promises or accepts, comes back, finds it in the cache, is slow to sync
         it, and power is lost as soon as it says so."""
 
-        def look(drained: Drained, promises: Promises) -> None:
+        def sniper(drained: Drained, promises: AcceptorPromises) -> None:
             if any(isinstance(write, StorePromise | Adopt) for write in drained.writes):
                 del self._world.snipers[sid]
                 self._crash_at_disk(sid, operations, 1, down)
-                self._world.awaited[sid] = lambda: self._listen(sid, dark)
+                self._world.on_next_start[sid] = lambda: self._await_promise(sid, outage)
 
-        self._world.snipers[sid] = look
+        self._world.snipers[sid] = sniper
 
-    def _listen(self, sid: int, dark: int) -> None:
-        def look(drained: Drained, promises: Promises) -> None:
+    def _await_promise(self, sid: int, outage: int) -> None:
+        def sniper(drained: Drained, promises: AcceptorPromises) -> None:
             if any(isinstance(message, Promise | Accepted) for sent in drained.messages.values() for message in sent):
                 del self._world.snipers[sid]
-                self._world.scheduler.after(2 * self._options["delay"], self._go_dark, sid, dark)
+                self._world.scheduler.after(2 * self._options["delay"], self._lose_power, sid, outage)
 
         if self._active:
-            self._world.snipers[sid] = look
+            self._world.snipers[sid] = sniper
             self._slow_disk(sid, 100)
 
-    def _go_dark(self, sid: int, down: int) -> None:
+    def _lose_power(self, sid: int, down: int) -> None:
         if self._active:
             self._slow_disk(sid, 1)
             self._power(sid, down)
 
     # ---- leaders that do not know that they are none any more
 
-    def _led(self, stream: RandomStream) -> tuple[int, int, list[int]]:
+    def _pick_leader(self, stream: RandomStream) -> tuple[int, int, list[int]]:
         """A group, who leads it and the others in some order; a leader of 0 if there is none."""
         world = self._world
         group = stream.choice(world.groups)
@@ -130,7 +130,7 @@ class Nemesis(nemesis.Nemesis):
         return group, leader if others else 0, stream.shuffled(others)
 
     def _draw_deaf_leader(self, stream: RandomStream) -> list[Any]:
-        group, leader, others = self._led(stream)
+        group, leader, others = self._pick_leader(stream)
         timeout = self._options["election_timeout"]
         to = others[0] if leader and stream.chance(0.6) else 0
         delay = stream.between(0, 4 * self._options["delay"])
@@ -145,11 +145,11 @@ class Nemesis(nemesis.Nemesis):
         if to:
             world.enter(leader, host.hand_over, group, to, lambda error: world.probe(f"handed over: {error is None}"))
         world.scheduler.after(delay, self._partition, others, [leader], 0, duration, 0)
-        self._watch_closely(leader, group, duration)
+        self._check_stale_reads(leader, group, duration)
 
     def _draw_delayed_replies(self, stream: RandomStream) -> list[Any]:
         timeout = self._options["election_timeout"]
-        return [*self._led(stream), stream.between(timeout // 2, timeout * 7 // 8)]
+        return [*self._pick_leader(stream), stream.between(timeout // 2, timeout * 7 // 8)]
 
     def _delayed_replies(self, group: int, leader: int, others: list[int], late: int) -> None:
         """What its followers answered in time reaches it when it has long been silent, and is the last that it hears."""
@@ -159,17 +159,17 @@ class Nemesis(nemesis.Nemesis):
             self._partition(others, [leader], 0, late, 0)
             after(options["heartbeat"], self._silence, [leader], others, silent)
             after(late + 4 * options["delay"], self._silence, others, [leader], silent)
-            self._watch_closely(leader, group, silent)
+            self._check_stale_reads(leader, group, silent)
 
     def _draw_stranded(self, stream: RandomStream) -> list[Any] | None:
         timeout, count = self._options["election_timeout"], self._options["holders"]
-        leader = self._led(stream)
+        leader = self._pick_leader(stream)
         if not count or not leader[1]:
             return None
         holders = stream.shuffled(range(1, count + 1))[: stream.between(1, count)]
         late = stream.between(timeout // 2, timeout * 7 // 8) if stream.chance(0.3) else 0
         # until the next leader has ended what nobody renewed there, or is about to
-        duration = stream.choice((1, 2, LONGEST)) * timeout + stream.between(timeout, 3 * timeout)
+        duration = stream.choice((1, 2, TTL_MAX)) * timeout + stream.between(timeout, 3 * timeout)
         return [*leader, late, holders, duration]
 
     def _stranded(
@@ -181,9 +181,9 @@ class Nemesis(nemesis.Nemesis):
             self._delayed_replies(group, leader, others, late)
         else:
             self._sleeping_leader(group, leader, duration)
-        self._world.scheduler.after(duration, self._reach_all, holders)
+        self._world.scheduler.after(duration, self._reconnect, holders)
 
-    def _reach_all(self, holders: list[int]) -> None:
+    def _reconnect(self, holders: list[int]) -> None:
         for holder in holders:
             self._world.stranded.pop(holder, None)
 
@@ -192,7 +192,7 @@ class Nemesis(nemesis.Nemesis):
             self._partition(some, others, 0, duration, 0)
 
     def _draw_late_words(self, stream: RandomStream) -> list[Any]:
-        _, leader, others = self._led(stream)
+        _, leader, others = self._pick_leader(stream)
         return [leader, others, self._options["election_timeout"] * stream.between(2, 5)]
 
     def _late_words(self, leader: int, others: list[int], duration: int) -> None:
@@ -205,20 +205,22 @@ class Nemesis(nemesis.Nemesis):
             held = [world.machines[other]]
             world.network.block(source, held[0])
 
-            def hear(held: list[Machine] = held) -> None:
+            def release(held: list[Machine] = held) -> None:
                 if held:
                     world.network.unblock(source, held.pop())
 
-            def look(drained: Drained, promises: Promises, sid: int = other, hear: Callable[[], None] = hear) -> None:
+            def sniper(
+                drained: Drained, promises: AcceptorPromises, sid: int = other, release: Callable[[], None] = release
+            ) -> None:
                 if any(isinstance(message, Promise) for sent in drained.messages.values() for message in sent):
                     del world.snipers[sid]
-                    hear()
+                    release()
 
-            world.snipers[other] = look
-            world.scheduler.after(duration, hear)
+            world.snipers[other] = sniper
+            world.scheduler.after(duration, release)
 
     def _draw_sleeping_leader(self, stream: RandomStream) -> list[int]:
-        group, leader, _ = self._led(stream)
+        group, leader, _ = self._pick_leader(stream)
         timeout = self._options["election_timeout"]
         return [group, leader, stream.between(timeout // 2, 4 * timeout)]
 
@@ -227,11 +229,11 @@ class Nemesis(nemesis.Nemesis):
         world = self._world
         if leader:
             self._pause(leader, duration)
-            world.scheduler.after(duration - 1, world.spy, leader, group, True)
-            self._watch_closely(leader, group, 2 * duration)
+            world.scheduler.after(duration - 1, world.check_read, leader, group, True)
+            self._check_stale_reads(leader, group, 2 * duration)
 
     def _draw_forgetful_voter(self, stream: RandomStream) -> list[Any]:
-        group, leader, others = self._led(stream)
+        group, leader, others = self._pick_leader(stream)
         timeout = self._options["election_timeout"]
         when = stream.between(timeout // 2, 3 * timeout)
         return [group, leader, others, when, stream.between(MILLISECOND, timeout // 4)]
@@ -244,7 +246,7 @@ class Nemesis(nemesis.Nemesis):
         voter, lost = others[0], others[1:]
         self._partition([leader], lost, 1, when + 3 * timeout, 0)
         world.scheduler.after(when, self._forget, voter, leader, down)
-        world.scheduler.after(when, self._watch_closely, leader, group, timeout)
+        world.scheduler.after(when, self._check_stale_reads, leader, group, timeout)
 
     def _forget(self, voter: int, leader: int, down: int) -> None:
         if self._active:
@@ -258,13 +260,15 @@ class Nemesis(nemesis.Nemesis):
         return [stream.choice(sorted(self._world.started)), stream.between(0, 1 << 20), duration]
 
     def _byzantine(self, sid: int, seed: int, duration: int) -> None:
-        self._world.said = {sid: deque(maxlen=MEMORY)}
+        self._world.recently_sent = {sid: deque(maxlen=REPLAY_BUFFER_SIZE)}
         super()._byzantine(sid, seed, duration)
 
     def _byzantine_turn(self, faulty_peer: FaultyPeer) -> int:
         world = self._world
         host = world.host(faulty_peer.sid)
-        found = None if host is None else byzantine.lie(faulty_peer.stream, host, world.said[faulty_peer.sid])
+        found = (
+            None if host is None else byzantine.forge(faulty_peer.stream, host, world.recently_sent[faulty_peer.sid])
+        )
         if host is not None and found is not None:
             to, group, message = found
             world.enter(faulty_peer.sid, host.links.send, to, byzantine.frame(group, message))
@@ -283,7 +287,7 @@ class Nemesis(nemesis.Nemesis):
         if host is None:
             return
         sids = host.groups[group].peer.acceptor.log.sids
-        patience = 20 * self._options["election_timeout"]
+        timeout = 20 * self._options["election_timeout"]
         if add:
             fresh = [sid for sid in world.sids if sid not in world.started]
             others = [sid for sid in sorted(world.started) if sid not in sids and sid not in world.first]
@@ -298,13 +302,13 @@ class Nemesis(nemesis.Nemesis):
                 host.add_member,
                 group,
                 world.member(sid),
-                patience,
+                timeout,
                 lambda error: world.probe(f"added: {error is None}"),
             )
         elif len(sids) > max(2, self._options["accept_quorum"] + 1):
             sid = sids[which % len(sids)]
             world.enter(
-                leader, host.remove_member, group, sid, patience, lambda error: world.probe(f"removed: {error is None}")
+                leader, host.remove_member, group, sid, timeout, lambda error: world.probe(f"removed: {error is None}")
             )
 
     def _draw_hand_over(self, stream: RandomStream) -> list[int]:

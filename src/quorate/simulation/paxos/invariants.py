@@ -12,12 +12,12 @@ from typing import Any
 from quorate.kv.protocol.commands import HEAD
 from quorate.verification.history import Operation
 
-SEARCHED = 10
+SEARCH_UNKNOWN_MAX = 10
 """Operations of unknown outcome on a key, up to which an order is searched for as well."""
 _NONE = (None, 0)
 
 
-class Seen:
+class GroupHistory:
     """What clients did in one group: ``writes`` by (session, seq); ``reads`` with the index as of which they were answered."""
 
     def __init__(self) -> None:
@@ -25,37 +25,37 @@ class Seen:
         self.reads: dict[Operation, int] = {}
 
 
-def findings(chosen: Mapping[int, bytes], seen: Seen) -> list[str]:
+def violations(chosen: Mapping[int, bytes], seen: GroupHistory) -> list[str]:
     """What is wrong, a sentence each. ``chosen``: the commands of every index that has any, from the first on."""
-    wrong: list[str] = []
+    problems: list[str] = []
     keys: dict[Any, tuple[Any, int]] = {}
     acked: dict[int, int] = {}
-    places: dict[Operation, tuple[int, int]] = {}
+    positions: dict[Operation, tuple[int, int]] = {}
     reads: dict[int, list[Operation]] = {}
     for operation, index in seen.reads.items():
         reads.setdefault(index, []).append(operation)
     last = max([*chosen, *reads], default=0)
     for index in range(last + 1):
-        for place, (session, seq, first) in enumerate(_commands(chosen.get(index, b""))):
+        for position, (session, seq, first) in enumerate(_commands(chosen.get(index, b""))):
             acked[session] = max(acked.get(session, 0), first)
             op = seen.writes.get((session, seq))
-            if op is None or op in places or seq < acked[session]:
+            if op is None or op in positions or seq < acked[session]:
                 continue
-            places[op] = (index, place)
+            positions[op] = (index, position)
             before = keys.get(op.key, _NONE)
-            keys[op.key], expected = _carried_out(op, before)
+            keys[op.key], expected = _apply(op, before)
             if op.outcome == "ok" and op.result != expected:
-                wrong.append(f"index {index}: {op}, expected {expected} of {before}")
+                problems.append(f"index {index}: {op}, expected {expected} of {before}")
         for op in reads.get(index, ()):
-            places[op] = (index, 1 << 30)
+            positions[op] = (index, 1 << 30)
             value, version = keys.get(op.key, _NONE)
             expected = {"value": value, "version": version} if version else None
             if op.outcome == "ok" and op.result != expected:
-                wrong.append(f"index {index}: {op}, expected {expected}")
+                problems.append(f"index {index}: {op}, expected {expected}")
     for op in seen.writes.values():
-        if op.outcome == "ok" and op not in places:
-            wrong.append(f"acknowledged and not in the log: {op}")
-    return wrong + _out_of_order(places)
+        if op.outcome == "ok" and op not in positions:
+            problems.append(f"acknowledged and not in the log: {op}")
+    return problems + _out_of_order(positions)
 
 
 def _commands(payload: bytes) -> list[tuple[int, int, int]]:
@@ -69,7 +69,7 @@ def _commands(payload: bytes) -> list[tuple[int, int, int]]:
     return found
 
 
-def _carried_out(op: Operation, before: tuple[Any, int]) -> tuple[tuple[Any, int], Any]:
+def _apply(op: Operation, before: tuple[Any, int]) -> tuple[tuple[Any, int], Any]:
     """The key afterwards, and what the client must be told."""
     version = before[1]
     if op.name == "delete":
@@ -82,20 +82,20 @@ def _carried_out(op: Operation, before: tuple[Any, int]) -> tuple[tuple[Any, int
     return (op.value["value"], version + 1), {"version": version + 1, "swapped": True}
 
 
-def _out_of_order(places: Mapping[Operation, tuple[int, int]]) -> list[str]:
+def _out_of_order(positions: Mapping[Operation, tuple[int, int]]) -> list[str]:
     """Operations that took effect before one that had ended when they were asked for."""
-    wrong = []
-    ended = sorted((op for op in places if op.outcome == "ok"), key=lambda op: op.finished)
-    begun = sorted(places, key=lambda op: op.began)
+    problems = []
+    ended = sorted((op for op in positions if op.outcome == "ok"), key=lambda op: op.finished)
+    begun = sorted(positions, key=lambda op: op.began)
     latest: tuple[tuple[int, int], Operation | None] = ((-1, 0), None)
     at = 0
     for op in begun:
         while at < len(ended) and ended[at].finished < op.began:
-            if places[ended[at]] > latest[0]:
-                latest = (places[ended[at]], ended[at])
+            if positions[ended[at]] > latest[0]:
+                latest = (positions[ended[at]], ended[at])
             at += 1
-        if places[op] < latest[0]:
-            wrong.append(
-                f"real time: {op} took effect at {places[op]}, after {latest[1]} had ended, which did at {latest[0]}"
+        if positions[op] < latest[0]:
+            problems.append(
+                f"real time: {op} took effect at {positions[op]}, after {latest[1]} had ended, which did at {latest[0]}"
             )
-    return wrong
+    return problems

@@ -18,14 +18,14 @@ from quorate.simulation.paxos.world import World
 LOCK: Final = b"lock"
 HELD: Final = b"held/"
 """Before the names of keys that end with their lease."""
-LONGEST: Final = 4
+TTL_MAX: Final = 4
 """Election timeouts that a lease lives for, at most; a lock's delay too."""
 _RENEWALS: Final = 3
 """In a lease's time to live."""
 _MILLION: Final = 1_000_000
 
 
-class Lease:
+class HeldLease:
     """As its client knows it. ``until``: it surely lives so long, in virtual nanoseconds."""
 
     def __init__(self, number: int, ttl_ms: int, delay_ms: int) -> None:
@@ -41,10 +41,10 @@ class Lease:
         return HELD + b"%x" % self.number
 
 
-class Holder:
+class LeaseHolder:
     """Has one lease after the other, and one request open at a time."""
 
-    def __init__(self, world: World, number: int, locks: dict[int, list[Lease]]) -> None:
+    def __init__(self, world: World, number: int, locks: dict[int, list[HeldLease]]) -> None:
         self.active = True
         self._world = world
         self._number = number
@@ -53,8 +53,8 @@ class Holder:
         self._locks = locks[self._group]
         """Of all holders in the group: the leases that had the lock."""
         self._leases = 0
-        self._lease = self._fresh()
-        self._asking: Callable[[KvService, int, int], None] = self._grant
+        self._lease = self._new_lease()
+        self._request: Callable[[KvService, int, int], None] = self._grant
         self._member = 0
         """Whom it asks, as long as that answers; 0 for none."""
         self._attempt = 0
@@ -62,28 +62,28 @@ class Holder:
         self._first = 0
         """When the first attempt of the present request was made."""
 
-    def _fresh(self) -> Lease:
+    def _new_lease(self) -> HeldLease:
         self._leases += 1
         time_unit = self._world.time_unit // MILLISECOND
         number = CHOSEN_ELSEWHERE + (self._group << 40) + (self._number << 20) + self._leases
-        ttl = time_unit * self._stream.choice((1, 2, LONGEST))
-        return Lease(number, ttl, self._stream.choice((0, 0, ttl)))
+        ttl = time_unit * self._stream.choice((1, 2, TTL_MAX))
+        return HeldLease(number, ttl, self._stream.choice((0, 0, ttl)))
 
     def start(self) -> None:
         self._next(self._grant, self._stream.around(self._world.time_unit))
 
     # ---- requests
 
-    def _next(self, asking: Callable[[KvService, int, int], None], delay: int) -> None:
-        self._asking = asking
+    def _next(self, request: Callable[[KvService, int, int], None], delay: int) -> None:
+        self._request = request
         self._first = 0
         self._send(delay)
 
     def _send(self, delay: int) -> None:
         self._attempt += 1
-        self._world.scheduler.after(max(delay, 1), self._go, self._attempt)
+        self._world.scheduler.after(max(delay, 1), self._attempt_request, self._attempt)
 
-    def _go(self, attempt: int) -> None:
+    def _attempt_request(self, attempt: int) -> None:
         world = self._world
         if attempt != self._attempt or not self.active or world.failure:
             return
@@ -92,16 +92,16 @@ class Holder:
         sid = self._member or world.leader(self._group) if self._stream.chance(0.9) else 0
         sid = sid or self._stream.choice(sorted(world.started))
         sid = self._member = world.stranded.get(self._number, sid)
-        world.scheduler.after(world.time_unit, self._again, attempt)
-        world.enter(sid, self._ask, sid, attempt, now, first=self._number in world.stranded)
+        world.scheduler.after(world.time_unit, self._retry, attempt)
+        world.enter(sid, self._dispatch, sid, attempt, now, first=self._number in world.stranded)
 
-    def _ask(self, sid: int, attempt: int, asked: int) -> None:
+    def _dispatch(self, sid: int, attempt: int, sent_at: int) -> None:
         """In the member's process."""
         service = self._world.service(sid, self._group)
         if service is not None:
-            self._asking(service, attempt, asked)
+            self._request(service, attempt, sent_at)
 
-    def _again(self, attempt: int) -> None:
+    def _retry(self, attempt: int) -> None:
         if attempt == self._attempt and self.active:
             self._member = 0
             self._send(self._stream.around(self._world.options["heartbeat"]))
@@ -109,31 +109,31 @@ class Holder:
     def _submit(self, service: KvService, attempt: int, command: bytes, done: Callable[[int], None]) -> None:
         """``done`` hears the status, once."""
 
-        def answered(result: bytes | None) -> None:
+        def on_result(result: bytes | None) -> None:
             if result is None:
-                self._again(attempt)
+                self._retry(attempt)
             elif attempt == self._attempt and self.active:
                 done(unpack_result(result).status)
 
         if service.leading:
-            service.submit(command, answered)
+            service.submit(command, on_result)
         else:
-            self._again(attempt)
+            self._retry(attempt)
 
     # ---- a lease's life
 
-    def _grant(self, service: KvService, attempt: int, asked: int) -> None:
+    def _grant(self, service: KvService, attempt: int, sent_at: int) -> None:
         lease = self._lease
 
         def done(status: int) -> None:
             # an earlier attempt may have begun it
-            self._lives(asked if status == commands.OK else self._first)
-            self._next(self._take, 1)
+            self._extend(sent_at if status == commands.OK else self._first)
+            self._next(self._acquire, 1)
 
         body = commands.grant_lease_body(lease.number, lease.ttl_ms, lock_delay_ms=lease.delay_ms)
         self._submit(service, attempt, pack_command(commands.GRANT_LEASE, body), done)
 
-    def _take(self, service: KvService, attempt: int, asked: int) -> None:
+    def _acquire(self, service: KvService, attempt: int, sent_at: int) -> None:
         """Take the lock, and put a key that ends with the lease."""
         lease = self._lease
 
@@ -144,7 +144,7 @@ class Holder:
                 self._world.probe("lock taken")
                 lease.locked = self._world.scheduler.now
                 self._locks.append(lease)
-                self._compare()
+                self._check_mutual_exclusion()
                 self._next(self._renew, self._pause())
             else:
                 self._next(self._renew, self._pause())
@@ -152,38 +152,38 @@ class Holder:
         writes = [Write(ACQUIRE, LOCK, b"", lease=lease.number), Write(PUT, lease.key, b"", lease=lease.number)]
         self._submit(service, attempt, pack_command(commands.COMMIT, commit_body([], writes)), done)
 
-    def _renew(self, service: KvService, attempt: int, asked: int) -> None:
-        def told(gone: list[int] | None) -> None:
+    def _renew(self, service: KvService, attempt: int, sent_at: int) -> None:
+        def on_result(gone: list[int] | None) -> None:
             if gone is None:
-                self._again(attempt)
+                self._retry(attempt)
             elif attempt == self._attempt and self.active:
                 if gone:
                     self._lost("a renewal")
                 else:
-                    self._lives(asked)
-                    self._go_on()
+                    self._extend(sent_at)
+                    self._choose_next()
 
-        service.keep_alive([self._lease.number], told)
+        service.keep_alive([self._lease.number], on_result)
 
-    def _go_on(self) -> None:
+    def _choose_next(self) -> None:
         stream, locked = self._stream, self._lease.locked >= 0
         if stream.chance(0.1):
             self._world.probe("lease left to end")
-            self._begin_anew()
+            self._start_new_lease()
         elif stream.chance(0.1):
             self._next(self._revoke, self._pause())
         elif not locked:
-            self._next(self._take, self._pause())
+            self._next(self._acquire, self._pause())
         else:
-            self._next(self._look if stream.chance(0.3) else self._renew, self._pause())
+            self._next(self._read_key if stream.chance(0.3) else self._renew, self._pause())
 
-    def _look(self, service: KvService, attempt: int, asked: int) -> None:
+    def _read_key(self, service: KvService, attempt: int, sent_at: int) -> None:
         """At the key that ends with the lease."""
         lease = self._lease
 
         def ready(fresh: bool) -> None:
             if not fresh:
-                self._again(attempt)
+                self._retry(attempt)
             elif attempt == self._attempt and self.active:
                 if lease.key in service.machine.store.current:
                     self._next(self._renew, self._pause())
@@ -192,15 +192,15 @@ class Holder:
 
         service.read(ready)
 
-    def _revoke(self, service: KvService, attempt: int, asked: int) -> None:
+    def _revoke(self, service: KvService, attempt: int, sent_at: int) -> None:
         lease = self._lease
         # it may end from the first attempt on
         lease.until = min(lease.until, self._first)
         command = pack_command(commands.REVOKE_LEASES, commands.numbers_body([lease.number]))
-        self._submit(service, attempt, command, lambda status: self._begin_anew())
+        self._submit(service, attempt, command, lambda status: self._start_new_lease())
 
-    def _begin_anew(self) -> None:
-        self._lease = self._fresh()
+    def _start_new_lease(self) -> None:
+        self._lease = self._new_lease()
         self._next(self._grant, self._stream.around(self._world.time_unit))
 
     def _pause(self) -> int:
@@ -208,15 +208,15 @@ class Holder:
 
     # ---- the judge
 
-    def _surely(self, ms: int) -> int:
+    def _min_duration(self, ms: int) -> int:
         """So much passes before ``ms`` have, by any member's clock."""
         clock_error: int = self._world.options["clock_error"]
         return ms * MILLISECOND * _MILLION // (_MILLION + clock_error)
 
-    def _lives(self, asked: int) -> None:
+    def _extend(self, sent_at: int) -> None:
         lease = self._lease
-        lease.until = max(lease.until, asked + self._surely(lease.ttl_ms))
-        self._compare()
+        lease.until = max(lease.until, sent_at + self._min_duration(lease.ttl_ms))
+        self._check_mutual_exclusion()
 
     def _lost(self, what: str) -> None:
         """The lease is gone: right only after its time."""
@@ -226,9 +226,9 @@ class Holder:
             self._world.report_violation(
                 f"leases: {what} finds lease {lease.number:#x} of holder {self._number} gone {(lease.until - now) / MILLISECOND:.3f} ms before its time"
             )
-        self._begin_anew()
+        self._start_new_lease()
 
-    def _compare(self) -> None:
+    def _check_mutual_exclusion(self) -> None:
         """Nobody else has the lock, nor had it until just now."""
         mine = self._lease
         if mine.locked < 0:
@@ -236,7 +236,7 @@ class Holder:
         for other in self._locks:
             if other is not mine:
                 first, second = sorted((mine, other), key=lambda lease: lease.locked)
-                free = first.until + self._surely(first.delay_ms)
+                free = first.until + self._min_duration(first.delay_ms)
                 if second.locked < free:
                     self._world.report_violation(
                         f"locks: lease {second.number:#x} takes the lock {(free - second.locked) / MILLISECOND:.3f} ms before"
@@ -245,22 +245,22 @@ class Holder:
                     return
 
 
-class Holders:
+class LeaseWorkload:
     def __init__(self, world: World) -> None:
         self._world = world
-        locks: dict[int, list[Lease]] = {group: [] for group in world.groups}
-        self._holders = [Holder(world, number + 1, locks) for number in range(world.options["holders"])]
+        locks: dict[int, list[HeldLease]] = {group: [] for group in world.groups}
+        self._holders = [LeaseHolder(world, number + 1, locks) for number in range(world.options["holders"])]
 
     def start(self) -> None:
         for holder in self._holders:
             holder.start()
 
-    def silence(self) -> None:
+    def stop(self) -> None:
         """None of them says anything any more."""
         for holder in self._holders:
             holder.active = False
 
-    def forgotten(self) -> bool:
+    def all_expired(self) -> bool:
         """Whether every lease and every lock's delay has ended, as the leaders know it."""
         world = self._world
         machines = [service.machine for group in world.groups if (service := world.service(world.leader(group), group))]

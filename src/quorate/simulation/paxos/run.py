@@ -12,39 +12,39 @@ from quorate.simulation.engine.result import Result
 from quorate.simulation.engine.scheduler import SECOND, RandomStream
 from quorate.simulation.paxos import invariants
 from quorate.simulation.paxos import options as swarm
-from quorate.simulation.paxos.add_member import Growth
-from quorate.simulation.paxos.clients import Clients
+from quorate.simulation.paxos.add_member import MemberAddition
+from quorate.simulation.paxos.clients import KvClients
 from quorate.simulation.paxos.faults import Nemesis
-from quorate.simulation.paxos.lease_workload import LONGEST, Holders
+from quorate.simulation.paxos.lease_workload import TTL_MAX, LeaseWorkload
 from quorate.simulation.paxos.world import World
 from quorate.verification.checkers import table
 from quorate.verification.history import History
 
 EVENTS_MAX = 60_000
 """Of the first phase; a run that needs more is cut short, not failed."""
-_LOOKS = 20
+_POLLS_PER_TIMEOUT = 20
 
 
 class Run(run.Run[World]):
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(World(seed, options, keep_trace), options)
         self.logged = self.world.logged
-        self.clients = Clients(self.world)
-        self.holders = Holders(self.world)
+        self.clients = KvClients(self.world)
+        self.holders = LeaseWorkload(self.world)
         self.nemesis = Nemesis(self.world)
         self._core = RandomStream(seed, "core")
 
     def execute(self) -> Result:
         world = self.world
-        self._faults()
+        self._run_faults()
         if not world.failure:
             self._recover()
         if not world.failure:
-            self._judge()
+            self._check_history()
         lanes = [world.machines[sid].name for sid in sorted(world.started)]
         return self.result(self.nemesis.schedule, len(self.clients.history.operations), lanes)
 
-    def _faults(self) -> None:
+    def _run_faults(self) -> None:
         world, options = self.world, self.options
         for sid in world.first:
             world.start(sid)
@@ -55,7 +55,7 @@ class Run(run.Run[World]):
 
     def _recover(self) -> None:
         world = self.world
-        self.holders.silence()
+        self.holders.stop()
         if self.options["core_only"]:
             core = self._quorum()
             if core:
@@ -70,7 +70,7 @@ class Run(run.Run[World]):
         if self.options["holders"] and not world.failure:
             self._expire(tuple(sorted(world.started)))
         if not world.failure:
-            self._grow()
+            self._add_member()
 
     def _quorum(self) -> tuple[int, ...]:
         """As few members as must be enough to go on in every group; () if members change just now, so that nobody can tell."""
@@ -90,41 +90,41 @@ class Run(run.Run[World]):
         clients.resume()
         self._until(lambda: clients.writes > before + 2, "no write succeeds", up)
         self.recovery = max(self.recovery, world.scheduler.now - healed)
-        clients.quiet()
+        clients.quiesce()
         self._until(lambda: clients.idle and world.converged(up), "the members do not converge", up)
         if not world.failure:
-            world.compare(up)
+            world.compare_states(up)
 
     def _expire(self, up: tuple[int, ...]) -> None:
         """Leases that nobody renews end, and with them their keys and locks."""
         # the leader that ends a lease may be a new one, and the lock's delay comes after that
-        longest = 3 * LONGEST * self.options["election_timeout"]
-        self._until(self.holders.forgotten, "leases without a client do not end", up, longest)
+        limit = 3 * TTL_MAX * self.options["election_timeout"]
+        self._until(self.holders.all_expired, "leases without a client do not end", up, limit)
         if not self.world.failure and (leftover := self.holders.leftover()):
             self.world.report_violation(f"leases: {leftover} outlives its lease")
 
-    def _grow(self) -> None:
+    def _add_member(self) -> None:
         """A member that there never was is added to every group, and holds what the others do."""
         world = self.world
         fresh = [sid for sid in world.sids if sid not in world.started]
         if not fresh or self.options["accept_quorum"]:
             return  # fixed quorums do not allow every size
-        growth = Growth(world, fresh[0])
-        growth.begin()
+        addition = MemberAddition(world, fresh[0])
+        addition.begin()
         up = tuple(sorted(world.started))
-        world.trace.note(world.scheduler.now, kinds.PHASE, "", text=f"member {growth.sid} is to be added")
-        self._until(growth.done, f"member {growth.sid} is not added", up)
+        world.trace.note(world.scheduler.now, kinds.PHASE, "", text=f"member {addition.sid} is to be added")
+        self._until(addition.done, f"member {addition.sid} is not added", up)
         if not world.failure:
             self._until(lambda: world.converged(up), "the members do not converge", up)
         if not world.failure:
-            world.compare(up)
+            world.compare_states(up)
 
-    def _until(self, condition: Callable[[], bool], failure: str, up: tuple[int, ...], longest: int = 0) -> None:
+    def _until(self, condition: Callable[[], bool], failure: str, up: tuple[int, ...], limit: int = 0) -> None:
         timeout = self.options["election_timeout"]
         self.wait_until(
             condition,
-            longest or 60 * timeout + 5 * SECOND,
-            timeout // _LOOKS,
+            limit or 60 * timeout + 5 * SECOND,
+            timeout // _POLLS_PER_TIMEOUT,
             lambda: f"{failure}: {'; '.join(self._state(sid) for sid in up)}",
         )
 
@@ -138,15 +138,15 @@ class Run(run.Run[World]):
         ]
         return f"{sid}: {', '.join(groups)}"
 
-    def _judge(self) -> None:
-        self.world.sane()
+    def _check_history(self) -> None:
+        self.world.check_no_absurd_state()
         for group, seen in self.clients.seen.items():
-            for finding in invariants.findings(self.world.chosen[group], seen):
-                self.world.report_violation(f"history: group {group}: {finding}")
+            for violation in invariants.violations(self.world.chosen[group], seen):
+                self.world.report_violation(f"history: group {group}: {violation}")
         operations = self.clients.history.operations
         unknown = Counter(op.key for op in operations if op.outcome == "unknown" and op.name != "get")
         decidable = History(model="kv")
-        decidable.operations = [op for op in operations if unknown[op.key] <= invariants.SEARCHED]
+        decidable.operations = [op for op in operations if unknown[op.key] <= invariants.SEARCH_UNKNOWN_MAX]
         report = table.judge(decidable)
         if report.outcome == "violation":
             self.world.report_violation(f"history: {report.summary}")

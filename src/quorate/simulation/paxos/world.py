@@ -34,13 +34,13 @@ ROUNDS_MAX = 1 << 40
 """Of ballots, at the end of a run. 255 times as many are left."""
 ENTRIES_MAX = 1000
 """That are in a log and not chosen."""
-Said = tuple[int, int, Message]
+SentMessage = tuple[int, int, Message]
 """To whom, of which group, and what."""
-SPARE = 4
+SPARE_MEMBERS = 4
 """Members that may be added in a run."""
 
 
-class Promises:
+class AcceptorPromises:
     """What a member said of one group, that its disk must know after a restart."""
 
     __slots__ = ("accepted", "acceptor", "chosen", "durable", "promised")
@@ -68,7 +68,7 @@ class Promises:
         return index <= log.base or log.between(index, index)[0].payload == payload
 
 
-class Judged:
+class CheckedService:
     """The production service, with the judge looking on. Implements consensus.replicated.StateMachine."""
 
     def __init__(self, world: "World", sid: int, service: KvService) -> None:
@@ -92,7 +92,7 @@ class Judged:
         self._world.probe("snapshot adopted")
 
 
-class Life:
+class HostIncarnation:
     """A process from its start to its end. ``host`` is None until recovery has succeeded."""
 
     def __init__(self, world: "World", sid: int, env: SimulatedEnvironment) -> None:
@@ -104,7 +104,7 @@ class Life:
     def begin(self) -> None:
         """In the process. Raises what recovery raises."""
         world = self.world
-        world.awaited.pop(self.sid, _nothing)()
+        world.on_next_start.pop(self.sid, _noop)()
         options = world.options
         settings = HostSettings(
             self.sid,
@@ -138,13 +138,13 @@ class Life:
         )
         for group in host.groups.values():
             self._check(group)
-            _Watch(self, group)
+            _Observer(self, group)
         self.host = host
         host.start()
 
-    def _service(self, env: Any, replica: LogReplica) -> Judged:
-        service = KvService(env, replica, b"", b"", self.world.options["history"], _nothing)
-        return Judged(self.world, self.sid, service)
+    def _service(self, env: Any, replica: LogReplica) -> CheckedService:
+        service = KvService(env, replica, b"", b"", self.world.options["history"], _noop)
+        return CheckedService(self.world, self.sid, service)
 
     def _check(self, group: Group) -> None:
         """Whatever was promised is there."""
@@ -175,10 +175,10 @@ class Life:
         promises.durable = min(promises.durable, acceptor.log.last)
 
 
-class _Watch:
+class _Observer:
     """Tells the judge what a group's core says and knows to be durable."""
 
-    def __init__(self, incarnation: Life, group: Group) -> None:
+    def __init__(self, incarnation: HostIncarnation, group: Group) -> None:
         self._incarnation = incarnation
         self._promises = incarnation.world.promises[incarnation.sid][group.group]
         self._group = group
@@ -193,9 +193,11 @@ class _Watch:
         sniper = self._incarnation.world.snipers.get(self._incarnation.sid)
         if sniper is not None:
             sniper(drained, self._promises)
-        said = self._incarnation.world.said.get(self._incarnation.sid)
-        if said is not None:
-            said += [(to, self._group.group, message) for to, sent in drained.messages.items() for message in sent]
+        recently_sent = self._incarnation.world.recently_sent.get(self._incarnation.sid)
+        if recently_sent is not None:
+            recently_sent += [
+                (to, self._group.group, message) for to, sent in drained.messages.items() for message in sent
+            ]
         promises = self._promises
         promised = promises.promised
         if drained.writes:
@@ -233,24 +235,24 @@ class _Watch:
         self._serve(sid, body)
 
 
-class World(Cluster[Life, WatermarkedVolumes]):
+class World(Cluster[HostIncarnation, WatermarkedVolumes]):
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(seed, options, keep_trace, options["election_timeout"])
         self.groups = tuple(range(1, options["groups"] + 1))
         self.first = tuple(range(1, options["members"] + 1))
-        self.sids = tuple(range(1, options["members"] + SPARE + 1))
+        self.sids = tuple(range(1, options["members"] + SPARE_MEMBERS + 1))
         self.started = set(self.first)
         """Members that there are, running or not."""
         self.chosen: dict[int, dict[int, bytes]] = {group: {} for group in self.groups}
         self.newest = dict.fromkeys(self.groups, 0)
         """Of each group the greatest index that anybody has applied."""
         self.leaders: dict[tuple[int, int], int] = {}
-        self.promises = {sid: {group: Promises() for group in self.groups} for sid in self.sids}
-        self.snipers: dict[int, Callable[[Drained, Promises], None]] = {}
+        self.promises = {sid: {group: AcceptorPromises() for group in self.groups} for sid in self.sids}
+        self.snipers: dict[int, Callable[[Drained, AcceptorPromises], None]] = {}
         """By member: told of what it is about to write and say, to strike just then."""
-        self.said: dict[int, deque[Said]] = {}
+        self.recently_sent: dict[int, deque[SentMessage]] = {}
         """Of members that are about to lie: what they said last."""
-        self.awaited: dict[int, Callable[[], None]] = {}
+        self.on_next_start: dict[int, Callable[[], None]] = {}
         """By member: called when it starts the next time."""
         self.stranded: dict[int, int] = {}
         """By holder of leases: the only member that it reaches."""
@@ -268,8 +270,8 @@ class World(Cluster[Life, WatermarkedVolumes]):
     def member_ids(self) -> Sequence[int]:
         return sorted(self.started)
 
-    def new_incarnation(self, sid: int, env: SimulatedEnvironment) -> Life:
-        return Life(self, sid, env)
+    def new_incarnation(self, sid: int, env: SimulatedEnvironment) -> HostIncarnation:
+        return HostIncarnation(self, sid, env)
 
     def member(self, sid: int) -> PaxosMember:
         return PaxosMember(sid, {PEER: f"10.0.0.{sid}:{PORT}"})
@@ -293,7 +295,7 @@ class World(Cluster[Life, WatermarkedVolumes]):
         if host is None:
             return None
         service = host.groups[group].service
-        assert isinstance(service, Judged)
+        assert isinstance(service, CheckedService)
         return service.service
 
     def enter(self, sid: int, call: Callable[..., None], *args: object, first: bool = False) -> None:
@@ -322,14 +324,14 @@ class World(Cluster[Life, WatermarkedVolumes]):
             chosen[index] = payload
             self.newest[group] = max(self.newest[group], index)
             self.commits += 1
-            self._chosen_first(sid, group, index, payload)
+            self._check_first_apply(sid, group, index, payload)
         elif known != payload:
             raise InvariantError(
                 f"agreement: member {sid} applies another entry at {index} of group {group} than others did"
             )
         self.note(kinds.COMMIT, sid, f"{group}:{index}")
 
-    def _chosen_first(self, sid: int, group: int, index: int, payload: bytes) -> None:
+    def _check_first_apply(self, sid: int, group: int, index: int, payload: bytes) -> None:
         host = self.host(sid)
         if host is None:
             return
@@ -371,9 +373,9 @@ class World(Cluster[Life, WatermarkedVolumes]):
             other = self.leaders.setdefault((group, ballot), sid)
             if other != sid:
                 raise InvariantError(f"leadership: members {other} and {sid} lead group {group} in ballot {ballot:#x}")
-            self._no_other_lease(sid, group, ballot)
+            self._check_no_other_lease(sid, group, ballot)
 
-    def _no_other_lease(self, sid: int, group: int, ballot: int) -> None:
+    def _check_no_other_lease(self, sid: int, group: int, ballot: int) -> None:
         for other, incarnation in self.incarnations.items():
             leader = (
                 incarnation.host.groups[group].peer.leader if incarnation.host is not None and other != sid else None
@@ -388,19 +390,19 @@ class World(Cluster[Life, WatermarkedVolumes]):
 
     # ---- reads of the judge's own
 
-    def spy(self, sid: int, group: int, first: bool = False) -> None:
+    def check_read(self, sid: int, group: int, first: bool = False) -> None:
         """Read at this member. ``first`` as for ``enter``."""
         incarnation = self.incarnations.get(sid)
         if incarnation is not None:
-            self.enter(sid, self._spy, incarnation, group, self.newest[group], first=first)
+            self.enter(sid, self._check_read, incarnation, group, self.newest[group], first=first)
 
-    def _spy(self, incarnation: Life, group: int, newest: int) -> None:
+    def _check_read(self, incarnation: HostIncarnation, group: int, newest: int) -> None:
         if incarnation.host is not None:
             service = incarnation.host.groups[group].service
-            assert isinstance(service, Judged)
-            service.service.read(lambda ready: self._spied(incarnation, group, newest, ready))
+            assert isinstance(service, CheckedService)
+            service.service.read(lambda ready: self._on_checked_read(incarnation, group, newest, ready))
 
-    def _spied(self, incarnation: Life, group: int, newest: int, ready: bool) -> None:
+    def _on_checked_read(self, incarnation: HostIncarnation, group: int, newest: int, ready: bool) -> None:
         assert incarnation.host is not None
         self.probe(f"spied: {ready}")
         applied = incarnation.host.groups[group].applied
@@ -411,7 +413,7 @@ class World(Cluster[Life, WatermarkedVolumes]):
 
     # ---- the state of the groups
 
-    def sane(self) -> None:
+    def check_no_absurd_state(self) -> None:
         """What liars said has left no number on anybody's disk that honest members could not live with."""
         for sid, incarnation in self.incarnations.items():
             for number, group in incarnation.host.groups.items() if incarnation.host is not None else ():
@@ -440,7 +442,7 @@ class World(Cluster[Life, WatermarkedVolumes]):
                     return False
         return True
 
-    def compare(self, sids: tuple[int, ...]) -> None:
+    def compare_states(self, sids: tuple[int, ...]) -> None:
         """Members that applied the same hold the same state."""
         for group in self.groups:
             leader = self.service(self.leader(group), group)
@@ -455,5 +457,5 @@ class World(Cluster[Life, WatermarkedVolumes]):
                     )
 
 
-def _nothing() -> None:
+def _noop() -> None:
     """There is nothing to do."""

@@ -3,13 +3,13 @@
 from collections.abc import Sequence
 
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
-from quorate.simulation.registry.nodes import Node
+from quorate.simulation.registry.nodes import RegistryNode
 from quorate.simulation.zookeeper import faults
 from quorate.simulation.zookeeper.world import World
 
 
 class Nemesis(faults.Nemesis):
-    def __init__(self, world: World, nodes: Sequence[Node]) -> None:
+    def __init__(self, world: World, nodes: Sequence[RegistryNode]) -> None:
         super().__init__(world)
         self._nodes = nodes
 

@@ -22,7 +22,7 @@ from quorate.simulation.zookeeper.world import World
 PORT: Final = 8500
 
 
-class Reader:
+class BlockingReader:
     """Waits for changes as a blocking read does, over and over: it must have seen the last state in the end."""
 
     def __init__(self, env: SimulatedEnvironment, catalogue: Catalogue, service: str | None) -> None:
@@ -31,15 +31,15 @@ class Reader:
         self._env = env
         self._catalogue = catalogue
         self._service = service
-        self._look()
+        self._poll()
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         catalogue, service = self._catalogue, self._service
         index = catalogue.index if service is None else catalogue.index_of(service)
         if index > self.index:
             self.index = index
             self.seen = self.state()
-        catalogue.watch(service, self.index, lambda: self._env.call_soon(self._look))
+        catalogue.watch(service, self.index, lambda: self._env.call_soon(self._poll))
 
     def state(self) -> tuple[Instance, ...]:
         """What there is to be seen now."""
@@ -52,7 +52,7 @@ class NodeObserver(Protocol):
     """The checker that receives what each node sees."""
 
     @property
-    def nodes(self) -> Sequence["Node"]:
+    def nodes(self) -> Sequence["RegistryNode"]:
         """All nodes of the registry."""
 
     def heartbeat_forwarded(self, node: int, key: Key) -> None:
@@ -62,7 +62,7 @@ class NodeObserver(Protocol):
         """Called when a node's catalog changes."""
 
 
-class Node:
+class RegistryNode:
     def __init__(self, world: World, number: int, observer: NodeObserver) -> None:
         self.number = number
         self._world = world
@@ -71,7 +71,7 @@ class Node:
         self._starts = 0
         self.registry: Registry | None = None
         """None while it is down."""
-        self.readers: list[Reader] = []
+        self.readers: list[BlockingReader] = []
         self.at_fault = 0
         """When it was last seen down, paused, cut off from a node, or without its session; or when its cut will end."""
         self._joined: int | None = None
@@ -92,7 +92,7 @@ class Node:
         registry = Registry(env, servers, f"node-{self.number}", f"{address}:{PORT}", curator=curator)
         env.listen(address, PORT, HttpServer(env, self._route).accept)
         registry.catalogue.listeners.append(self._changed)
-        self.readers = [Reader(env, registry.catalogue, service) for service in ("web", "db", None)]
+        self.readers = [BlockingReader(env, registry.catalogue, service) for service in ("web", "db", None)]
         registry.start()
         self.registry = registry
 
@@ -105,7 +105,7 @@ class Node:
     def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
         self._observer.instance_changed(self.number, key, before, after)
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Bring ``at_fault`` up to date."""
         now, registry = self._world.scheduler.now, self.registry
         before, self._joined = self._joined, registry.health.witnesses.joined if registry is not None else None
@@ -122,7 +122,7 @@ class Node:
             world.trace.note(world.scheduler.now, kinds.CRASH, self.machine.name, "", "killed")
             self.machine.end(True)
 
-    def act(self, call: Callable[[Registry], None]) -> None:
+    def run_in_process(self, call: Callable[[Registry], None]) -> None:
         """In the node's process, if it runs."""
         registry, env = self.registry, self.machine.environment
         if registry is not None and env is not None:

@@ -1,7 +1,7 @@
 """One run from one seed: instances send heartbeats to any node, others come and go, and everything may fail; then all must be at one.
 
 What is judged: an instance whose heartbeats are acknowledged never expires; a consistent read shows what was acknowledged before it began; whoever waits for
-changes has seen the last state; a dead instance is critical everywhere a second after its time to live, also during faults (``mortals``); in the end all nodes have the same catalogue, and Curator's clients see what is healthy in it.
+changes has seen the last state; a dead instance is critical everywhere a second after its time to live, also during faults (``expiring``); in the end all nodes have the same catalogue, and Curator's clients see what is healthy in it.
 """
 
 import json
@@ -15,20 +15,20 @@ from quorate.simulation.engine.result import Result
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.registry import options as swarm
 from quorate.simulation.registry.faults import Nemesis
-from quorate.simulation.registry.nodes import PORT, Node
-from quorate.simulation.registry.ttl_workload import LOOK, Mortal
-from quorate.simulation.zookeeper.run import patience
+from quorate.simulation.registry.nodes import PORT, RegistryNode
+from quorate.simulation.registry.ttl_workload import POLL_INTERVAL, ExpiringInstance
+from quorate.simulation.zookeeper.run import recovery_timeout
 from quorate.simulation.zookeeper.world import World
 
 EVENTS_MAX: Final = 400_000
-_BEATS: Final = 6
+_HEARTBEATS_PER_TTL: Final = 6
 """In a time to live."""
-_AGAIN: Final = 20 * SECOND
+_RETRY_INTERVAL: Final = 20 * SECOND
 """A change has failed by then, or is done."""
 _CHECK: Final = "c"
 
 
-class _Text:
+class _HttpFormatter:
     """Describes what nodes tell one another: the first line says what it is."""
 
     def feed(self, data: bytes) -> str:
@@ -40,9 +40,13 @@ class Run(run.Run[World]):
         super().__init__(World(seed, options, keep_trace), options)
         network = self.world.network
         if (new_formatter := network.new_formatter) is not None:
-            network.new_formatter = lambda port, toward: _Text() if port == PORT else new_formatter(port, toward)
+            network.new_formatter = lambda port, toward: (
+                _HttpFormatter() if port == PORT else new_formatter(port, toward)
+            )
         self.logged = self.world.logged
-        self.nodes: list[Node] = [Node(self.world, number, self) for number in range(1, options["nodes"] + 1)]
+        self.nodes: list[RegistryNode] = [
+            RegistryNode(self.world, number, self) for number in range(1, options["nodes"] + 1)
+        ]
         self.nemesis = Nemesis(self.world, self.nodes)
         self._stream = RandomStream(seed, "users")
         self.busy = True
@@ -53,16 +57,16 @@ class Run(run.Run[World]):
         """Where a client that is loyal to its node sends its heartbeats: to the next one if the last heartbeat was not acknowledged."""
         self._since: dict[Key, int] = {}
         """When the unbroken line of acknowledged heartbeats began, by instance."""
-        self._heard: dict[Key, int] = {}
+        self._last_acknowledged: dict[Key, int] = {}
         """When the latest of them was acknowledged."""
         self._present: dict[Key, int] = {}
         """Since when an instance that comes and goes is surely there, or surely not (then negative)."""
         self._open: dict[Key, int] = {}
         """Those of them that are being changed, and since when."""
         self._operations = 0
-        checks = {"ttl": self._lease(), "lease": self._lease()._replace(remove_after_ms=0)}
-        mortals = [Instance("job", id, address="10.1.0.4", port=80, checks=(check,)) for id, check in checks.items()]
-        self.mortals = {instance.key: Mortal(self.world, self.nodes, instance) for instance in mortals}
+        checks = {"ttl": self._ttl_check(), "lease": self._ttl_check()._replace(remove_after_ms=0)}
+        expiring = [Instance("job", id, address="10.1.0.4", port=80, checks=(check,)) for id, check in checks.items()]
+        self.expiring = {instance.key: ExpiringInstance(self.world, self.nodes, instance) for instance in expiring}
         self.network_at_fault = 0
         """When the network was last seen slow, or losing packets."""
 
@@ -73,11 +77,11 @@ class Run(run.Run[World]):
         for node in self.nodes:
             node.start()
         for number in range(self.options["instances"]):
-            self._register(Instance("web", f"w{number}", address="10.1.0.1", port=80, checks=(self._lease(),)))
+            self._register(Instance("web", f"w{number}", address="10.1.0.1", port=80, checks=(self._ttl_check(),)))
         scheduler.after(self.options["duration"] // self.options["changes"], self._change)
-        for mortal in self.mortals.values():
-            mortal.live()
-        self._look()
+        for expiring_instance in self.expiring.values():
+            expiring_instance.live()
+        self._poll()
         self.nemesis.start()
         self.run_until(self.options["duration"], EVENTS_MAX)
         if not world.failure:
@@ -97,42 +101,42 @@ class Run(run.Run[World]):
 
         def done(problem: str) -> None:
             if not problem and key not in self._since:
-                self._since[key] = self._heard[key] = self.world.scheduler.now
-                self._beat(key)
+                self._since[key] = self._last_acknowledged[key] = self.world.scheduler.now
+                self._heartbeat(key)
 
         if key not in self._since:
-            self._somewhere(lambda registry: registry.register(instance, done))
+            self._on_random_node(lambda registry: registry.register(instance, done))
             self.world.scheduler.after(SECOND, self._register, instance)
 
-    def _beat(self, key: Key) -> None:
+    def _heartbeat(self, key: Key) -> None:
         now = self.world.scheduler.now
-        pause = self._ttl // _BEATS
+        pause = self._ttl // _HEARTBEATS_PER_TTL
 
         def done(problem: str) -> None:
             # a client waits for no answer longer than until its next heartbeat
             if not problem and self.world.scheduler.now - now < pause:
-                if now - self._heard[key] > self._gap:
+                if now - self._last_acknowledged[key] > self._gap:
                     self._since[key] = now
-                self._heard[key] = max(self._heard[key], now)
+                self._last_acknowledged[key] = max(self._last_acknowledged[key], now)
 
         def call(registry: Registry) -> None:
             registry.heartbeat(key, _CHECK, PASSING, "", done)
 
         if self.options["loyal"]:
-            turn = self._at.setdefault(key, 0) + (now - self._heard[key] > pause * 3 // 2)
+            turn = self._at.setdefault(key, 0) + (now - self._last_acknowledged[key] > pause * 3 // 2)
             self._at[key] = turn
-            self.nodes[turn % len(self.nodes)].act(call)
+            self.nodes[turn % len(self.nodes)].run_in_process(call)
         else:
-            self._somewhere(call)
-        self.world.scheduler.after(pause, self._beat, key)
+            self._on_random_node(call)
+        self.world.scheduler.after(pause, self._heartbeat, key)
 
     def heartbeat_forwarded(self, node: int, key: Key) -> None:
-        if key in self.mortals:
-            self.mortals[key].told(node)
+        if key in self.expiring:
+            self.expiring[key].heartbeat_forwarded(node)
 
     def instance_changed(self, node: int, key: Key, before: Instance | None, after: Instance | None) -> None:
-        if key in self.mortals:
-            self.mortals[key].changed(node, before, after)
+        if key in self.expiring:
+            self.expiring[key].changed(node, before, after)
         elif after is None or after.health == CRITICAL:
             self._expired(node, key)
 
@@ -140,7 +144,7 @@ class Run(run.Run[World]):
         """A node sees that the instance is critical, or gone."""
         now, since = self.world.scheduler.now, self._since.get(key)
         self.world.probe("expired")
-        if since is not None and now - self._heard[key] <= self._gap and now - since > self._ttl:
+        if since is not None and now - self._last_acknowledged[key] <= self._gap and now - since > self._ttl:
             seconds = (now - since) / SECOND
             self.world.report_violation(
                 f"health: node {node} sees {key.id} expire, whose heartbeats came for {seconds:.1f} s"
@@ -148,17 +152,17 @@ class Run(run.Run[World]):
 
     # ---- instances that die
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         if not self.busy:
             return
         conditions = self.world.network.conditions
         if conditions.loss or conditions.slowdown > 1:
             self.network_at_fault = self.world.scheduler.now
         for node in self.nodes:
-            node.look()
-        for mortal in self.mortals.values():
-            mortal.look(self.network_at_fault)
-        self.world.scheduler.after(LOOK, self._look)
+            node.poll()
+        for expiring_instance in self.expiring.values():
+            expiring_instance.poll(self.network_at_fault)
+        self.world.scheduler.after(POLL_INTERVAL, self._poll)
 
     # ---- instances that come and go
 
@@ -171,14 +175,14 @@ class Run(run.Run[World]):
             self._open[key] = scheduler.now
             self._operations += 1
             there = self._present.pop(key, 0) > 0
-            self._ask(key, not there)
-        self._somewhere(self._read)
+            self._set_registered(key, not there)
+        self._on_random_node(self._read)
         scheduler.after(stream.around(self.options["duration"] // self.options["changes"]), self._change)
 
-    def _ask(self, key: Key, wanted: bool) -> None:
+    def _set_registered(self, key: Key, wanted: bool) -> None:
         """Until it is done: one whose outcome is unknown is asked for again."""
         scheduler = self.world.scheduler
-        again = scheduler.now + _AGAIN
+        again = scheduler.now + _RETRY_INTERVAL
         began = self._open[key] = scheduler.now
 
         def done(problem: str) -> None:
@@ -188,13 +192,13 @@ class Run(run.Run[World]):
 
         def late() -> None:
             if self._open.get(key) == began:
-                self._ask(key, wanted)
+                self._set_registered(key, wanted)
 
         if wanted:
             instance = Instance(*key, address="10.1.0.2", port=scheduler.now // SECOND + 1)
-            self._somewhere(lambda registry: registry.register(instance, done))
+            self._on_random_node(lambda registry: registry.register(instance, done))
         else:
-            self._somewhere(lambda registry: registry.deregister(key, done))
+            self._on_random_node(lambda registry: registry.deregister(key, done))
         scheduler.at(again, late)
 
     def _read(self, registry: Registry) -> None:
@@ -212,47 +216,47 @@ class Run(run.Run[World]):
 
         registry.freshen(fresh, certain=True)
 
-    def _somewhere(self, call: Any) -> None:
-        self._stream.choice(self.nodes).act(call)
+    def _on_random_node(self, call: Any) -> None:
+        self._stream.choice(self.nodes).run_in_process(call)
 
     # ---- the end
 
     def _recover(self) -> None:
         world = self.world
         self.busy = False
-        for mortal in self.mortals.values():
-            mortal.active = False
+        for expiring_instance in self.expiring.values():
+            expiring_instance.active = False
         healed = world.scheduler.now
         # sessions of nodes that died have to end, and what they looked after begins anew
-        most = patience(self.options, False) + 4 * self._ttl
-        self.wait_until(lambda: not self._astray(), most, 100 * MILLISECOND, self._astray)
+        timeout = recovery_timeout(self.options, False) + 4 * self._ttl
+        self.wait_until(lambda: not self._convergence_problem(), timeout, 100 * MILLISECOND, self._convergence_problem)
         self.recovery = world.scheduler.now - healed
         if not world.failure:
-            self._reconnect(most)
+            self._reconnect(timeout)
         if not world.failure:
-            self._one_dies()
+            self._check_final_expiry()
 
-    def _reconnect(self, most: int) -> None:
+    def _reconnect(self, timeout: int) -> None:
         """Wait until each node reaches the ensemble. One with the right catalogue may still look for a server."""
         reached: dict[str, bool] = {}
 
-        def ask(registry: Registry) -> None:
+        def read(registry: Registry) -> None:
             registry.freshen(lambda seen: reached.update({registry.member: seen}), certain=True)
 
         def all_reached() -> bool:
             if sum(reached.values()) == len(self.nodes):
                 return True
             for node in self.nodes:
-                node.act(ask)
+                node.run_in_process(read)
             return False
 
-        self.wait_until(all_reached, most, 100 * MILLISECOND, lambda: "some node does not reach the ensemble")
+        self.wait_until(all_reached, timeout, 100 * MILLISECOND, lambda: "some node does not reach the ensemble")
 
-    def _one_dies(self) -> None:
+    def _check_final_expiry(self) -> None:
         """An instance that sends no heartbeat is critical everywhere a second after its time to live."""
         scheduler = self.world.scheduler
         key, began = Key("web", "dead"), [0]
-        instance = Instance(*key, address="10.1.0.3", port=80, checks=(self._lease(),))
+        instance = Instance(*key, address="10.1.0.3", port=80, checks=(self._ttl_check(),))
 
         def registered(problem: str) -> None:
             began[0] = scheduler.now
@@ -261,14 +265,14 @@ class Run(run.Run[World]):
             seen = [node.registry.catalogue.instance(key) if node.registry is not None else None for node in self.nodes]
             return all(one is not None and one.health == health for one in seen)
 
-        self.nodes[0].act(lambda registry: registry.register(instance, registered))
-        self.wait_until(lambda: began[0] > 0, _AGAIN, MILLISECOND, lambda: "no instance can be registered")
-        most = began[0] + self._ttl + SECOND - scheduler.now
+        self.nodes[0].run_in_process(lambda registry: registry.register(instance, registered))
+        self.wait_until(lambda: began[0] > 0, _RETRY_INTERVAL, MILLISECOND, lambda: "no instance can be registered")
+        timeout = began[0] + self._ttl + SECOND - scheduler.now
         self.wait_until(
-            lambda: known(CRITICAL), most, 10 * MILLISECOND, lambda: "a dead instance is not critical in time"
+            lambda: known(CRITICAL), timeout, 10 * MILLISECOND, lambda: "a dead instance is not critical in time"
         )
 
-    def _astray(self) -> str:
+    def _convergence_problem(self) -> str:
         """What is not as it must be in the end; empty if nothing is."""
         leader = self.world.member(self.world.leader())
         if leader is None:
@@ -289,7 +293,7 @@ class Run(run.Run[World]):
         if any(state != states[0] for state in states):
             return "the nodes have different catalogues"
         healthy = {key: instance for key, instance in states[0].items() if instance.health != CRITICAL}
-        critical = [key for key in states[0] if key not in healthy and key not in self.mortals]
+        critical = [key for key in states[0] if key not in healthy and key not in self.expiring]
         if critical:
             return f"{critical[0].id} is critical"
         if len(self._since) != self.options["instances"]:
@@ -305,7 +309,7 @@ class Run(run.Run[World]):
                 return f"Curator's clients see {sorted(shown)}, expected {sorted(wanted)}"
         return ""
 
-    def _lease(self) -> Check:
+    def _ttl_check(self) -> Check:
         return Check(_CHECK, status=PASSING, kind=TTL, ttl_ms=self._ttl // MILLISECOND)
 
 

@@ -15,14 +15,14 @@ from quorate.registry.catalog.records import CRITICAL, PASSING, Instance
 from quorate.registry.registry import Registry
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.engine.world import World
-from quorate.simulation.registry.nodes import Node
+from quorate.simulation.registry.nodes import RegistryNode
 
-LOOK: Final = 100 * MILLISECOND
+POLL_INTERVAL: Final = 100 * MILLISECOND
 """Between two looks at the nodes. A read that takes longer is slow."""
 
 
-class Mortal:
-    def __init__(self, world: World, nodes: Sequence[Node], instance: Instance) -> None:
+class ExpiringInstance:
+    def __init__(self, world: World, nodes: Sequence[RegistryNode], instance: Instance) -> None:
         self.active = True
         self._world = world
         self._nodes = nodes
@@ -36,21 +36,21 @@ class Mortal:
         """When a node last began or answered a call of the instance."""
         self._learned: dict[int, int] = {}
         """When each node last saw the record written or got a heartbeat from another node, by the node's number."""
-        self._calm = 0
+        self._fast_reads_since = 0
         """Since when the reads were quick."""
-        self._unanswered: set[int] = set()
+        self._pending_reads: set[int] = set()
         """Numbers of the nodes that owe an answer to the latest read."""
 
     def live(self) -> None:
         """Send a heartbeat. The next one comes soon, or in the middle of the expiry, or long after it."""
         if self.active:
             stream = self._stream
-            stream.choice(self._nodes).act(self._beat)
+            stream.choice(self._nodes).run_in_process(self._heartbeat)
             race = self._ttl + stream.log_uniform(15 * MILLISECOND, 300 * MILLISECOND)
             pause = stream.choice((stream.between(0, self._ttl // 2), race, self._ttl + 2 * SECOND))
             self._scheduler.after(pause, self.live)
 
-    def _beat(self, registry: Registry) -> None:
+    def _heartbeat(self, registry: Registry) -> None:
         key = self._instance.key
         sent = self._last = self._scheduler.now
 
@@ -65,14 +65,14 @@ class Mortal:
         else:
             registry.heartbeat(key, self._instance.checks[0].id, PASSING, "", done)
 
-    def told(self, node: int) -> None:
+    def heartbeat_forwarded(self, node: int) -> None:
         """A heartbeat arrives from another node. A cut or a pause may have delayed it."""
         self._learned[node] = self._scheduler.now
 
     def changed(self, node: int, before: Instance | None, after: Instance | None) -> None:
         """A node sees the record change."""
         now = self._scheduler.now
-        if _shown(after):
+        if _visible(after):
             self._learned[node] = now
         elif before is not None:
             early = max((until for zxid, until in self._promises.items() if zxid <= before.modified), default=0) - now
@@ -81,32 +81,32 @@ class Mortal:
                     f"health: node {node} sees {before.id} expire {early / SECOND:.3f} s too early"
                 )
 
-    def look(self, network_at_fault: int) -> None:
-        """Called every ``LOOK``."""
+    def poll(self, network_at_fault: int) -> None:
+        """Called every ``POLL_INTERVAL``."""
         nodes, now = self._nodes, self._scheduler.now
         since = self._last - TRUST
-        sound = [node for node in nodes if node.at_fault < since]
-        over = max([self._last, *(self._learned.get(node.number, 0) for node in sound)]) + self._ttl
-        judged = len(nodes) - len(sound) <= 1 and network_at_fault < since
-        if not judged or any(node.number in self._unanswered for node in sound):
-            self._calm = now
-        self._unanswered = set()
-        late = now - max(over, self._calm)
-        if judged and now >= over and late < SECOND + LOOK:
-            for node in sound:
-                self._unanswered.add(node.number)
-                node.act(partial(self._read, node, late, len(sound) < len(nodes)))
+        healthy = [node for node in nodes if node.at_fault < since]
+        expiry = max([self._last, *(self._learned.get(node.number, 0) for node in healthy)]) + self._ttl
+        checkable = len(nodes) - len(healthy) <= 1 and network_at_fault < since
+        if not checkable or any(node.number in self._pending_reads for node in healthy):
+            self._fast_reads_since = now
+        self._pending_reads = set()
+        late = now - max(expiry, self._fast_reads_since)
+        if checkable and now >= expiry and late < SECOND + POLL_INTERVAL:
+            for node in healthy:
+                self._pending_reads.add(node.number)
+                node.run_in_process(partial(self._read, node, late, len(healthy) < len(nodes)))
 
-    def _read(self, node: Node, late: int, faulty: bool, registry: Registry) -> None:
-        world, last, unanswered = self._world, (self._last, dict(self._learned)), self._unanswered
+    def _read(self, node: RegistryNode, late: int, faulty: bool, registry: Registry) -> None:
+        world, last, pending_reads = self._world, (self._last, dict(self._learned)), self._pending_reads
 
         def fresh(seen: bool) -> None:
             if not seen:
                 return
-            unanswered.discard(node.number)
+            pending_reads.discard(node.number)
             if late >= SECOND and last == (self._last, self._learned):
                 world.probe("death judged while a node is at fault" if faulty else "death judged")
-                if _shown(registry.catalogue.instance(self._instance.key)):
+                if _visible(registry.catalogue.instance(self._instance.key)):
                     world.report_violation(
                         f"lateness: node {node.number} shows {self._instance.id} {late / SECOND:.1f} s after its time to live"
                     )
@@ -114,5 +114,5 @@ class Mortal:
         registry.freshen(fresh, certain=True)
 
 
-def _shown(instance: Instance | None) -> bool:
+def _visible(instance: Instance | None) -> bool:
     return instance is not None and instance.health != CRITICAL

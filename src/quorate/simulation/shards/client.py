@@ -15,24 +15,24 @@ from quorate.kv.protocol.results import Locker, Result, unpack_result
 from quorate.kv.server.service import KvService
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.paxos.world import World
-from quorate.simulation.transactions.executor import Waiting
+from quorate.simulation.transactions.executor import PendingResult
 from quorate.transactions.protocol.flow import Done, Flow, call, now, sleep
 
 SESSION_MS = 3_600_000
-_SECONDS = 5.0
-Asked = Callable[[KvService, Callable[[Any], None]], None]
+_TIMEOUT_SECONDS = 5.0
+ServiceCall = Callable[[KvService, Callable[[Any], None]], None]
 """Called in a member's process with its service: asks it, and is told."""
 
 
-class Group:
+class ShardSession:
     """A session in one shard."""
 
-    __slots__ = ("next", "session", "under_way")
+    __slots__ = ("in_flight", "next", "session")
 
     def __init__(self) -> None:
         self.session = 0
         self.next = 1
-        self.under_way: dict[int, None] = {}
+        self.in_flight: dict[int, None] = {}
 
 
 class SimKv:
@@ -43,7 +43,7 @@ class SimKv:
         self._world = world
         self._stream = stream
         self._alive = alive
-        self._groups = {group: Group() for group in world.groups}
+        self._groups = {group: ShardSession() for group in world.groups}
 
     def group_of(self, key: bytes) -> int:
         """The decisions and what begins with ``r`` are in the first; ``k2/…`` is in the second, and so on."""
@@ -51,38 +51,40 @@ class SimKv:
 
     # ---- sending
 
-    def _attempt(self, group: int, asked: Asked) -> Waiting:
+    def _attempt(self, group: int, service_call: ServiceCall) -> PendingResult:
         """One request to some member. What was sent arrives, though whoever sent it has given up, or died."""
         world, stream = self._world, self._stream
-        waiting = Waiting()
-        answered = False
+        pending = PendingResult()
+        responded = False
 
-        def answer(result: Any) -> None:
-            nonlocal answered
-            if not answered:
-                answered = True
-                world.scheduler.after(1 + stream.around(world.options["delay"]), waiting.tell, Done(result))
+        def respond(result: Any) -> None:
+            nonlocal responded
+            if not responded:
+                responded = True
+                world.scheduler.after(1 + stream.around(world.options["delay"]), pending.resolve, Done(result))
 
         def arrive() -> None:
             sid = world.leader(group) if stream.chance(0.8) else 0
-            world.enter(sid or stream.choice(sorted(world.started)), ask, sid)
+            world.enter(sid or stream.choice(sorted(world.started)), invoke, sid)
 
-        def ask(sid: int) -> None:
+        def invoke(sid: int) -> None:
             service = world.service(sid, group) if sid else None
             if service is None:
-                answer(None)
+                respond(None)
             else:
-                asked(service, answer)
+                service_call(service, respond)
 
         late = stream.log_uniform(10 * MILLISECOND, 8 * SECOND) if stream.chance(world.options["late_rate"]) else 0
         world.scheduler.after(1 + late + stream.around(world.options["delay"]), arrive)
-        world.scheduler.after(2 * world.options["election_timeout"], answer, None)
-        return waiting
+        world.scheduler.after(2 * world.options["election_timeout"], respond, None)
+        return pending
 
-    def _ask(self, what: str, group: int, asked: Asked, until: float, *, write: bool = False) -> Flow[Any]:
+    def _request(
+        self, what: str, group: int, service_call: ServiceCall, until: float, *, write: bool = False
+    ) -> Flow[Any]:
         pause = self._world.options["heartbeat"] / SECOND
         while True:
-            found = yield from call(f"{what}: {group}", self._attempt, group, asked)
+            found = yield from call(f"{what}: {group}", self._attempt, group, service_call)
             if found is not None:
                 return found
             if (yield from now()) + pause > until:
@@ -90,21 +92,21 @@ class SimKv:
             yield from sleep(pause * (0.5 + self._stream.between(0, 100) / 100))
 
     def _submit(self, what: str, kind: int, body: bytes, group: int, until: float) -> Flow[Result]:
-        of = self._groups[group]
-        if not of.session:
+        state = self._groups[group]
+        if not state.session:
             opening = commands.pack_command(commands.OPEN_SESSION, commands.open_session_body(SESSION_MS))
-            answer = yield from self._ask("open", group, _write(opening), until)
+            response = yield from self._request("open", group, _write(opening), until)
             # if somebody else of this process was quicker: one session is as good as the other, and none is used before
-            of.session = unpack_result(answer).numbers[0]
-        seq, of.next = of.next, of.next + 1
-        of.under_way[seq] = None
+            state.session = unpack_result(response).numbers[0]
+        seq, state.next = state.next, state.next + 1
+        state.in_flight[seq] = None
         try:
-            command = commands.pack_command(kind, body, of.session, seq, next(iter(of.under_way)))
+            command = commands.pack_command(kind, body, state.session, seq, next(iter(state.in_flight)))
             validation.check(command)
-            answer = yield from self._ask(what, group, _write(command), until, write=True)
+            response = yield from self._request(what, group, _write(command), until, write=True)
         finally:
-            of.under_way.pop(seq, None)
-        result = unpack_result(answer)
+            state.in_flight.pop(seq, None)
+        result = unpack_result(response)
         if result.status in (commands.OK, commands.CONFLICT, commands.LOCKED):
             return result
         if result.status in (commands.NO_SESSION, commands.ANSWERED):
@@ -144,7 +146,9 @@ class SimKv:
             return None
         return (yield from now())
 
-    def _done(self, what: str, kind: int, body: bytes, group: int, until: float, mine: bytes = b"") -> Flow[Result]:
+    def _submit_resolving(
+        self, what: str, kind: int, body: bytes, group: int, until: float, mine: bytes = b""
+    ) -> Flow[Result]:
         result: Result = yield from self._submit(what, kind, body, group, until)
         if result.status == commands.LOCKED:
             self._world.probe("a writer meets an intent")
@@ -165,7 +169,7 @@ class SimKv:
         found: Flow[Any] = getattr(self, call)(*arguments, **named)
         return found
 
-    def get(self, key: str, *, timeout: float = _SECONDS) -> Flow[Item | None]:
+    def get(self, key: str, *, timeout: float = _TIMEOUT_SECONDS) -> Flow[Item | None]:
         data = key_bytes(key)
         until = (yield from now()) + timeout
         while True:
@@ -174,11 +178,11 @@ class SimKv:
                 return None if item is None else Item(item)
 
     def _read(self, key: bytes, until: float) -> Flow[tuple[StoredItem | None, list[Locker]]]:
-        def look(service: KvService) -> Any:
+        def query(service: KvService) -> Any:
             return service.machine.store.current.get(key), list(service.machine.locks.changing(key, None))
 
-        found: tuple[StoredItem | None, list[Locker]] = yield from self._ask(
-            "get", self.group_of(key), _read(look), until
+        found: tuple[StoredItem | None, list[Locker]] = yield from self._request(
+            "get", self.group_of(key), _read(query), until
         )
         return found
 
@@ -192,17 +196,17 @@ class SimKv:
             self._world.probe("a reader finishes an intent")
         return len(left) < len(lockers)
 
-    def list(self, prefix: str, *, timeout: float = _SECONDS) -> Flow[Sequence[Item]]:
+    def list(self, prefix: str, *, timeout: float = _TIMEOUT_SECONDS) -> Flow[Sequence[Item]]:
         start = key_bytes(prefix)
         end = prefix_end(start)
         until = (yield from now()) + timeout
 
-        def look(service: KvService) -> Any:
+        def query(service: KvService) -> Any:
             store = service.machine.store
             return store.range(start, end, store.revision, 0)[0], list(service.machine.locks.changing(start, end))
 
         while True:
-            items, lockers = yield from self._ask("list", self.group_of(start), _read(look), until)
+            items, lockers = yield from self._request("list", self.group_of(start), _read(query), until)
             if not (yield from self._settled(self.group_of(start), lockers, until)):
                 return [Item(item) for item in items]
 
@@ -211,17 +215,17 @@ class SimKv:
         conditions: Sequence[Condition],
         writes: Sequence[Write],
         *,
-        timeout: float = _SECONDS,
+        timeout: float = _TIMEOUT_SECONDS,
         transaction: str = "",
     ) -> Flow[Committed]:
         keys = [*[condition.key for condition in conditions], *[write.key for write in writes]]
         (group,) = {self.group_of(key) for key in keys}
         until = (yield from now()) + timeout
         body = commit_body(conditions, writes)
-        result = yield from self._done("commit", commands.COMMIT, body, group, until, transaction.encode())
+        result = yield from self._submit_resolving("commit", commands.COMMIT, body, group, until, transaction.encode())
         return Committed(result.revision, result.numbers)
 
-    def groups(self, keys: Sequence[str | bytes] = (), *, timeout: float = _SECONDS) -> Sequence[int]:
+    def groups(self, keys: Sequence[str | bytes] = (), *, timeout: float = _TIMEOUT_SECONDS) -> Sequence[int]:
         return [self.group_of(key_bytes(key)) for key in keys] if keys else list(self._world.groups)
 
     def prepare(
@@ -234,54 +238,54 @@ class SimKv:
         writes: Sequence[Write],
         *,
         at_once: bool = False,
-        timeout: float = _SECONDS,
+        timeout: float = _TIMEOUT_SECONDS,
     ) -> Flow[tuple[int, int]]:
         limit = (yield from now()) + timeout
         commit = commit_body(conditions, writes)
         body = commands.prepare_body(id_.encode(), decision.encode(), int(until * 1000), commit, at_once)
-        result = yield from self._done("prepare", commands.PREPARE, body, group, limit, id_.encode())
+        result = yield from self._submit_resolving("prepare", commands.PREPARE, body, group, limit, id_.encode())
         self._world.probe("committed at once" if at_once else "prepared")
         return result.numbers[0], result.numbers[1]
 
     def finish(
-        self, group: int, id_: str, commit: bool, until: float, *, timeout: float = _SECONDS
+        self, group: int, id_: str, commit: bool, until: float, *, timeout: float = _TIMEOUT_SECONDS
     ) -> Flow[tuple[int, int]]:
         limit = (yield from now()) + timeout
         body = commands.finish_body(id_.encode(), commit, int(until * 1000))
         result = yield from self._submit("finish", commands.FINISH, body, group, limit)
         return result.numbers[0], result.numbers[1]
 
-    def held(self, group: int, *, timeout: float = _SECONDS) -> Flow[Sequence[Held]]:
+    def held(self, group: int, *, timeout: float = _TIMEOUT_SECONDS) -> Flow[Sequence[Held]]:
         until = (yield from now()) + timeout
-        look = _read(lambda service: list(service.machine.locks.intents.values()))
-        found = yield from self._ask("held", group, look, until)
+        query = _read(lambda service: list(service.machine.locks.intents.values()))
+        found = yield from self._request("held", group, query, until)
         return [Held(group, intent) for intent in found]
 
-    def outcome(self, group: int, id_: str, *, timeout: float = _SECONDS) -> Flow[tuple[int, int]]:
+    def outcome(self, group: int, id_: str, *, timeout: float = _TIMEOUT_SECONDS) -> Flow[tuple[int, int]]:
         until = (yield from now()) + timeout
-        look = _read(lambda service: service.machine.outcome(id_.encode()))
-        found: tuple[int, int] = yield from self._ask("outcome", group, look, until)
+        query = _read(lambda service: service.machine.outcome(id_.encode()))
+        found: tuple[int, int] = yield from self._request("outcome", group, query, until)
         return found
 
-    def tidy(self, group: int, prefix: str, before: float, *, timeout: float = _SECONDS) -> Flow[int]:
+    def tidy(self, group: int, prefix: str, before: float, *, timeout: float = _TIMEOUT_SECONDS) -> Flow[int]:
         until = (yield from now()) + timeout
         body = commands.tidy_body(prefix.encode(), int(before * 1000))
         result = yield from self._submit("tidy", commands.TIDY, body, group, until)
         return result.numbers[0]
 
 
-def _write(command: bytes) -> Asked:
-    def ask(service: KvService, answer: Callable[[Any], None]) -> None:
+def _write(command: bytes) -> ServiceCall:
+    def invoke(service: KvService, respond: Callable[[Any], None]) -> None:
         if service.leading:
-            service.submit(command, answer)
+            service.submit(command, respond)
         else:
-            answer(None)
+            respond(None)
 
-    return ask
+    return invoke
 
 
-def _read(look: Callable[[KvService], Any]) -> Asked:
-    def ask(service: KvService, answer: Callable[[Any], None]) -> None:
-        service.read(lambda fresh: answer(look(service)) if fresh else answer(None))
+def _read(query: Callable[[KvService], Any]) -> ServiceCall:
+    def invoke(service: KvService, respond: Callable[[Any], None]) -> None:
+        service.read(lambda fresh: respond(query(service)) if fresh else respond(None))
 
-    return ask
+    return invoke

@@ -10,7 +10,7 @@ from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.scheduler import SECOND, RandomStream
 from quorate.simulation.paxos.world import World
 from quorate.simulation.shards.client import SimKv
-from quorate.simulation.transactions.executor import Shell
+from quorate.simulation.transactions.executor import VirtualExecutor
 from quorate.transactions import gtid as gtids
 from quorate.transactions.engine import finished
 from quorate.transactions.errors import Aborted, HeuristicOutcome, InDoubt, NotYetApplied
@@ -30,15 +30,15 @@ _STEPS_MAX = 4
 Steps = list[list[Any]]
 
 
-class Process:
+class ShardProcess:
     def __init__(self, world: World, history: History, number: int) -> None:
         self.world = world
         self.name = f"p{number}"
         self.stream = RandomStream(world.seed, f"process {number}")
         skew = world.options["skew"] / SECOND
         self.skew = (self.stream.between(0, 2000) / 1000 - 1) * skew
-        self.shell = Shell(world.scheduler, self._clock, self._at_point)
-        self.kv = SimKv(world, self.stream, self.name, lambda: self.shell.alive)
+        self.executor = VirtualExecutor(world.scheduler, self._clock, self._at_point)
+        self.kv = SimKv(world, self.stream, self.name, lambda: self.executor.alive)
         self.log = KvLog(cast(Any, self.kv), SPACE)
         self.store = Kv(STORE, cast(Any, self.kv), self.log)
         self.armed: list[Any] | None = None
@@ -69,21 +69,21 @@ class Process:
         if not duration:
             world.probe(f"dies {when} {point.rpartition(': ')[0] or point}")
             world.trace.note(world.scheduler.now, kinds.CRASH, "", text=f"{self.name} dies {when} {point}")
-            self.shell.alive = False
+            self.executor.alive = False
             return None
         world.probe("sleeps")
         world.trace.note(world.scheduler.now, kinds.PAUSE, "", text=f"{self.name} sleeps {when} {point}")
-        self.shell.asleep_until = world.scheduler.now + duration
+        self.executor.asleep_until = world.scheduler.now + duration
         return duration
 
     def _arm(self, stream: RandomStream) -> None:
         options = self.world.options
         if stream.chance(options["die_rate"]):
-            self.armed = self._somewhere(stream, 0)
+            self.armed = self._draw_fault_point(stream, 0)
         elif stream.chance(options["sleep_rate"]):
-            self.armed = self._somewhere(stream, stream.log_uniform(SECOND // 10, 8 * SECOND))
+            self.armed = self._draw_fault_point(stream, stream.log_uniform(SECOND // 10, 8 * SECOND))
 
-    def _somewhere(self, stream: RandomStream, duration: int) -> list[Any]:
+    def _draw_fault_point(self, stream: RandomStream, duration: int) -> list[Any]:
         """Anywhere, or where it matters most."""
         word = stream.choice(("", "prepare", "log: commit", "finish"))
         return [stream.between(1, 5 if word else 60), duration, word]
@@ -91,14 +91,14 @@ class Process:
     # ---- work
 
     def start(self) -> None:
-        if not self.working and self.shell.alive:
+        if not self.working and self.executor.alive:
             self.working = True
-            self.shell.start(self._work(), self._worked)
+            self.executor.start(self._work(), self._on_finished)
 
     def start_sweeping(self) -> None:
-        self.shell.start(self._sweep_always(), self._worked)
+        self.executor.start(self._sweep_periodically(), self._on_finished)
 
-    def _worked(self, result: Done[Any] | Failed) -> None:
+    def _on_finished(self, result: Done[Any] | Failed) -> None:
         if isinstance(result, Failed):
             raise result.error
 
@@ -112,7 +112,7 @@ class Process:
                 yield from self._transact()
         self.working = False
 
-    def _drawn(self, keys: list[str]) -> Steps:
+    def _draw_steps(self, keys: list[str]) -> Steps:
         stream = self.stream
         reads_only = stream.chance(self.world.options["read_only"])
         steps: Steps = []
@@ -136,28 +136,28 @@ class Process:
     def _transact(self) -> Flow[None]:
         """Over shards, as ``tx.kv`` does it."""
         stream, options = self.stream, self.world.options
-        steps = self._drawn(self._keys)
+        steps = self._draw_steps(self._keys)
         operation = self._invoke(steps)
         gtid = gtids.new(SPACE, self._clock(), options["timeout"] / SECOND, stream.between(0, (1 << 80) - 1))
-        rider = Rider()
+        write_set = Rider()
         lists: dict[str, list[str]] = {}
         seen: Steps = []
         try:
             for kind, key, element in steps:
                 if key not in lists:
                     item = yield from self.kv.get(key)
-                    rider.saw(key, item)
+                    write_set.saw(key, item)
                     lists[key] = [] if item is None else json.loads(item.value)
                 if kind == "r":
                     seen.append([kind, key, list(lists[key])])
                 else:
                     lists[key].append(element)
-                    rider.put(key, json.dumps(lists[key]).encode(), None)
+                    write_set.put(key, json.dumps(lists[key]).encode(), None)
                     seen.append([kind, key, element])
         except QuorateError:
             self._end(operation, "fail")
             return
-        ended = yield from self._commit(gtid, rider, operation, seen)
+        ended = yield from self._commit(gtid, write_set, operation, seen)
         if ended is not None and ended.decided is not None:
             try:
                 if not ended.applied:
@@ -169,13 +169,13 @@ class Process:
                 self.world.probe("left to others")
         self.store.let_go(Branch(gtid, STORE))
 
-    def _commit(self, gtid: gtids.Gtid, rider: Rider, operation: Operation, seen: Steps) -> Flow[Ended | None]:
+    def _commit(self, gtid: gtids.Gtid, write_set: Rider, operation: Operation, seen: Steps) -> Flow[Ended | None]:
         early = self.stream.chance(self.world.options["early"])
         branch = Branch(gtid, STORE)
         try:
-            riding, more = yield from ask("shards", self.store, "ride", branch, rider)
+            decision_writes, more = yield from ask("shards", self.store, "ride", branch, write_set)
             parts = [Part(branch, self.store)] if more else []
-            ended: Ended = yield from commit(gtid, parts, self.log, self.name, riding, early)
+            ended: Ended = yield from commit(gtid, parts, self.log, self.name, decision_writes, early)
             self._end(operation, "ok", seen)
             return ended
         except Aborted:
@@ -193,13 +193,13 @@ class Process:
         stream = self.stream
         group = stream.choice(self.world.groups)
         keys = [key for key in self._keys if self.kv.group_of(key.encode()) == group]
-        way = stream.between(0, 3)
-        steps: Steps = [["r", stream.choice(keys), None]] if not way else [["r", key, None] for key in keys]
-        if way > 1:
-            steps = self._drawn(keys)
+        mode = stream.between(0, 3)
+        steps: Steps = [["r", stream.choice(keys), None]] if not mode else [["r", key, None] for key in keys]
+        if mode > 1:
+            steps = self._draw_steps(keys)
         operation = self._invoke(steps)
         try:
-            if way == 1:
+            if mode == 1:
                 prefix = keys[0].partition("/")[0] + "/"
                 found = {item.key: json.loads(item.value) for item in (yield from self.kv.list(prefix))}
                 self._end(operation, "ok", [["r", key, found.get(key, [])] for _, key, _ in steps])
@@ -222,7 +222,7 @@ class Process:
             self._end(operation, "fail")
             return
         try:
-            if way:
+            if mode:
                 yield from self.kv.commit(list(conditions.values()), list(writes.values()))
             self._end(operation, "ok", seen)
         except (DeadlineExceeded, OutcomeUnknown) as error:
@@ -231,7 +231,7 @@ class Process:
         except Conflict:
             self._end(operation, "fail")
 
-    def look(self) -> Flow[None]:
+    def read_all(self) -> Flow[None]:
         """At all there is, at the end."""
         for key in self._keys:
             operation = self._invoke([["r", key, None]])
@@ -240,7 +240,7 @@ class Process:
 
     # ---- recovery
 
-    def _sweep_always(self) -> Flow[None]:
+    def _sweep_periodically(self) -> Flow[None]:
         every = self.world.options["sweep_every"] / SECOND
         while self.active and not self.world.failure:
             yield from sleep(every)

@@ -9,27 +9,27 @@ from quorate.simulation.engine.scheduler import SECOND
 from quorate.simulation.paxos.run import Run as PaxosRun
 from quorate.simulation.paxos.world import World
 from quorate.simulation.shards import options as swarm
-from quorate.simulation.shards.processes import Process
+from quorate.simulation.shards.processes import ShardProcess
 from quorate.transactions.protocol.flow import Done, Failed
 from quorate.verification.checkers import list_append
 from quorate.verification.history import History
 
 _SWEEPS = 20
-_REBORN = 300_000_000
+_RESPAWN_INTERVAL = 300_000_000
 """After a process died another one starts."""
 
 
-class Processes:
+class ShardProcesses:
     """Takes the place of ``paxos.clients.Clients``."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._active = False
         self.history = History(lambda: world.scheduler.now, model="list-append")
-        self.all: list[Process] = []
+        self.all: list[ShardProcess] = []
 
-    def _new(self) -> Process:
-        process = Process(self._world, self.history, len(self.all) + 1)
+    def _new(self) -> ShardProcess:
+        process = ShardProcess(self._world, self.history, len(self.all) + 1)
         self.all.append(process)
         return process
 
@@ -39,21 +39,21 @@ class Processes:
             process = self._new()
             process.start()
             process.start_sweeping()
-        self._world.scheduler.after(_REBORN, self._look)
+        self._world.scheduler.after(_RESPAWN_INTERVAL, self._respawn)
 
-    def _look(self) -> None:
+    def _respawn(self) -> None:
         """Those that died are followed by others, as long as there is something to be done."""
-        living = [process for process in self.all if process.shell.alive]
+        living = [process for process in self.all if process.executor.alive]
         enough = len(self.history.operations) > self._world.options["requests"] * self._world.options["processes"]
         if self._active and enough:
-            self.quiet()
+            self.quiesce()
         elif self._active and len(living) < self._world.options["processes"]:
             process = self._new()
             process.start()
             process.start_sweeping()
-        self._world.scheduler.after(_REBORN, self._look)
+        self._world.scheduler.after(_RESPAWN_INTERVAL, self._respawn)
 
-    def quiet(self) -> None:
+    def quiesce(self) -> None:
         self._active = False
         for process in self.all:
             process.active = False
@@ -69,7 +69,7 @@ class Processes:
 
     @property
     def idle(self) -> bool:
-        return not any(process.working and process.shell.alive for process in self.all)
+        return not any(process.working and process.executor.alive for process in self.all)
 
     @property
     def writes(self) -> int:
@@ -79,9 +79,9 @@ class Processes:
 class Run(PaxosRun):
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(seed, {**options, "clients": 1}, keep_trace)
-        self.processes = self.clients = Processes(self.world)  # type: ignore[assignment]  # it does what a run asks of its clients
+        self.processes = self.clients = ShardProcesses(self.world)  # type: ignore[assignment]  # it does what a run asks of its clients
         self._clean = False
-        self._looked = False
+        self._final_read_done = False
 
     def _recover(self) -> None:
         super()._recover()
@@ -91,20 +91,20 @@ class Run(PaxosRun):
         everyone = tuple(sorted(world.started))
         last = self.processes._new()
         for _ in range(_SWEEPS):
-            last.shell.start(last.sweep(), self._swept)
+            last.executor.start(last.sweep(), self._swept)
             self.run_until(world.scheduler.now + 2 * SECOND)
             if self._clean or world.failure:
                 break
         if not self._clean:
-            told = vars(last.reports[-1]) if last.reports else "no sweep"
-            world.report_violation(f"liveness: recovery does not finish: {', '.join(self._left())}; {told}")
-        last.shell.start(last.look(), self._seen)
-        self._until(lambda: self._looked, "the end is not seen", everyone)
+            report = vars(last.reports[-1]) if last.reports else "no sweep"
+            world.report_violation(f"liveness: recovery does not finish: {', '.join(self._prepared())}; {report}")
+        last.executor.start(last.read_all(), self._on_final_read)
+        self._until(lambda: self._final_read_done, "the end is not seen", everyone)
         self._until(lambda: world.converged(everyone), "the members do not converge", everyone)
         if not world.failure:
-            world.compare(everyone)
+            world.compare_states(everyone)
 
-    def _left(self) -> list[str]:
+    def _prepared(self) -> list[str]:
         """What is prepared."""
         world = self.world
         services = [world.service(world.leader(group), group) for group in world.groups]
@@ -114,16 +114,16 @@ class Run(PaxosRun):
         """One that failed is followed by another."""
         if isinstance(result, Done):
             report = result.value
-            self._clean = not (report.in_doubt or report.unreachable or report.unknown or self._left())
+            self._clean = not (report.in_doubt or report.unreachable or report.unknown or self._prepared())
 
-    def _seen(self, result: Done[Any] | Failed) -> None:
+    def _on_final_read(self, result: Done[Any] | Failed) -> None:
         if isinstance(result, Failed):
             self.world.report_violation(f"liveness: the end cannot be read: {result.error}")
-        self._looked = True
+        self._final_read_done = True
 
-    def _judge(self) -> None:
-        for finding in list_append.check(self.clients.history):
-            self.world.report_violation(f"history: {finding}")
+    def _check_history(self) -> None:
+        for violation in list_append.check(self.clients.history):
+            self.world.report_violation(f"history: {violation}")
 
 
 SIMULATION = ProtocolSimulation(Run, swarm)

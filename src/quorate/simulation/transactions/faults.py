@@ -6,7 +6,7 @@ from functools import partialmethod
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.nemesis import BaseNemesis
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
-from quorate.simulation.transactions.processes import Process
+from quorate.simulation.transactions.processes import CoordinatorProcess
 from quorate.simulation.transactions.world import World
 
 _PROCESSES_MAX = 20
@@ -15,7 +15,7 @@ _PROCESSES_MAX = 20
 class Nemesis(BaseNemesis):
     typical_kinds = 2
 
-    def __init__(self, world: World, processes: list[Process], start_process: Callable[[], None]) -> None:
+    def __init__(self, world: World, processes: list[CoordinatorProcess], start_process: Callable[[], None]) -> None:
         super().__init__(world)
         self._world = world
         self._processes = processes
@@ -24,12 +24,12 @@ class Nemesis(BaseNemesis):
     def stop(self) -> None:
         """No more faults; all servers are up."""
         self._active = False
-        self._store_back()
-        self._world.store.losses = 0.0
+        self._restore_store()
+        self._world.store.loss_rate = 0.0
         for server in self._world.servers:
             server.resets = server.slow = 0.0
             server.up = True
-            server.go_on()
+            server.resume()
         for process in self._processes:
             process.armed = None
 
@@ -39,7 +39,7 @@ class Nemesis(BaseNemesis):
     def _arm(self, fault: str, number: int, points: int, duration: int) -> None:
         """The fault strikes after so many points of the protocol. A dead coordinator is replaced instead."""
         process = self._processes[number % len(self._processes)]
-        if process.shell.alive:
+        if process.executor.alive:
             process.armed = [points, fault, duration]
         elif len(self._processes) < _PROCESSES_MAX:
             self._start_process()
@@ -55,7 +55,7 @@ class Nemesis(BaseNemesis):
 
     def _by_hand(self, number: int, committed: int) -> None:
         world = self._world
-        world.end_by_hand(world.servers[number % len(world.servers)], number, bool(committed))
+        world.end_manually(world.servers[number % len(world.servers)], number, bool(committed))
 
     def _draw_crash(self, stream: RandomStream) -> list[int]:
         return [stream.between(0, 1000), stream.log_uniform(MILLISECOND, 5 * SECOND)]
@@ -72,8 +72,8 @@ class Nemesis(BaseNemesis):
         return [stream.log_uniform(10 * MILLISECOND, 5 * SECOND)]
 
     def _store_away(self, duration: int) -> None:
-        self._world.store.away = True
-        self._world.scheduler.after(duration, self._store_back)
+        self._world.store.unavailable = True
+        self._world.scheduler.after(duration, self._restore_store)
 
-    def _store_back(self) -> None:
-        self._world.store.away = False
+    def _restore_store(self) -> None:
+        self._world.store.unavailable = False

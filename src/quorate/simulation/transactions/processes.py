@@ -6,8 +6,8 @@ from quorate.errors import QuorateError
 from quorate.kv.client.records import put
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.scheduler import SECOND, RandomStream
-from quorate.simulation.transactions.executor import Shell, Waiting
-from quorate.simulation.transactions.servers import Server, SimPostgres, SimSession
+from quorate.simulation.transactions.executor import PendingResult, VirtualExecutor
+from quorate.simulation.transactions.servers import SimDatabase, SimPostgres, SimSession
 from quorate.simulation.transactions.world import SPACE, World
 from quorate.transactions import gtid as gtids
 from quorate.transactions.engine import finished
@@ -25,7 +25,7 @@ LATE_SECONDS = 20.0
 """After its deadline every transaction's program has been told something, whatever is silent. The protocol's own limits add up to 16: 5 for the decision, 5 to apply it, 5 to note what is against it, and a request to the store."""
 
 
-class Process:
+class CoordinatorProcess:
     def __init__(self, world: World, number: int) -> None:
         self.world = world
         self.number = number
@@ -41,7 +41,7 @@ class Process:
         self.log = KvLog(cast(Any, world.store), SPACE)
         skew = world.options["skew"] / SECOND if "skew" in world.options["enabled"] else 0.0
         self.skew = (self.stream.between(0, 2000) / 1000 - 1) * skew
-        self.shell = Shell(world.scheduler, lambda: world.seconds() + self.skew, self._at_point)
+        self.executor = VirtualExecutor(world.scheduler, lambda: world.seconds() + self.skew, self._at_point)
         self.armed: list[Any] | None = None
         """[points until it strikes, "die", "sleep" or "silent", nanoseconds]."""
         self.slept = 0
@@ -49,19 +49,19 @@ class Process:
         self.idle = 0
         self.reports: list[SweepReport] = []
 
-    def _connect(self, server: Server) -> Waiting:
-        waiting = server.connect()
-        made = Waiting()
+    def _connect(self, server: SimDatabase) -> PendingResult:
+        pending = server.connect()
+        made = PendingResult()
 
-        def told(result: Done[Any] | Failed) -> None:
+        def on_connect(result: Done[Any] | Failed) -> None:
             if isinstance(result, Done):
-                if not self.shell.alive:
-                    server.hung_up(result.value)
+                if not self.executor.alive:
+                    server.client_closed(result.value)
                     return
                 self.connections.append(result.value)
-            made.tell(result)
+            made.resolve(result)
 
-        waiting.listen(told)
+        pending.listen(on_connect)
         return made
 
     # ---- faults
@@ -83,30 +83,30 @@ class Process:
             self.die(f"{when} {point}")
             return None
         if what == "silent":
-            silent[0].fall_silent(int(duration))
+            silent[0].freeze(int(duration))
             return 0
         self.world.trace.note(self.world.scheduler.now, kinds.PAUSE, self.name, text=f"{when} {point}")
         self.slept += int(duration)
-        self.shell.asleep_until = self.world.scheduler.now + int(duration)
+        self.executor.asleep_until = self.world.scheduler.now + int(duration)
         return int(duration)
 
     def die(self, reason: str) -> None:
         self.world.trace.note(self.world.scheduler.now, kinds.CRASH, self.name, text=reason)
-        self.shell.alive = False
+        self.executor.alive = False
         for session in self.connections:
             if not session.broken:
                 session.broken = True
-                session.server.hung_up(session)
+                session.server.client_closed(session)
 
     # ---- work
 
     def start(self, strands: int, transactions: int, until: int) -> None:
         for number in range(strands):
             stream = RandomStream(self.world.seed, f"work {self.number} {number}")
-            self.shell.start(self._work(stream, transactions, until), self._worked)
-        self.shell.start(self._sweep_always(until), self._worked)
+            self.executor.start(self._work(stream, transactions, until), self._on_finished)
+        self.executor.start(self._sweep_periodically(until), self._on_finished)
 
-    def _worked(self, result: Done[Any] | Failed) -> None:
+    def _on_finished(self, result: Done[Any] | Failed) -> None:
         if isinstance(result, Failed):
             raise result.error
         self.idle += 1
@@ -129,7 +129,7 @@ class Process:
         try:
             yield from within(options["timeout"] / SECOND, self._enlist(stream, gtid, parts, wrote, sessions))
         except QuorateError:
-            yield from self._give_up(parts, sessions)
+            yield from self._abort(parts, sessions)
             return
         world.wrote[gtid.text] = wrote
         if "votes_no" in options["enabled"] and stream.chance(options["no_rate"]):
@@ -137,12 +137,12 @@ class Process:
                 yield from call("fail", sessions[0].execute, "fail")
             except QuorateError:
                 """It is the transaction that may have failed by it."""
-        riding = None
+        write_set = None
         if stream.chance(options["riding"]):
-            world.ridden.add(gtid.text)
-            riding = Riding([], [put(f"ride/{gtid.text}", b"")])
+            world.with_write_set.add(gtid.text)
+            write_set = Riding([], [put(f"ride/{gtid.text}", b"")])
         world.note(self.name, f"commit {gtid.text}")
-        yield from self._commit(gtid, parts, riding, stream.chance(options["early"]))
+        yield from self._commit(gtid, parts, write_set, stream.chance(options["early"]))
         for session in sessions:
             session.hang_up()
 
@@ -165,46 +165,46 @@ class Process:
                 wrote.append(server.name)
             if postgres and stream.chance(options["ends_itself"]):
                 # a driver's own commit, past what a connection refuses
-                world.ended_itself.setdefault(gtid.text, []).append(server.name)
+                world.self_committed.setdefault(gtid.text, []).append(server.name)
                 yield from call(f"{server.name}: commit of its own", session.execute, "commit")
 
-    def _give_up(self, parts: list[Part], sessions: list[SimSession]) -> Flow[None]:
+    def _abort(self, parts: list[Part], sessions: list[SimSession]) -> Flow[None]:
         yield from abort(parts)
         for part in parts:
             part.participant.let_go(part.branch)
         for session in sessions:
             session.hang_up()
 
-    def _commit(self, gtid: gtids.Gtid, parts: list[Part], riding: Riding | None, early: bool) -> Flow[None]:
+    def _commit(self, gtid: gtids.Gtid, parts: list[Part], write_set: Riding | None, early: bool) -> Flow[None]:
         world = self.world
-        told = "doubt"
+        reported = "doubt"
         ended: Ended | None = None
         # a statement of the program's own may have waited beyond the deadline
         slept, due = self.slept, max(gtid.deadline, world.seconds() + self.skew)
         sessions = {part.name: part.participant.session_of(part.branch) for part in parts}
         try:
-            ended = yield from commit(gtid, parts, self.log, self.name, riding, early)
-            told = "committed"
+            ended = yield from commit(gtid, parts, self.log, self.name, write_set, early)
+            reported = "committed"
         except Aborted as error:
-            told = "aborted"
-            own = [sessions.get(name) for name in world.ended_itself.get(gtid.text, ())]
+            reported = "aborted"
+            own = [sessions.get(name) for name in world.self_committed.get(gtid.text, ())]
             broken = any(session is not None and session.broken for session in own)
             # without a vote the error does not name a lost connection
             if LOST in str(error) or ("the time was up before" in str(error) and broken):
                 world.lost.add(gtid.text)
         except HeuristicOutcome as error:
             self._heuristic(gtid.text, str(error))
-            told = "heuristic"
+            reported = "heuristic"
         except NotYetApplied:
-            told = "committed"
+            reported = "committed"
         except InDoubt:
             world.probes["in doubt"] += 1
         late = world.seconds() + self.skew - (self.slept - slept) / SECOND - due
         if late > LATE_SECONDS:
-            world.report_violation(f"{gtid.text}: the program was told {told} {late:.1f} s after the time was up")
-        world.told[gtid.text] = told
-        world.probes[f"told {told}"] += 1
-        world.note(self.name, f"told {told} {gtid.text}")
+            world.report_violation(f"{gtid.text}: the program was told {reported} {late:.1f} s after the time was up")
+        world.reported[gtid.text] = reported
+        world.probes[f"told {reported}"] += 1
+        world.note(self.name, f"told {reported} {gtid.text}")
         try:
             if ended is not None and ended.decided is not None:
                 if not ended.applied:
@@ -218,13 +218,13 @@ class Process:
             for part in parts:
                 part.participant.let_go(part.branch)
 
-    def _heuristic(self, gtid: str, told: str) -> None:
-        if not self.world.touched(gtid):
-            self.world.report_violation(f"heuristic: {gtid}: {told}")
+    def _heuristic(self, gtid: str, reported: str) -> None:
+        if not self.world.ended_outside_protocol(gtid):
+            self.world.report_violation(f"heuristic: {gtid}: {reported}")
 
     # ---- recovery
 
-    def _sweep_always(self, until: int) -> Flow[None]:
+    def _sweep_periodically(self, until: int) -> Flow[None]:
         every = self.world.options["sweep_every"] / SECOND
         while self.world.scheduler.now < until:
             yield from sleep(every)

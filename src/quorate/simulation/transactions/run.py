@@ -10,18 +10,18 @@ from quorate.simulation.engine.result import Result
 from quorate.simulation.engine.scheduler import SECOND
 from quorate.simulation.transactions import options as swarm
 from quorate.simulation.transactions.faults import Nemesis
-from quorate.simulation.transactions.processes import Process
+from quorate.simulation.transactions.processes import CoordinatorProcess
 from quorate.simulation.transactions.world import World
 from quorate.transactions.protocol.flow import Done, Failed
 
 EVENTS_MAX = 150_000
-_PATIENCE = 300 * SECOND
+_RECOVERY_TIMEOUT = 300 * SECOND
 
 
 class Run(run.Run[World]):
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(World(seed, options, keep_trace), options)
-        self.processes: list[Process] = []
+        self.processes: list[CoordinatorProcess] = []
         self.nemesis = Nemesis(self.world, self.processes, self._start_process)
         self._clean = False
 
@@ -34,13 +34,13 @@ class Run(run.Run[World]):
         if not world.failure:
             self._recover()
         if not world.failure:
-            world.judge()
+            world.check_final_state()
         world.commits = sum(world.outcomes.values())
         lanes = [*[process.name for process in self.processes], *[server.name for server in world.servers]]
         return self.result(self.nemesis.schedule, len(world.wrote), lanes)
 
     def _start_process(self) -> None:
-        process = Process(self.world, len(self.processes))
+        process = CoordinatorProcess(self.world, len(self.processes))
         self.processes.append(process)
         self.world.trace.note(self.world.scheduler.now, kinds.START, process.name)
         process.start(self.options["strands"], self.options["transactions"], self.options["duration"])
@@ -51,33 +51,33 @@ class Run(run.Run[World]):
         healed = world.scheduler.now
         world.trace.note(healed, kinds.PHASE, "", text="faults end")
         self.nemesis.stop()
-        fresh = Process(world, len(self.processes))
+        fresh = CoordinatorProcess(world, len(self.processes))
         self.processes.append(fresh)
-        limit = healed + _PATIENCE
+        limit = healed + _RECOVERY_TIMEOUT
         while not self._clean and not world.failure:
             if world.scheduler.now > limit:
                 left = [f"{server.name}: {', '.join(server.left())}" for server in world.servers if server.left()]
-                left += world.undone()
-                left += [f"{process.name} works" for process in self.processes if self._works(process)]
+                left += world.unfinished()
+                left += [f"{process.name} works" for process in self.processes if self._is_working(process)]
                 last = fresh.reports[-1].__dict__ if fresh.reports else "no sweep"
                 world.report_violation(f"liveness: recovery does not finish: {'; '.join(left)}; {last}")
                 return
-            fresh.shell.start(fresh.sweep(), self._swept)
+            fresh.executor.start(fresh.sweep(), self._swept)
             self.run_until(world.scheduler.now + 2 * SECOND, EVENTS_MAX)
         self.recovery = world.scheduler.now - healed
 
-    def _works(self, process: Process) -> bool:
-        return process.shell.alive and process.idle <= self.options["strands"]
+    def _is_working(self, process: CoordinatorProcess) -> bool:
+        return process.executor.alive and process.idle <= self.options["strands"]
 
     def _swept(self, result: Done[Any] | Failed) -> None:
         if isinstance(result, Failed):
             return
         report = result.value
         world = self.world
-        working = any(self._works(process) for process in self.processes[:-1])
+        working = any(self._is_working(process) for process in self.processes[:-1])
         clean = not (report.in_doubt or report.unreachable or report.unknown)
         # what is written late is swept, too
-        self._clean = clean and not world.undone() and not working and not world.store.under_way
+        self._clean = clean and not world.unfinished() and not working and not world.store.pending_writes
 
 
 SIMULATION = run.ProtocolSimulation(Run, swarm)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream, Scheduler
-from quorate.simulation.transactions.executor import Waiting
+from quorate.simulation.transactions.executor import PendingResult
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import Answer, SqlError
 from quorate.transactions.errors import ConnectionBroken
@@ -22,7 +22,7 @@ EPOCH = 1_700_000_000.0
 ACTIVE, PREPARED, ENDED = "active", "prepared", "ended"
 
 
-class Txn:
+class DatabaseTransaction:
     """``name``: the branch's (gid or xid). ``owner``: the connection that it is bound to; 0 for none."""
 
     __slots__ = (
@@ -50,23 +50,25 @@ class Txn:
         """Taken for ended by the server's list, and prepared in its engine."""
 
 
-class Judge:
+class BranchObserver:
     """Told of every end of a branch: (server, branch's name, committed, it was prepared)."""
 
-    def __init__(self, tell: Callable[["Server", str, bool, bool], None]) -> None:
-        self.tell = tell
+    def __init__(self, on_end: Callable[["SimDatabase", str, bool, bool], None]) -> None:
+        self.on_end = on_end
 
 
-class Server:
-    def __init__(self, name: str, scheduler: Scheduler, stream: RandomStream, delay: int, judge: Judge) -> None:
+class SimDatabase:
+    def __init__(
+        self, name: str, scheduler: Scheduler, stream: RandomStream, delay: int, observer: BranchObserver
+    ) -> None:
         self.name = name
         self.scheduler = scheduler
         self.stream = stream
         self.delay = delay
-        self.judge = judge
+        self.observer = observer
         self.up = True
         self.sessions: dict[int, SimSession] = {}
-        self.txns: dict[str, Txn] = {}
+        self.txns: dict[str, DatabaseTransaction] = {}
         """Active and prepared, by the branch's name."""
         self.silent = False
         """Its processes are stopped: what comes is dealt with when they go on."""
@@ -77,86 +79,86 @@ class Server:
 
     # ---- connections
 
-    def connect(self) -> Waiting:
-        waiting = Waiting()
-        self.scheduler.after(2 * self._delay(), self._reach, self._connected, waiting)
-        return waiting
+    def connect(self) -> PendingResult:
+        pending = PendingResult()
+        self.scheduler.after(2 * self._delay(), self._receive, self._connected, pending)
+        return pending
 
-    def _reach(self, act: Callable[..., None], *arguments: Any) -> None:
+    def _receive(self, act: Callable[..., None], *arguments: Any) -> None:
         if self.silent:
             self._held.append((act, arguments))
         else:
             act(*arguments)
 
-    def fall_silent(self, duration: int) -> None:
+    def freeze(self, duration: int) -> None:
         if self.up and not self.silent:
             self.silent = True
-            self.scheduler.after(duration, self.go_on)
+            self.scheduler.after(duration, self.resume)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """It is silent no more."""
         self.silent = False
         held, self._held = self._held, []
         for act, arguments in held:
             act(*arguments)
 
-    def _connected(self, waiting: Waiting) -> None:
+    def _connected(self, pending: PendingResult) -> None:
         if not self.up:
-            waiting.tell(Failed(ConnectionBroken(f"{self.name} is down")))
+            pending.resolve(Failed(ConnectionBroken(f"{self.name} is down")))
             return
         self._issued += 1
         session = SimSession(self, self._issued)
         self.sessions[session.id] = session
-        waiting.tell(Done(session))
+        pending.resolve(Done(session))
 
     def _delay(self) -> int:
         slow = 200 if self.slow and self.stream.chance(self.slow) else 1
         return 1 + self.stream.around(self.delay) * slow
 
-    def send(self, session: "SimSession", statement: str) -> Waiting:
-        waiting = Waiting()
-        session.asked = True
+    def send(self, session: "SimSession", statement: str) -> PendingResult:
+        pending = PendingResult()
+        session.in_flight = True
         broken = self.resets and self.stream.chance(self.resets)
         if broken and self.stream.chance(0.5):
             # it never got there
-            self.scheduler.after(self._delay(), self._break, session, waiting)
-            return waiting
+            self.scheduler.after(self._delay(), self._break, session, pending)
+            return pending
         at = max(self.scheduler.now + self._delay(), session.last_arrival + 1)
         session.last_arrival = at
-        self.scheduler.at(at, self._reach, self._arrive, session, statement, waiting, bool(broken))
-        return waiting
+        self.scheduler.at(at, self._receive, self._arrive, session, statement, pending, bool(broken))
+        return pending
 
-    def _break(self, session: "SimSession", waiting: Waiting) -> None:
+    def _break(self, session: "SimSession", pending: PendingResult) -> None:
         session.broken = True
-        waiting.tell(Failed(ConnectionBroken("the connection was reset")))
+        pending.resolve(Failed(ConnectionBroken("the connection was reset")))
         self.end_session(session)
 
-    def _arrive(self, session: "SimSession", statement: str, waiting: Waiting, broken: bool) -> None:
+    def _arrive(self, session: "SimSession", statement: str, pending: PendingResult, broken: bool) -> None:
         if not self.up or session.id not in self.sessions:
             session.broken = True
-            self.scheduler.after(self._delay(), waiting.tell, Failed(ConnectionBroken("the connection is lost")))
+            self.scheduler.after(self._delay(), pending.resolve, Failed(ConnectionBroken("the connection is lost")))
             return
         result: Done[Any] | Failed
         try:
-            result = Done(self.answer(session, statement))
+            result = Done(self.execute(session, statement))
         except (SqlError, ConnectionBroken) as error:
             result = Failed(error)
         if broken:
-            self.scheduler.after(self._delay(), self._break, session, waiting)
+            self.scheduler.after(self._delay(), self._break, session, pending)
             return
-        self.scheduler.after(self._delay(), self._replied, session, waiting, result)
+        self.scheduler.after(self._delay(), self._replied, session, pending, result)
 
-    def _replied(self, session: "SimSession", waiting: Waiting, result: Done[Any] | Failed) -> None:
+    def _replied(self, session: "SimSession", pending: PendingResult, result: Done[Any] | Failed) -> None:
         if session.broken or not self.up:
             session.broken = True
             result = Failed(ConnectionBroken("the connection is lost"))
-        session.asked = False
-        waiting.tell(result)
+        session.in_flight = False
+        pending.resolve(result)
 
-    def hung_up(self, session: "SimSession") -> None:
+    def client_closed(self, session: "SimSession") -> None:
         """By the client: the server gets to know after what was sent before."""
         at = max(self.scheduler.now + self._delay(), session.last_arrival + 1)
-        self.scheduler.at(at, self._reach, self.end_session, session)
+        self.scheduler.at(at, self._receive, self.end_session, session)
 
     def end_session(self, session: "SimSession") -> None:
         if self.sessions.pop(session.id, None) is None:
@@ -165,14 +167,14 @@ class Server:
             if txn.owner == session.id:
                 self.abandoned(txn)
 
-    def abandoned(self, txn: Txn) -> None:
+    def abandoned(self, txn: DatabaseTransaction) -> None:
         """Its connection is gone."""
         if txn.state == ACTIVE:
             self.end(txn, False)
         else:
             txn.owner = 0
 
-    def endable(self) -> list[Txn]:
+    def endable(self) -> list[DatabaseTransaction]:
         """What an operator could end by hand: listed as prepared, and nobody's."""
         if not self.up:
             return []
@@ -195,31 +197,31 @@ class Server:
             else:
                 txn.owner = 0
                 txn.releasing = txn.lost = False
-        self.go_on()
+        self.resume()
 
     def restart(self) -> None:
         self.up = True
 
     # ---- branches
 
-    def end(self, txn: Txn, committed: bool) -> None:
+    def end(self, txn: DatabaseTransaction, committed: bool) -> None:
         prepared = txn.state == PREPARED
         txn.state = ENDED
         del self.txns[txn.name]
-        self.remember(txn, committed)
+        self.record_outcome(txn, committed)
         if txn.wrote or txn.effect:
-            self.judge.tell(self, txn.name, committed, prepared)
+            self.observer.on_end(self, txn.name, committed, prepared)
 
-    def remember(self, txn: Txn, committed: bool) -> None:
+    def record_outcome(self, txn: DatabaseTransaction, committed: bool) -> None:
         raise NotImplementedError
 
-    def of(self, session: "SimSession") -> Txn | None:
+    def transaction_of(self, session: "SimSession") -> DatabaseTransaction | None:
         for txn in self.txns.values():
             if txn.owner == session.id:
                 return txn
         return None
 
-    def answer(self, session: "SimSession", statement: str) -> Answer:
+    def execute(self, session: "SimSession", statement: str) -> Answer:
         raise NotImplementedError
 
     def left(self) -> Sequence[str]:
@@ -231,12 +233,12 @@ class SimSession:
     blocks = False
     several = True
 
-    def __init__(self, server: Server, id_: int) -> None:
+    def __init__(self, server: SimDatabase, id_: int) -> None:
         self.connection = self
         self.server = server
         self.id = id_
         self.broken = False
-        self.asked = False
+        self.in_flight = False
         """Its answer is still to come: the connection is of no use before."""
         self.last_arrival = 0
         self.status = sessions.IDLE
@@ -246,13 +248,13 @@ class SimSession:
         self.mark = ""
         """What its setting says when it is in no transaction."""
 
-    def execute(self, statement: str) -> Waiting:
+    def execute(self, statement: str) -> PendingResult:
         if self.broken:
             raise ConnectionBroken("the connection is lost")
         return self.server.send(self, statement)
 
     def state(self) -> str:
-        if self.broken or self.asked:
+        if self.broken or self.in_flight:
             return sessions.BROKEN
         return sessions.OPEN if self.attached and isinstance(self.server, SimMariaDB) else self.status
 
@@ -265,7 +267,7 @@ class SimSession:
     def hang_up(self) -> None:
         if not self.broken:
             self.broken = True
-            self.server.hung_up(self)
+            self.server.client_closed(self)
 
     close = hang_up
 
@@ -273,17 +275,19 @@ class SimSession:
 _GID = re.compile(r"'(q\.[^']+)'")
 
 
-class SimPostgres(Server):
-    def __init__(self, name: str, scheduler: Scheduler, stream: RandomStream, delay: int, judge: Judge) -> None:
-        super().__init__(name, scheduler, stream, delay, judge)
+class SimPostgres(SimDatabase):
+    def __init__(
+        self, name: str, scheduler: Scheduler, stream: RandomStream, delay: int, observer: BranchObserver
+    ) -> None:
+        super().__init__(name, scheduler, stream, delay, observer)
         self._number = 1000
         self._flushed = self._number
         """Numbers that a crash does not give again: whoever commits or prepares flushes what was written before, too."""
-        self._life = 0
+        self._incarnation = 0
         self._ended: dict[int, bool] = {}
         self.deferred_failures = 0.0
 
-    def remember(self, txn: Txn, committed: bool) -> None:
+    def record_outcome(self, txn: DatabaseTransaction, committed: bool) -> None:
         if txn.number:
             self._ended[txn.number] = committed
             if committed and txn.wrote:
@@ -291,29 +295,29 @@ class SimPostgres(Server):
 
     def crash(self) -> None:
         super().crash()
-        self._life += 1
+        self._incarnation += 1
         for number in range(self._flushed + 1, self._number + 1):
             self._ended.pop(number, None)
         self._number = self._flushed
 
-    def abandoned(self, txn: Txn) -> None:
+    def abandoned(self, txn: DatabaseTransaction) -> None:
         super().abandoned(txn)
         txn.lock = ""
 
-    def answer(self, session: SimSession, statement: str) -> Answer:
-        found = self._answer(session, statement)
-        txn = self.of(session)
+    def execute(self, session: SimSession, statement: str) -> Answer:
+        found = self._execute(session, statement)
+        txn = self.transaction_of(session)
         session.status = sessions.IDLE if txn is None else sessions.FAILED if txn.failed else sessions.OPEN
         return found
 
-    def _answer(self, session: SimSession, statement: str) -> Answer:
-        txn = self.of(session)
+    def _execute(self, session: SimSession, statement: str) -> Answer:
+        txn = self.transaction_of(session)
         verb = statement.split(" ", 1)[0]
         if statement.startswith("begin"):
             name = _GID.findall(statement)[-1]
             session.lock = statement.partition("pg_advisory_lock_shared(")[2].partition(")")[0]
             session.mark = f"{name} rolled back"
-            self.txns[name] = Txn(name, "", session.id)
+            self.txns[name] = DatabaseTransaction(name, "", session.id)
             return Answer("SET")
         if verb == "write" and txn is not None:
             self._number += 1
@@ -329,11 +333,11 @@ class SimPostgres(Server):
         if statement.endswith("end)"):
             return self._undo(session, txn)
         if statement in ("commit", "rollback"):
-            return Answer(self._end_itself(session, txn, statement == "commit"))
-        question, _, prepare = statement.rpartition("; ")
+            return Answer(self._end_locally(session, txn, statement == "commit"))
+        query, _, prepare = statement.rpartition("; ")
         if "pg_current_xact_id()" in statement:
-            asked = self._last_question(session, txn, statement)
-            return Answer(self._prepare(txn, prepare).tag if question else "SELECT 1", asked)
+            rows = self._pre_prepare_query(session, txn, statement)
+            return Answer(self._prepare(txn, prepare).tag if query else "SELECT 1", rows)
         if prepare.startswith("prepare transaction"):
             return Answer(self._prepare(txn, prepare).tag)
         if verb in ("commit", "rollback"):
@@ -343,9 +347,9 @@ class SimPostgres(Server):
                 raise SqlError(f'prepared transaction with identifier "{name}" does not exist (42704)', "42704")
             self.end(prepared, verb == "commit")
             return Answer(f"{verb.upper()} PREPARED")
-        return self._question(statement)
+        return self._query(statement)
 
-    def _end_itself(self, session: SimSession, txn: Txn | None, committed: bool) -> str:
+    def _end_locally(self, session: SimSession, txn: DatabaseTransaction | None, committed: bool) -> str:
         """Not by a decision. The command's tag."""
         if txn is not None:
             committed = committed and not txn.failed
@@ -353,14 +357,14 @@ class SimPostgres(Server):
             self.end(txn, committed)
         return "COMMIT" if committed else "ROLLBACK"
 
-    def _undo(self, session: SimSession, txn: Txn | None) -> Answer:
+    def _undo(self, session: SimSession, txn: DatabaseTransaction | None) -> Answer:
         """Rolls back, lets go of the lock, and tells how it was ended before."""
         if txn is not None:
-            self._end_itself(session, txn, False)
+            self._end_locally(session, txn, False)
         session.lock = ""
         return Answer(f"SELECT {int(session.mark.endswith('committed'))}")
 
-    def _last_question(self, session: SimSession, txn: Txn | None, statement: str) -> list[Any]:
+    def _pre_prepare_query(self, session: SimSession, txn: DatabaseTransaction | None, statement: str) -> list[Any]:
         """The lock becomes the transaction's. Its number if it had one, and its number."""
         if txn is None or f"'{txn.name}'" not in statement:
             if txn is not None:
@@ -375,7 +379,7 @@ class SimPostgres(Server):
             txn.number = self._number
         return [(None, wrote, str(txn.number))]
 
-    def _prepare(self, txn: Txn | None, statement: str) -> Answer:
+    def _prepare(self, txn: DatabaseTransaction | None, statement: str) -> Answer:
         (name,) = _GID.findall(statement)
         if txn is None or txn.failed:
             if txn is not None:
@@ -392,10 +396,12 @@ class SimPostgres(Server):
         self._flushed = self._number
         return Answer("PREPARE TRANSACTION")
 
-    def _question(self, statement: str) -> Answer:
+    def _query(self, statement: str) -> Answer:
         if statement.startswith("select current_setting"):
             # so many slots that nobody waits: processes that die here would keep theirs
-            return Answer("SELECT 1", [(1_000_000, "f", 150000, "db", "app", "f", "at once", str(self._life), 0)])
+            return Answer(
+                "SELECT 1", [(1_000_000, "f", 150000, "db", "app", "f", "at once", str(self._incarnation), 0)]
+            )
         if statement.startswith("select gid"):
             rows = [(txn.name, str(txn.number), 0.0, "app") for txn in self.txns.values() if txn.state == PREPARED]
             return Answer("SELECT", rows)
@@ -422,9 +428,9 @@ class SimPostgres(Server):
                 ended = self._ended.get(int(number.group(1)))
                 status = {None: "in progress", True: "committed", False: "aborted"}[ended]
             prepared = "t" if known is not None and known.state == PREPARED else "f"
-            return Answer("SELECT 1", [(prepared, status, str(self._life))])
+            return Answer("SELECT 1", [(prepared, status, str(self._incarnation))])
         if statement.startswith("select pg_stat_get_bgwriter"):
-            return Answer("SELECT 1", [(str(self._life), "f")])
+            return Answer("SELECT 1", [(str(self._incarnation), "f")])
         raise AssertionError(f"{self.name} does not understand {statement!r}")
 
 
@@ -435,20 +441,22 @@ _TIDIED = re.compile(r"until < (-?\d+) AND kind <> 2 OR kind = 2 AND until < \(U
 _WHERE = re.compile(r"until = (\d+) AND gtrid = X'([0-9a-f]*)' AND branch = X'([0-9a-f]*)'")
 
 
-class SimMariaDB(Server):
-    def __init__(self, name: str, scheduler: Scheduler, stream: RandomStream, delay: int, judge: Judge) -> None:
-        super().__init__(name, scheduler, stream, delay, judge)
+class SimMariaDB(SimDatabase):
+    def __init__(
+        self, name: str, scheduler: Scheduler, stream: RandomStream, delay: int, observer: BranchObserver
+    ) -> None:
+        super().__init__(name, scheduler, stream, delay, observer)
         self.witnesses: dict[str, int] = {}
         """Committed rows: the branch's name → kind."""
         self._checks: dict[str, int] = {}
         """Locks of connections that are being checked."""
         self.loses = 0.0
 
-    def remember(self, txn: Txn, committed: bool) -> None:
+    def record_outcome(self, txn: DatabaseTransaction, committed: bool) -> None:
         if committed and txn.witness:
             self.witnesses[txn.name] = txn.kind
 
-    def abandoned(self, txn: Txn) -> None:
+    def abandoned(self, txn: DatabaseTransaction) -> None:
         if txn.state == ACTIVE:
             self.end(txn, False)
             return
@@ -456,13 +464,13 @@ class SimMariaDB(Server):
         txn.releasing = True
         self.scheduler.after(self.stream.around(20 * MILLISECOND), self._released, txn)
 
-    def _released(self, txn: Txn) -> None:
+    def _released(self, txn: DatabaseTransaction) -> None:
         txn.releasing = False
         txn.owner = 0
         txn.lock = ""
 
-    def answer(self, session: SimSession, statement: str) -> Answer:
-        txn = self.of(session)
+    def execute(self, session: SimSession, statement: str) -> Answer:
+        txn = self.transaction_of(session)
         if statement == "write" and txn is not None:
             txn.wrote = True
             return Answer("")
@@ -473,7 +481,7 @@ class SimMariaDB(Server):
         if "GET_LOCK" in statement and "XA START" in statement:
             lock = re.search(r"GET_LOCK\('([^']*)'", statement)
             assert lock is not None
-            self.txns[name] = Txn(name, lock.group(1), session.id)
+            self.txns[name] = DatabaseTransaction(name, lock.group(1), session.id)
             return Answer("")
         if statement.startswith("SELECT CURRENT_USER()"):
             self._checks[_LOCK.findall(statement)[0]] = session.id
@@ -488,10 +496,10 @@ class SimMariaDB(Server):
             self.end(txn, "XA COMMIT" in statement)
             return Answer("")
         if statement.startswith(("XA COMMIT", "XA ROLLBACK")):
-            return self._elsewhere(name, statement)
-        return self._question(statement)
+            return self._end_from_other_session(name, statement)
+        return self._query(statement)
 
-    def _vote(self, txn: Txn | None, statement: str) -> Answer:
+    def _vote(self, txn: DatabaseTransaction | None, statement: str) -> Answer:
         if txn is None:
             raise SqlError("XAER_NOTA: Unknown XID (1397)", "1397")
         if txn.name in self.witnesses:
@@ -507,7 +515,7 @@ class SimMariaDB(Server):
             self.end(txn, True)
         return Answer("")
 
-    def _elsewhere(self, name: str, statement: str) -> Answer:
+    def _end_from_other_session(self, name: str, statement: str) -> Answer:
         txn = self.txns.get(name)
         if txn is None or txn.lost or txn.state != PREPARED or (txn.owner and not txn.releasing):
             raise SqlError("XAER_NOTA: Unknown XID (1397)", "1397")
@@ -519,7 +527,7 @@ class SimMariaDB(Server):
         self.end(txn, statement.startswith("XA COMMIT"))
         return Answer("")
 
-    def _question(self, statement: str) -> Answer:
+    def _query(self, statement: str) -> Answer:
         tidied = _TIDIED.search(statement)
         if tidied is not None:
             self._tidy(int(tidied.group(1)), (self.seconds() - int(tidied.group(2))) * 1000)

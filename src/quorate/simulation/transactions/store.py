@@ -10,7 +10,7 @@ from quorate.kv.protocol.commands import Condition, Write
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import Conflicting, Locker
 from quorate.simulation.engine.scheduler import SECOND, RandomStream, Scheduler
-from quorate.simulation.transactions.executor import Waiting
+from quorate.simulation.transactions.executor import PendingResult
 from quorate.transactions.protocol.flow import Done, Failed
 
 
@@ -21,30 +21,30 @@ class SimStore:
         self._delay = delay
         self.items: dict[bytes, StoredItem] = {}
         self.revision = 0
-        self.away = False
-        self.losses = 0.0
+        self.unavailable = False
+        self.loss_rate = 0.0
         self.late = 0.0
         self.locked = 0.0
         """How often a transaction's commit meets keys that another one has locked until its time is up."""
-        self.under_way = 0
+        self.pending_writes = 0
         """Writes that were given up, and will be done yet."""
 
     # ---- what a client calls
 
-    def decisions(self, call: str, *arguments: Any, **named: Any) -> Waiting:
-        found: Waiting = getattr(self, call)(*arguments, **named)
+    def decisions(self, call: str, *arguments: Any, **named: Any) -> PendingResult:
+        found: PendingResult = getattr(self, call)(*arguments, **named)
         return found
 
-    def get(self, key: str) -> Waiting:
+    def get(self, key: str) -> PendingResult:
         return self._request(lambda: self._get(key_bytes(key)))
 
-    def list(self, prefix: str) -> Waiting:
+    def list(self, prefix: str) -> PendingResult:
         start = key_bytes(prefix)
         return self._request(lambda: [Item(self.items[key]) for key in sorted(self.items) if key.startswith(start)])
 
     def commit(
         self, conditions: Sequence[Condition], writes: Sequence[Write], *, timeout: float = 0.0, transaction: str = ""
-    ) -> Waiting:
+    ) -> PendingResult:
         locked = bool(transaction and self.locked and self._stream.chance(self.locked))
         return self._request(lambda: self._commit(conditions, writes, locked), write=True)
 
@@ -53,38 +53,38 @@ class SimStore:
     def _pause(self) -> int:
         return 1 + self._stream.around(self._delay)
 
-    def _request(self, work: Any, write: bool = False) -> Waiting:
-        waiting = Waiting()
-        if self.away or (self.losses and self._stream.chance(self.losses)):
+    def _request(self, work: Any, write: bool = False) -> PendingResult:
+        pending = PendingResult()
+        if self.unavailable or (self.loss_rate and self._stream.chance(self.loss_rate)):
             done = write and self._stream.chance(0.5)
             if done:
                 # the writer gives up, and it is done all the same, perhaps much later
-                self.under_way += 1
+                self.pending_writes += 1
                 late = 3 * SECOND if self.late and self._stream.chance(self.late) else 0
-                self._scheduler.after(self._pause() + self._stream.around(late), self._quietly, work)
+                self._scheduler.after(self._pause() + self._stream.around(late), self._apply_late, work)
             self._scheduler.after(
                 self._stream.between(SECOND // 10, SECOND),
-                waiting.tell,
+                pending.resolve,
                 Failed(DeadlineExceeded("commit", 1.0, maybe_done=write)),
             )
-            return waiting
-        self._scheduler.after(self._pause(), self._do, work, waiting)
-        return waiting
+            return pending
+        self._scheduler.after(self._pause(), self._do, work, pending)
+        return pending
 
-    def _quietly(self, work: Any) -> None:
-        self.under_way -= 1
+    def _apply_late(self, work: Any) -> None:
+        self.pending_writes -= 1
         try:
             work()
         except (Conflict, Locked):
             return
 
-    def _do(self, work: Any, waiting: Waiting) -> None:
+    def _do(self, work: Any, pending: PendingResult) -> None:
         result: Done[Any] | Failed
         try:
             result = Done(work())
         except (Conflict, Locked) as error:
             result = Failed(error)
-        self._scheduler.after(self._pause(), waiting.tell, result)
+        self._scheduler.after(self._pause(), pending.resolve, result)
 
     def _get(self, key: bytes) -> Item | None:
         item = self.items.get(key)

@@ -5,7 +5,7 @@ from typing import Any
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine import world
 from quorate.simulation.engine.scheduler import SECOND, RandomStream
-from quorate.simulation.transactions.servers import EPOCH, Judge, Server, SimMariaDB, SimPostgres
+from quorate.simulation.transactions.servers import EPOCH, BranchObserver, SimDatabase, SimMariaDB, SimPostgres
 from quorate.simulation.transactions.store import SimStore
 from quorate.transactions.protocol.records import Decision, Record, unpack
 
@@ -17,35 +17,35 @@ class World(world.World):
         super().__init__(seed, options, keep_trace)
         enabled = options["enabled"]
         delay = options["delay"]
-        judge = Judge(self.ended)
-        self.servers: list[Server] = []
+        observer = BranchObserver(self.ended)
+        self.servers: list[SimDatabase] = []
         for number in range(options["postgres"]):
-            postgres = SimPostgres(f"pg{number}", self.scheduler, RandomStream(seed, f"pg{number}"), delay, judge)
+            postgres = SimPostgres(f"pg{number}", self.scheduler, RandomStream(seed, f"pg{number}"), delay, observer)
             postgres.deferred_failures = options["no_rate"] if "votes_no" in enabled else 0.0
             self.servers.append(postgres)
         for number in range(options["mariadb"]):
             self.servers.append(
-                SimMariaDB(f"my{number}", self.scheduler, RandomStream(seed, f"my{number}"), delay, judge)
+                SimMariaDB(f"my{number}", self.scheduler, RandomStream(seed, f"my{number}"), delay, observer)
             )
         for server in self.servers:
             server.resets = options["reset_rate"] if "reset" in enabled else 0.0
             server.slow = options["slow_rate"] if "slow" in enabled else 0.0
         self.store = SimStore(self.scheduler, RandomStream(seed, "store"), delay)
-        self.store.losses = options["loss_rate"] if "lost_answers" in enabled else 0.0
+        self.store.loss_rate = options["loss_rate"] if "lost_answers" in enabled else 0.0
         self.store.late = options["late_rate"] if "late_writes" in enabled else 0.0
         self.store.locked = options["no_rate"] if "locked" in enabled else 0.0
         self.wrote: dict[str, list[str]] = {}
         """By transaction: the servers that it wrote to, before it was asked to commit."""
-        self.told: dict[str, str] = {}
+        self.reported: dict[str, str] = {}
         self.outcomes: dict[tuple[str, str], bool] = {}
         """By transaction and server: whether its branch was committed."""
-        self.hands: dict[tuple[str, str], bool] = {}
+        self.manual_outcomes: dict[tuple[str, str], bool] = {}
         """Those that an operator has ended: whether by committing them."""
-        self.ended_itself: dict[str, list[str]] = {}
+        self.self_committed: dict[str, list[str]] = {}
         """By transaction: the servers at which its program has committed a branch on its own connection."""
         self.lost: set[str] = set()
         """Those that could not be asked at their vote, for a connection was gone."""
-        self.ridden: set[str] = set()
+        self.with_write_set: set[str] = set()
         """Transactions that write a key with their decision."""
 
     def seconds(self) -> float:
@@ -58,24 +58,24 @@ class World(world.World):
         item = self.store.items.get(f"quorate/txn/{SPACE}/d/{gtid}".encode())
         return None if item is None else unpack(item.value)
 
-    def end_by_hand(self, server: Server, number: int, committed: bool) -> None:
+    def end_manually(self, server: SimDatabase, number: int, committed: bool) -> None:
         """An operator has lost patience."""
         found = server.endable()
         if found:
             txn = found[number % len(found)]
             gtid = txn.name.partition("/")[0]
-            self.hands[gtid, server.name] = committed
+            self.manual_outcomes[gtid, server.name] = committed
             self.probes[f"by hand: {'committed' if committed else 'rolled back'}"] += 1
             self.note("operator", f"{'commits' if committed else 'rolls back'} {txn.name}")
             server.end(txn, committed)
 
-    def touched(self, gtid: str) -> bool:
+    def ended_outside_protocol(self, gtid: str) -> bool:
         """An operator has ended some of it, or its program has by itself."""
-        return gtid in self.ended_itself or any(gtid == named for named, _ in self.hands)
+        return gtid in self.self_committed or any(gtid == named for named, _ in self.manual_outcomes)
 
     # ---- the rules
 
-    def ended(self, server: Server, name: str, committed: bool, prepared: bool) -> None:
+    def ended(self, server: SimDatabase, name: str, committed: bool, prepared: bool) -> None:
         """A branch that wrote something is at its end."""
         gtid = name.partition("/")[0]
         self.trace.note(
@@ -84,7 +84,7 @@ class World(world.World):
         if (gtid, server.name) in self.outcomes:
             self.report_violation(f"{gtid}: its branch at {server.name} was ended twice")
         self.outcomes[gtid, server.name] = committed
-        if not prepared or (gtid, server.name) in self.hands:
+        if not prepared or (gtid, server.name) in self.manual_outcomes:
             return
         self.probes["prepared and committed" if committed else "prepared and rolled back"] += 1
         record = self.record(gtid)
@@ -94,42 +94,42 @@ class World(world.World):
         if not committed and record is not None and record.decision is Decision.COMMIT:
             self.report_violation(f"{gtid}: {server.name} rolled back, and the decision is COMMIT")
 
-    def judge(self) -> None:
+    def check_final_state(self) -> None:
         """At the end: all or nothing, as the program was told, and nothing is left."""
-        for (gtid, where), committed in self.hands.items():
-            self._judge_hand(gtid, where, committed)
-        for gtid, servers in self.ended_itself.items():
-            self._judge_end(gtid, servers[0])
+        for (gtid, where), committed in self.manual_outcomes.items():
+            self._check_manual_outcome(gtid, where, committed)
+        for gtid, servers in self.self_committed.items():
+            self._check_self_commit(gtid, servers[0])
         for gtid, servers in self.wrote.items():
-            if self.touched(gtid):
+            if self.ended_outside_protocol(gtid):
                 continue
             ends = {name: self.outcomes.get((gtid, name)) for name in servers}
-            if gtid in self.ridden:
+            if gtid in self.with_write_set:
                 ends["store"] = f"ride/{gtid}".encode() in self.store.items
-            told = self.told.get(gtid, "nothing")
+            reported = self.reported.get(gtid, "nothing")
             if len(set(ends.values())) > 1:
                 self.report_violation(f"{gtid}: split: {ends}")
-            elif told == "committed" and not all(ends.values()):
+            elif reported == "committed" and not all(ends.values()):
                 self.report_violation(f"{gtid}: the program was told that it is committed, and it is not: {ends}")
-            elif told == "aborted" and any(ends.values()):
+            elif reported == "aborted" and any(ends.values()):
                 self.report_violation(f"{gtid}: the program was told that it is aborted, and it is not: {ends}")
         for server in self.servers:
             if server.left():
                 self.report_violation(f"{server.name} is left with {', '.join(server.left())}")
-        left = self.undone()
+        left = self.unfinished()
         if left:
             self.report_violation(f"decisions are left: {', '.join(left)}")
 
-    def _judge_end(self, gtid: str, where: str) -> None:
+    def _check_self_commit(self, gtid: str, where: str) -> None:
         """Whoever has committed a half is told so, as long as its connection can be asked."""
-        half = any(committed for (named, _), committed in self.outcomes.items() if named == gtid)
-        told = self.told.get(gtid, "nothing")
-        if half and told in ("aborted", "committed") and gtid not in self.lost:
-            self.report_violation(f"{gtid}: {where} was committed by itself, and the program was told: {told}")
-        if told == "heuristic":
+        partly_committed = any(committed for (named, _), committed in self.outcomes.items() if named == gtid)
+        reported = self.reported.get(gtid, "nothing")
+        if partly_committed and reported in ("aborted", "committed") and gtid not in self.lost:
+            self.report_violation(f"{gtid}: {where} was committed by itself, and the program was told: {reported}")
+        if reported == "heuristic":
             self.probes["told of a commit behind our back"] += 1
 
-    def _judge_hand(self, gtid: str, server: str, committed: bool) -> None:
+    def _check_manual_outcome(self, gtid: str, server: str, committed: bool) -> None:
         """What is against the decision is in its record, which is kept; and nothing else is. Where there is no record, nothing was decided that
         anybody had to know; or it was aborted, and all of it was told at once."""
         record = self.record(gtid)
@@ -138,17 +138,17 @@ class World(world.World):
                 self.report_violation(f"{gtid}: {server} was rolled back by hand, against a COMMIT that is forgotten")
             return
         against = committed is not (record.decision is Decision.COMMIT)
-        told = server in record.heuristic
+        reported = server in record.heuristic
         kept = record.branch(server)
         # PostgreSQL does not know without the number, and nobody has seen that it was prepared
         can_tell = (
             record.decision is Decision.COMMIT or not server.startswith("pg") or (kept is not None and kept.token)
         )
-        if against and not told and can_tell:
+        if against and not reported and can_tell:
             self.report_violation(f"{gtid}: what was done by hand at {server} is not in its record: {record}")
-        if against and told:
+        if against and reported:
             self.probes[f"heuristic, {record.decision.value}"] += 1
-        if told and not against:
+        if reported and not against:
             self.report_violation(
                 f"{gtid}: {server} followed the decision by hand, and its record says otherwise: {record}"
             )
@@ -156,12 +156,12 @@ class World(world.World):
     def _followed_a_commit(self, gtid: str) -> bool:
         """Whether a branch was committed by a decision: not by hand, and not by its own program."""
         return any(
-            committed and (gtid, at) not in self.hands and at not in self.ended_itself.get(gtid, ())
+            committed and (gtid, at) not in self.manual_outcomes and at not in self.self_committed.get(gtid, ())
             for (named, at), committed in self.outcomes.items()
             if named == gtid
         )
 
-    def undone(self) -> list[str]:
+    def unfinished(self) -> list[str]:
         """Transactions that somebody may have to finish yet. (A coordinator that notes late what it finished brings a forgotten record back, as done.)"""
         records = [unpack(item.value) for key, item in self.store.items.items() if b"/d/" in key]
         return [record.gtid.text for record in records if not record.done]

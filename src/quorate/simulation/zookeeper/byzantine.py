@@ -36,22 +36,22 @@ from quorate.zookeeper.protocol.txns import HEADER, Create, CreateSession, Multi
 
 _SHARE: Final = 0.1
 """Of the liar's messages. Most lies end their link, and a link must last long enough to reach every phase."""
-_JUMP: Final = 1 << 16
+_EPOCH_JUMP_MAX: Final = 1 << 16
 """Epochs that the liar pretends to know of, at most."""
 _SESSION: Final = b"the liar"
 """Every forged transaction begins with this session id."""
 
 
-def told(stream: RandomStream, peer: Peer, message: Message) -> list[Message]:
+def tamper(stream: RandomStream, peer: Peer, message: Message) -> list[Message]:
     """What the liar sends in place of ``message``."""
     if not stream.chance(_SHARE):
         return [message]
     if isinstance(message, Notification):
         return [stream.choice((message, _absurd_vote(stream, message))), message]
-    return stream.choice((_absurd, _forged, _out_of_turn))(stream, peer, message)
+    return stream.choice((_absurd, _forged, _out_of_order))(stream, peer, message)
 
 
-def believed(write: WriteRequest) -> str:
+def forgery_in(write: WriteRequest) -> str:
     """The lie that ``write`` puts on a disk; empty if there is none."""
     if isinstance(write, StoreAcceptedEpoch | StoreCurrentEpoch) and write.epoch >= ABSURD_32[0]:
         return f"epoch {write.epoch:#x}"
@@ -72,7 +72,7 @@ def _absurd(stream: RandomStream, peer: Peer, message: Message) -> list[Message]
     epoch, zxid = stream.choice(ABSURD_32), stream.choice(ABSURD_64)
     if isinstance(message, FollowerInfo):
         # an epoch that is only far ahead is believed, and the ensemble goes on from it
-        ahead = message.accepted_epoch + stream.log_uniform(1, _JUMP)
+        ahead = message.accepted_epoch + stream.log_uniform(1, _EPOCH_JUMP_MAX)
         return [FollowerInfo(message.sid, stream.choice((epoch, ahead)), message.observer)]
     if isinstance(message, LeaderInfo):
         return [LeaderInfo(epoch)]
@@ -83,7 +83,7 @@ def _absurd(stream: RandomStream, peer: Peer, message: Message) -> list[Message]
     if isinstance(message, Acks | Commits):
         return [type(message)(zxid, zxid)]
     if isinstance(message, Proposals):
-        later = peer.replica.accepted_epoch + stream.log_uniform(1, _JUMP)
+        later = peer.replica.accepted_epoch + stream.log_uniform(1, _EPOCH_JUMP_MAX)
         return [_proposal(first_zxid(stream.choice((epoch, later))) + 1), message]
     return [message]
 
@@ -99,7 +99,7 @@ def _forged(stream: RandomStream, peer: Peer, message: Message) -> list[Message]
     return [Service(stream.choice((REQUEST, REVALIDATE)), b"cut"), message]
 
 
-def _out_of_turn(stream: RandomStream, peer: Peer, message: Message) -> list[Message]:
+def _out_of_order(stream: RandomStream, peer: Peer, message: Message) -> list[Message]:
     epoch, last = peer.replica.accepted_epoch, peer.replica.history.last
     wrong: list[Message] = [FollowerInfo(peer.settings.sid, epoch, False), LeaderInfo(epoch), AckEpoch(last, epoch)]
     if isinstance(message, FollowerInfo | LeaderInfo | AckEpoch | Ping):

@@ -17,12 +17,12 @@ from quorate.zookeeper import client
 from quorate.zookeeper.client.requests import Reply, WatchedEvent
 from quorate.zookeeper.protocol.constants import Event, KeeperState
 
-BACK_OFF = 20 * MILLISECOND
+BACKOFF = 20 * MILLISECOND
 """Typical pause after all servers have been tried."""
 
 
-class Client(client.Client):
-    """``ended`` hears of every operation that has come to its end. ``name`` is that of the present session; ``counts_anew``:
+class ZooKeeperClient(client.Client):
+    """``completion`` hears of every operation that has come to its end. ``name`` is that of the present session; ``resets_xid``:
     requests are numbered from 1 on every connection."""
 
     def __init__(
@@ -34,22 +34,22 @@ class Client(client.Client):
         timeout_ms: int,
         history: History,
         ended: Callable[[Operation], None],
-        counts_anew: bool = False,
+        resets_xid: bool = False,
     ) -> None:
-        super().__init__(env, servers, self._hears, timeout_ms=timeout_ms)
+        super().__init__(env, servers, self._on_event, timeout_ms=timeout_ms)
         self.servers = stream.shuffled(servers)
         self.history = history
-        self.heard = 0
+        self.chunks_received = 0
         """Chunks of bytes received."""
         self._env = env
         self._stream = stream
         self._name = name
         self._sessions = 0
         """How many it has had."""
-        self._held = 0
+        self._session_id = 0
         """The present session; 0 for none."""
         self._ended = ended
-        self._counts_anew = counts_anew
+        self._resets_xid = resets_xid
 
     @property
     def name(self) -> str:
@@ -61,15 +61,15 @@ class Client(client.Client):
         self.ask(requests.request(name, key, value), partial(self._replied, operation))
         return operation
 
-    def act(self, call: Callable[[], None]) -> None:
+    def run_in_process(self, call: Callable[[], None]) -> None:
         """Make the call in this client's process, as soon as that runs."""
         self._env.machine.enter(self._env, call)
 
     def pause(self) -> int:
-        return MILLISECOND if self.next_server else self._stream.around(BACK_OFF)
+        return MILLISECOND if self.next_server else self._stream.around(BACKOFF)
 
     def received(self, data: bytes) -> None:
-        self.heard += 1
+        self.chunks_received += 1
         try:
             super().received(data)
         except RemoteProtocolError as error:
@@ -78,7 +78,7 @@ class Client(client.Client):
     # ---- the history
 
     def _replied(self, operation: Operation, reply: Reply) -> None:
-        self.history.end(operation, *requests.ended(operation.name, operation.value, reply))
+        self.history.end(operation, *requests.completion(operation.name, operation.value, reply))
         self._ended(operation)
 
     def _note(self, name: str, key: str | None, value: object, result: object) -> None:
@@ -87,21 +87,21 @@ class Client(client.Client):
         self.history.end(operation, "ok", result)
         self._ended(operation)
 
-    def _hears(self, event: WatchedEvent) -> None:
+    def _on_event(self, event: WatchedEvent) -> None:
         session = self.session
         if event.type != Event.NONE:
             self._note("event", event.path, {"type": requests.EVENTS[event.type], "zxid": session.last_zxid}, None)
         elif event.state == KeeperState.SYNC_CONNECTED:
-            self._sessions += not self._held
-            self._held = session.id
+            self._sessions += not self._session_id
+            self._session_id = session.id
             self._note(
                 "connect", None, {"timeout": session.timeout_ms}, {"session": session.id, "zxid": session.last_zxid}
             )
         elif event.state == KeeperState.EXPIRED:
-            self._note("expired", None, {}, {"session": self._held})
-            self._held = 0
+            self._note("expired", None, {}, {"session": self._session_id})
+            self._session_id = 0
         else:
             self._note("disconnected", None, {}, None)
-            self._held = session.id
-            if self._counts_anew:
+            self._session_id = session.id
+            if self._resets_xid:
                 session.xid = 0

@@ -5,45 +5,47 @@ from random import Random
 
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream
-from quorate.simulation.zookeeper.client import Client
+from quorate.simulation.zookeeper.client import ZooKeeperClient
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
-from quorate.simulation.zookeeper.workload import Workload
+from quorate.simulation.zookeeper.workload import ZooKeeperWorkload
 from quorate.simulation.zookeeper.world import World
 from quorate.verification.checkers.zookeeper.order import WRITES
 from quorate.verification.history import History, Operation
 
 
-class Clients:
+class ZooKeeperClients:
     def __init__(self, world: World) -> None:
         options = world.options
         self._world = world
         self.history = History(clock=lambda: world.scheduler.now)
         servers = [(address_of(sid), CLIENT_PORT) for sid in world.members]
         timeout_ms = options["session_ticks"] * options["tick"] // MILLISECOND
-        self._clients: list[Client] = []
+        self._clients: list[ZooKeeperClient] = []
         for number in range(1, options["clients"] + 1):
             machine = world.client_machine(number)
             env = machine.start(Random(f"{world.seed}/client {number}"))
             stream = RandomStream(world.seed, f"client {number}")
-            anew = stream.chance(0.5)
+            resets_xid = stream.chance(0.5)
             self._clients.append(
-                Client(env, stream, f"c{number}", servers, timeout_ms, self.history, self._ended, anew)
+                ZooKeeperClient(env, stream, f"c{number}", servers, timeout_ms, self.history, self._ended, resets_xid)
             )
-        self._of = {f"c{number}": client for number, client in enumerate(self._clients, 1)}
-        pace = max(options["duration"] // max(options["requests"], 1), 1)
-        watching = RandomStream(world.seed, "watches that stay") if options["lasting_watches"] else None
-        self._workload = Workload(world.scheduler, RandomStream(world.seed, "workload"), self._clients, pace, watching)
+        self._by_name = {f"c{number}": client for number, client in enumerate(self._clients, 1)}
+        interval = max(options["duration"] // max(options["requests"], 1), 1)
+        watch_stream = RandomStream(world.seed, "watches that stay") if options["lasting_watches"] else None
+        self._workload = ZooKeeperWorkload(
+            world.scheduler, RandomStream(world.seed, "workload"), self._clients, interval, watch_stream
+        )
 
     def _ended(self, operation: Operation) -> None:
         """Whatever a client heard of as done is done for good."""
         world = self._world
         if operation.outcome == "ok":
             if operation.name in WRITES:
-                world.judge.acknowledged(operation.result["zxid"])
-            self._workload.seen(self._of[operation.process.partition(".")[0]], operation)
+                world.checker.acknowledged(operation.result["zxid"])
+            self._workload.seen(self._by_name[operation.process.partition(".")[0]], operation)
         if world.trace.events is not None:
-            who = operation.process.partition(".")[0]
-            world.trace.show(world.scheduler.now, kinds.CLIENT, who, "", repr(operation), 0)
+            name = operation.process.partition(".")[0]
+            world.trace.show(world.scheduler.now, kinds.CLIENT, name, "", repr(operation), 0)
 
     def start(self) -> None:
         for client in self._clients:
@@ -52,9 +54,9 @@ class Clients:
 
     # ---- the end of a run
 
-    def quiet(self) -> None:
+    def quiesce(self) -> None:
         """Nothing new is asked for; what is under way ends."""
-        self._workload.quiet()
+        self._workload.quiesce()
 
     def write(self) -> Callable[[], bool]:
         """Ask for one write; whether it has succeeded by now."""
@@ -63,9 +65,9 @@ class Clients:
     def idle(self) -> bool:
         return all(client.session.outstanding == 0 and client.ready for client in self._clients)
 
-    def heard(self) -> list[int]:
+    def chunks_received(self) -> list[int]:
         """How often each client has heard from a server."""
-        return [client.heard for client in self._clients]
+        return [client.chunks_received for client in self._clients]
 
     def sessions(self) -> set[int]:
         """Those that a client holds."""

@@ -14,7 +14,7 @@ from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.scheduler import RandomStream
 from quorate.simulation.zookeeper.world import World
 
-DELICATE: Final = (AckEpoch, LeaderInfo, Diff, Trunc, Snap, NewLeader, UpToDate)
+SYNC_MESSAGES: Final = (AckEpoch, LeaderInfo, Diff, Trunc, Snap, NewLeader, UpToDate)
 
 
 class Nemesis(nemesis.Nemesis):
@@ -29,7 +29,7 @@ class Nemesis(nemesis.Nemesis):
             self._world.sniper = self
 
     def stop(self, up: tuple[int, ...]) -> None:
-        self._world.faulty = False
+        self._world.faults_active = False
         self._world.sniper = None
         super().stop(up)
 
@@ -40,7 +40,7 @@ class Nemesis(nemesis.Nemesis):
 
     def _bit_flip(self, sid: int, draw: int) -> None:
         world = self._world
-        if world.spare(sid):
+        if world.is_redundant(sid):
             stream = RandomStream(draw, "bit")
             for _ in range(RandomStream(draw, "bits").choice((1, 1, 8))):
                 what = world.disks[sid].flip_bit(stream)
@@ -53,7 +53,7 @@ class Nemesis(nemesis.Nemesis):
 
     def _wipe(self, sid: int, down: int) -> None:
         world = self._world
-        if world.spare(sid):
+        if world.is_redundant(sid):
             world.kill(sid, powered=True)
             world.wipe(sid)
             self._restart_after(sid, down)
@@ -118,8 +118,10 @@ class Nemesis(nemesis.Nemesis):
 
     def sent(self, sid: int, channel: int, messages: list[Message]) -> None:
         for message in messages:
-            delicate = isinstance(message, DELICATE) or (isinstance(message, Acks) and not message.last & 0xFFFFFFFF)
-            if delicate and self._stream.chance(self._options["sniper"]):
+            critical = isinstance(message, SYNC_MESSAGES) or (
+                isinstance(message, Acks) and not message.last & 0xFFFFFFFF
+            )
+            if critical and self._stream.chance(self._options["sniper"]):
                 self._aim(sid)
 
     def written(self, sid: int, write: WriteRequest) -> None:

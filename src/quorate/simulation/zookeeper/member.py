@@ -20,7 +20,7 @@ def address_of(sid: int) -> str:
     return f"10.0.0.{sid}"
 
 
-class Promises:
+class MemberPromises:
     """What a member has told others that its disk holds, over all its lives; recovery must find it there."""
 
     __slots__ = ("accepted_epoch", "current_epoch", "entries", "synced", "zxid")

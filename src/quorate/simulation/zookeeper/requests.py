@@ -39,7 +39,7 @@ def request(name: str, key: str | None, value: Mapping[str, Any]) -> Request:
     return read(path, value["watch"])
 
 
-def ended(name: str, value: Mapping[str, Any], reply: Reply) -> tuple[Completion, dict[str, Any] | None]:
+def completion(name: str, value: Mapping[str, Any], reply: Reply) -> tuple[Completion, dict[str, Any] | None]:
     """How the operation ended, and with which result."""
     if reply.unknown:
         return "unknown", None
@@ -58,15 +58,15 @@ def _result(name: str, value: Any) -> dict[str, Any]:
     if name == "create":
         return {"path": value}
     if name == "set" or name == "exists":
-        return {"stat": value and described(value)}
+        return {"stat": value and stat_fields(value)}
     if name == "get":
-        return {"data": value[0].decode("latin-1"), "stat": described(value[1])}
+        return {"data": value[0].decode("latin-1"), "stat": stat_fields(value[1])}
     if name == "children":
-        return {"children": sorted(value[0]), "stat": described(value[1])}
+        return {"children": sorted(value[0]), "stat": stat_fields(value[1])}
     return {}
 
 
-def described(stat: Stat) -> dict[str, int]:
+def stat_fields(stat: Stat) -> dict[str, int]:
     """Without the times of day."""
     return {
         "czxid": stat.czxid,

@@ -10,26 +10,26 @@ from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.result import Result
 from quorate.simulation.engine.scheduler import SECOND, RandomStream
 from quorate.simulation.zookeeper import options as swarm
-from quorate.simulation.zookeeper.clients import Clients
+from quorate.simulation.zookeeper.clients import ZooKeeperClients
 from quorate.simulation.zookeeper.faults import Nemesis
-from quorate.simulation.zookeeper.requests import described
+from quorate.simulation.zookeeper.requests import stat_fields
 from quorate.simulation.zookeeper.world import World
 from quorate.verification.checkers import zookeeper as guarantees
 from quorate.zookeeper.client.requests import unpack_stat
 from quorate.zookeeper.protocol.txns import unpack_txn
 
-_LOOKS_A_TICK = 50
+_POLLS_PER_TICK = 50
 
 EVENTS_MAX = 40_000
 """Of the first phase; a run that needs more is cut short, not failed."""
 
 
-def patience(options: Mapping[str, Any], everybody: bool) -> int:
+def recovery_timeout(options: Mapping[str, Any], all_up: bool) -> int:
     """How long recovery may take: syncLimit if an election left two that would lead and a few attempts, and then what a client
     needs to find a member that serves. No initLimit if everybody is up, for then a member that waits for it waits for
     nothing; but a member that is gone without a word is waited for, and may be elected once more by those who heard it vote."""
     ticks = options["sync_limit"] + 1 + 2 * options["session_ticks"]
-    if not everybody:
+    if not all_up:
         ticks += 2 * options["init_limit"]
     return int(ticks * options["tick"] + 3 * SECOND)
 
@@ -38,26 +38,26 @@ class Run(run.Run[World]):
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(World(seed, options, keep_trace), options)
         self.logged = self.world.logged
-        self.clients = Clients(self.world)
+        self.clients = ZooKeeperClients(self.world)
         self.nemesis = Nemesis(self.world)
         self._core = RandomStream(seed, "core")
 
     def execute(self) -> Result:
         world = self.world
-        self._faults()
+        self._run_faults()
         if not world.failure:
             self._recover()
         if not world.failure and self.options["expiry"]:
             self._expire()
         if not world.failure:
-            self._judge()
+            self._check_history()
         machines = [*world.machines.values(), *world.client_machines]
         lanes = [machine.name for machine in machines]
         return self.result(self.nemesis.schedule, len(self.clients.history.operations), lanes)
 
     # ---- the phases
 
-    def _faults(self) -> None:
+    def _run_faults(self) -> None:
         world, options = self.world, self.options
         for sid in world.members:
             world.start(sid)
@@ -83,7 +83,7 @@ class Run(run.Run[World]):
         """A client's write succeeds again; then the members are equal."""
         world = self.world
         healed = world.scheduler.now
-        self.clients.quiet()
+        self.clients.quiesce()
         write = self.clients.write()
         self._until(write, "no write succeeds", members)
         self.recovery = max(self.recovery, world.scheduler.now - healed)
@@ -95,18 +95,22 @@ class Run(run.Run[World]):
         """Sessions that no client holds any more expire; the others survive lost connections and the loss of the leader."""
         world = self.world
         world.trace.note(world.scheduler.now, kinds.PHASE, "", text="sessions without a client expire")
-        clients, before = self.clients, self.clients.heard()
+        clients, before = self.clients, self.clients.chunks_received()
         # a connection to a process that is gone shows only when the client says something
         self._until(
-            lambda: all(now > then for now, then in zip(clients.heard(), before, strict=True)) and clients.idle(),
+            lambda: (
+                all(now > then for now, then in zip(clients.chunks_received(), before, strict=True)) and clients.idle()
+            ),
             "some client hears nothing",
             world.members,
         )
-        held, expiries, before = clients.sessions(), clients.expiries, clients.heard()
+        held, expiries, before = clients.sessions(), clients.expiries, clients.chunks_received()
         for end in [end for end in world.network.ends if end.open and end.machine in world.client_machines]:
             world.network.reset(end)
         self._until(
-            lambda: all(now > then for now, then in zip(clients.heard(), before, strict=True)) and clients.idle(),
+            lambda: (
+                all(now > then for now, then in zip(clients.chunks_received(), before, strict=True)) and clients.idle()
+            ),
             "clients do not come back",
             world.members,
         )
@@ -128,7 +132,7 @@ class Run(run.Run[World]):
         return set() if leader is None else set(leader.server.tree.sessions)
 
     def _until(self, condition: Callable[[], bool], failure: str, members: tuple[int, ...]) -> None:
-        def late() -> str:
+        def describe() -> str:
             states = [
                 f"{sid}: {member.role!r} {member.core.reason}"
                 if (member := self.world.member(sid)) is not None
@@ -137,27 +141,29 @@ class Run(run.Run[World]):
             ]
             return f"{failure}: {'; '.join(states)}; clients: {self.clients.state()}"
 
-        everybody = members == self.world.members
-        self.wait_until(condition, patience(self.options, everybody), self.options["tick"] // _LOOKS_A_TICK, late)
+        all_up = members == self.world.members
+        self.wait_until(
+            condition, recovery_timeout(self.options, all_up), self.options["tick"] // _POLLS_PER_TICK, describe
+        )
 
     # ---- the judgement
 
-    def _judge(self) -> None:
+    def _check_history(self) -> None:
         world = self.world
-        log = [(zxid, unpack_txn(payload)) for zxid, payload in world.judge.log()]
+        log = [(zxid, unpack_txn(payload)) for zxid, payload in world.checker.log()]
         history = self.clients.history
         replay = guarantees.Replay(history, log)
-        violations = [*guarantees.check(history, replay), *guarantees.differences(replay.tree, self._shown())]
+        violations = [*guarantees.check(history, replay), *guarantees.differences(replay.tree, self._visible_tree())]
         if violations:
             more = f" (and {len(violations) - 1} more)" if len(violations) > 1 else ""
             world.report_violation(f"{violations[0]}{more}")
 
-    def _shown(self) -> dict[str, tuple[bytes, dict[str, int]]]:
+    def _visible_tree(self) -> dict[str, tuple[bytes, dict[str, int]]]:
         """A member's tree, as a client would see it."""
         member = self.world.member(self.world.members[0])
         assert member is not None
         nodes = member.server.tree.nodes
-        return {path: (node.data or b"", described(unpack_stat(node.stat()))) for path, node in nodes.items()}
+        return {path: (node.data or b"", stat_fields(unpack_stat(node.stat()))) for path, node in nodes.items()}
 
 
 SIMULATION = run.ProtocolSimulation(Run, swarm)

@@ -45,7 +45,7 @@ from quorate.zookeeper.protocol.handshake import decode_connect_request
 from quorate.zookeeper.protocol.requests import RequestError, read_multi, read_path
 from quorate.zookeeper.protocol.txns import Create, Delete, Error, Multi, Record, SetData, Txn, unpack_txn
 
-Kind = Literal["quorum", "election", "client"]
+PortKind = Literal["quorum", "election", "client"]
 
 SEPARATOR: Final = "; "
 """Between the frames of one chunk; the first word of each is its type."""
@@ -54,19 +54,19 @@ FRAME_MAX: Final = 64 << 20
 LISTED_MAX: Final = 4
 """Proposals that are told apart in one chunk; of more, the range is told."""
 _PATH_MAX: Final = 80
-_WHY_MAX: Final = 160
+_REASON_MAX: Final = 160
 
 _STATES: Final = ("LOOKING", "FOLLOWING", "LEADING", "OBSERVING")
 _MALFORMED: Final = (RemoteProtocolError, RequestError, struct.error, ValueError, IndexError)
 """What the decoders raise for bytes that are not what they should be (UnicodeDecodeError is a ValueError)."""
 
 
-class Describer:
+class ZooKeeperFormatter:
     """One direction of one connection. ``toward_server`` is the direction from the end that dialled to the one that listened."""
 
     __slots__ = ("_broken", "_read")
 
-    def __init__(self, kind: Kind, toward_server: bool) -> None:
+    def __init__(self, kind: PortKind, toward_server: bool) -> None:
         self._broken = False
         if kind == "quorum":
             self._read = _Quorum(toward_server).feed
@@ -85,8 +85,8 @@ class Describer:
             return self._read(data)
         except Exception as error:  # a trace must not end the run it describes, whatever the decoders make of the bytes
             self._broken = True
-            why = " ".join(str(error).split())[:_WHY_MAX] or type(error).__name__
-            return f"garbage {len(data)} bytes: {why}"
+            reason = " ".join(str(error).split())[:_REASON_MAX] or type(error).__name__
+            return f"garbage {len(data)} bytes: {reason}"
 
 
 class _Frames:
@@ -97,21 +97,21 @@ class _Frames:
     def __init__(self) -> None:
         self.buffer = b""
 
-    def next(self, most: int) -> bytes | None:
-        """The next frame, None until it is all there. Raises RemoteProtocolError for a length beyond ``most``."""
+    def next(self, size_max: int) -> bytes | None:
+        """The next frame, None until it is all there. Raises RemoteProtocolError for a length beyond ``size_max``."""
         buffer = self.buffer
         if len(buffer) < 4:
             return None
         size: int = INT.unpack_from(buffer)[0]
-        if not 0 <= size <= most:
+        if not 0 <= size <= size_max:
             raise RemoteProtocolError(f"frame of {size} bytes")
         if len(buffer) < 4 + size:
             return None
         self.buffer = buffer[4 + size :]
         return buffer[4 : 4 + size]
 
-    def told(self, said: list[str]) -> str:
-        return SEPARATOR.join(said) if said else f"partial frame, {len(self.buffer)} bytes so far"
+    def join(self, parts: list[str]) -> str:
+        return SEPARATOR.join(parts) if parts else f"partial frame, {len(self.buffer)} bytes so far"
 
 
 # ---- the election port
@@ -125,17 +125,17 @@ class _Election:
     def feed(self, data: bytes) -> str:
         frames = self._frames
         frames.buffer += data
-        said: list[str] = []
+        parts: list[str] = []
         if not self._greeted:
             greeting = read_greeting(frames.buffer)
             if greeting is not None:
                 sid, used = greeting
                 frames.buffer = frames.buffer[used:]
                 self._greeted = True
-                said.append(f"greeting from {sid}")
+                parts.append(f"greeting from {sid}")
         while self._greeted and (body := frames.next(NOTIFICATION_MAX)) is not None:
-            said.append(_notification(body))
-        return frames.told(said)
+            parts.append(_notification(body))
+        return frames.join(parts)
 
 
 def _notification(body: bytes) -> str:
@@ -163,20 +163,20 @@ class _Quorum:
         return self._stream
 
     def feed(self, data: bytes) -> str:
-        said: list[str] = []
+        parts: list[str] = []
         before = self._stream
         for packet in self._decoder.feed(data):
             if isinstance(packet, Snap):
                 self._stream = None
-            said += _packet(packet)
+            parts += _packet(packet)
         if self._stream is not None:
             self._stream_bytes += len(data)
             if self._stream is not before:
-                said.append("SNAP stream begins")
-            elif not said:
+                parts.append("SNAP stream begins")
+            elif not parts:
                 return f"SNAP stream, {self._stream_bytes} bytes so far"
-        if said:
-            return SEPARATOR.join(said)
+        if parts:
+            return SEPARATOR.join(parts)
         return f"partial frame, {self._decoder.buffered} bytes so far"
 
 
@@ -228,8 +228,8 @@ def _payload(payload: bytes) -> str:
 
 def transaction(txn: Txn) -> str:
     """A transaction in a few words: ``setData /a by 0x1000000000000``."""
-    who = f" by {txn.session & 0xFFFFFFFFFFFFFFFF:#x}" if txn.session else ""
-    return _record(txn.record) + who
+    session = f" by {txn.session & 0xFFFFFFFFFFFFFFFF:#x}" if txn.session else ""
+    return _record(txn.record) + session
 
 
 def _record(record: Record) -> str:
@@ -278,25 +278,25 @@ class _Client:
         if self._first and self._toward_server and (word := frames.buffer[:4]) in FOUR_LETTER_WORDS:
             self._text = True
             return f"command {word.decode()}"
-        said: list[str] = []
+        parts: list[str] = []
         while (frame := frames.next(FRAME_MAX)) is not None:
-            said.append(self._frame(frame))
-        return frames.told(said)
+            parts.append(self._frame(frame))
+        return frames.join(parts)
 
     def _frame(self, frame: bytes) -> str:
         first, self._first = self._first, False
         if self._toward_server:
-            return _hello(frame) if first else _client_request(frame)
-        return _welcome(frame) if first else _reply(frame)
+            return _connect_request(frame) if first else _client_request(frame)
+        return _connect_response(frame) if first else _reply(frame)
 
 
-def _hello(frame: bytes) -> str:
+def _connect_request(frame: bytes) -> str:
     request = decode_connect_request(frame)
     session = f"session {request.session & 0xFFFFFFFFFFFFFFFF:#x}" if request.session else "new session"
     return f"connect {session} timeout {request.timeout} ms, seen {_hex(request.last_zxid)}"
 
 
-def _welcome(frame: bytes) -> str:
+def _connect_response(frame: bytes) -> str:
     reader = Reader(frame)
     reader.int32()
     timeout, session = reader.int32(), reader.int64()

@@ -23,11 +23,11 @@ from quorate.simulation.zookeeper.member import (
     CLIENT_PORT,
     ELECTION_PORT,
     QUORUM_PORT,
-    Promises,
+    MemberPromises,
     address_of,
     member_config,
 )
-from quorate.simulation.zookeeper.trace_format import Describer, Kind
+from quorate.simulation.zookeeper.trace_format import PortKind, ZooKeeperFormatter
 from quorate.verification.checkers.log_agreement import LogAgreement
 from quorate.zookeeper.admin.four_letter_words import answer
 from quorate.zookeeper.admin.member_status import MemberReport
@@ -38,7 +38,7 @@ from quorate.zookeeper.server.member import ZooKeeperMember
 from quorate.zookeeper.server.server import Server
 from quorate.zookeeper.tree.data_tree import DataTree
 
-_SPOKEN: Final[dict[int, Kind]] = {CLIENT_PORT: "client", QUORUM_PORT: "quorum", ELECTION_PORT: "election"}
+_PORT_KINDS: Final[dict[int, PortKind]] = {CLIENT_PORT: "client", QUORUM_PORT: "quorum", ELECTION_PORT: "election"}
 
 
 class Sniper(Protocol):
@@ -55,7 +55,7 @@ class SpecRecorder(Protocol):
     def watch(self, sid: int, member: ZooKeeperMember) -> None: ...
 
 
-class Life:
+class MemberIncarnation:
     """A process from its start to its end. ``member`` is None until recovery has succeeded."""
 
     def __init__(self, world: "World", sid: int, env: SimulatedEnvironment) -> None:
@@ -87,14 +87,14 @@ class Life:
         report.attach(member)
         if world.options["blind"] and member.peer is not None:
             member.peer.election = _BlindElection(world, member.peer, RandomStream(world.seed, f"blind {self._number}"))
-        member.server = cast(Server, _Replaceable(member.server))
+        member.server = cast(Server, _Patchable(member.server))
         if member.peer is not None:
-            member.core = member.peer = cast(Peer, _Replaceable(member.peer))
+            member.core = member.peer = cast(Peer, _Patchable(member.peer))
         else:
-            member.core = cast(Standalone, _Replaceable(member.core))
+            member.core = cast(Standalone, _Patchable(member.core))
         self.member = member
         self._check_recovery(member)
-        _Watch(self, member)
+        _Observer(self, member)
         if world.spec is not None:
             world.spec.watch(self.sid, member)
         self.purger = Purger(log_disk, data_disk, env, config.purge_snapshots_kept, config.purge_interval)
@@ -128,10 +128,10 @@ class Life:
             history = member.peer.replica.history
             promises.entries[:] = [history.base, *[entry.zxid for entry in history.tail()]]
             promises.synced = min(promises.synced, history.last)
-        world.judge.restarted(sid, tree.last_zxid)
+        world.checker.restarted(sid, tree.last_zxid)
 
 
-class _Replaceable:
+class _Patchable:
     """The server or the core, with calls that can be replaced: those of a compiled object can't be."""
 
     def __init__(self, replaced: object) -> None:
@@ -141,10 +141,10 @@ class _Replaceable:
         return getattr(self._replaced, name)
 
 
-class _Watch:
+class _Observer:
     """Tells the judge what the member does, at the moment it does it."""
 
-    def __init__(self, incarnation: Life, member: ZooKeeperMember) -> None:
+    def __init__(self, incarnation: MemberIncarnation, member: ZooKeeperMember) -> None:
         self._world = incarnation.world
         self._sid = incarnation.sid
         self._incarnation = incarnation
@@ -176,9 +176,9 @@ class _Watch:
     def apply(self, entry: ZabEntry) -> None:
         world, sid = self._world, self._sid
         server = self._member.server
-        if self._member.peer is not None and not world.judge.committed(entry.zxid):
-            world.commits_first(sid, entry.zxid)
-        world.judge.applied(sid, entry.zxid, entry.payload)
+        if self._member.peer is not None and not world.checker.committed(entry.zxid):
+            world.check_first_commit(sid, entry.zxid)
+        world.checker.applied(sid, entry.zxid, entry.payload)
         self._apply(entry)
         world.applied(sid, entry.zxid, server.tree)
 
@@ -190,27 +190,27 @@ class _Watch:
         self._persisted(token)
 
     def adopt(self, tree: DataTree) -> None:
-        self._world.judge.adopted(self._sid, tree.last_zxid)
+        self._world.checker.adopted(self._sid, tree.last_zxid)
         self._adopt(tree)
 
     def propose(self, payload: bytes, decoded: object = None) -> int:
         zxid = self._propose(payload, decoded)
-        self._world.judge.proposed(self._sid, zxid, payload)
+        self._world.checker.proposed(self._sid, zxid, payload)
         return zxid
 
     def change_role(self, role: RoleChange) -> None:
         world, sid, member = self._world, self._sid, self._member
         tree = member.server.tree
         serving = ", serving" if role.serving else ""
-        world.note(kinds.ROLE, sid, f"{_NAMES[role.state]} epoch {role.epoch} leader {role.leader}{serving}")
+        world.note(kinds.ROLE, sid, f"{_STATE_NAMES[role.state]} epoch {role.epoch} leader {role.leader}{serving}")
         if role.state == State.LOOKING:
             world.looking(member.core.reason)
         self._change_role(role)
         if role.serving and member.peer is not None:
             if role.state == State.LEADING:
-                world.judge.established(sid, role.epoch, tree.last_zxid)
+                world.checker.established(sid, role.epoch, tree.last_zxid)
             else:
-                world.judge.serving(sid, role.leader, role.epoch, tree.last_zxid)
+                world.checker.serving(sid, role.leader, role.epoch, tree.last_zxid)
             world.served(self._incarnation)
 
     def send(self, drained: Drained) -> None:
@@ -225,10 +225,10 @@ class _Watch:
                     if world.sniper is not None:
                         world.sniper.sent(self._sid, channel, messages)
                 if stream is not None:
-                    messages[:] = [told for message in messages for told in byzantine.told(stream, peer, message)]
+                    messages[:] = [sent for message in messages for sent in byzantine.tamper(stream, peer, message)]
         self._send(drained)
 
-    def _promised(self, promises: Promises, peer: Peer, message: Message) -> None:
+    def _promised(self, promises: MemberPromises, peer: Peer, message: Message) -> None:
         kind = type(message)
         if kind is Acks:
             assert isinstance(message, Acks)
@@ -244,13 +244,13 @@ class _Watch:
             assert isinstance(message, LeaderInfo)
             promises.accepted_epoch = max(promises.accepted_epoch, message.epoch)
 
-    def _gives_up(self, promises: Promises, write: Truncate | InstallSnapshot) -> None:
+    def _check_truncation(self, promises: MemberPromises, write: Truncate | InstallSnapshot) -> None:
         """The member's disk is about to lose the end of its history. What is committed must not be in it: it may be one of
         the few that hold it."""
         world, sid = self._world, self._sid
         kept = set() if isinstance(write, Truncate) else {entry.zxid for entry in write.entries}
         for zxid in promises.cut(write.zxid):
-            if sid in world.voters and sid not in world.damaged and world.judge.committed(zxid) and zxid not in kept:
+            if sid in world.voters and sid not in world.damaged and world.checker.committed(zxid) and zxid not in kept:
                 world.report_violation(
                     f"durability: member {sid} is to give up {zxid:#x}, which is committed, with all after {write.zxid:#x}"
                 )
@@ -266,20 +266,20 @@ class _Watch:
     def write(self, write: WriteRequest) -> None:
         world = self._world
         promises = world.promises[self._sid]
-        if lie := byzantine.believed(write):
-            world.report_violation(f"lies: member {self._sid} writes {lie}")
+        if forgery := byzantine.forgery_in(write):
+            world.report_violation(f"lies: member {self._sid} writes {forgery}")
         if isinstance(write, Append):
             promises.append(write.entries)
             self._unsynced.append((write.token, write.entries[-1].zxid))
         elif isinstance(write, Truncate | InstallSnapshot):
-            self._gives_up(promises, write)
+            self._check_truncation(promises, write)
         if world.sniper is not None:
             world.sniper.written(self._sid, write)
         world.probe(type(write).__name__)
         self._write(write)
 
 
-_NAMES = {
+_STATE_NAMES = {
     State.LOOKING: "LOOKING",
     State.FOLLOWING: "FOLLOWING",
     State.LEADING: "LEADING",
@@ -297,27 +297,29 @@ class _BlindElection(Election):
         self._stream = stream
 
     def look(self, now: int, last_zxid: int, current_epoch: int) -> None:
-        if self._world.faulty:
+        if self._world.faults_active:
             last_zxid = self._stream.between(0, 1000)
             current_epoch = 0
         super().look(now, last_zxid, current_epoch)
 
 
-class World(Cluster[Life, MemberDisks]):
+class World(Cluster[MemberIncarnation, MemberDisks]):
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(seed, options, keep_trace, options["tick"])
         if keep_trace:
-            self.network.new_formatter = lambda port, toward_server: Describer(_SPOKEN[port], toward_server)
+            self.network.new_formatter = lambda port, toward_server: ZooKeeperFormatter(
+                _PORT_KINDS[port], toward_server
+            )
         voters, observers = options["voters"], options["observers"]
         self.voters = tuple(range(1, voters + 1))
         self.members = tuple(range(1, voters + observers + 1))
-        self.faulty = True
+        self.faults_active = True
         """Whether faults may still strike."""
         self.sniper: Sniper | None = None
         self.spec: SpecRecorder | None = None
         """Records the members' steps in the terms of the specification, if asked to."""
-        self.judge = LogAgreement(self.voters)
-        self.promises = {sid: Promises() for sid in self.members}
+        self.checker = LogAgreement(self.voters)
+        self.promises = {sid: MemberPromises() for sid in self.members}
         self.damaged: set[int] = set()
         """Members whose disk does not hold what it should, through no fault of theirs."""
         for sid in self.members:
@@ -330,10 +332,10 @@ class World(Cluster[Life, MemberDisks]):
 
     # ---- lives
 
-    def new_incarnation(self, sid: int, env: SimulatedEnvironment) -> Life:
-        return Life(self, sid, env)
+    def new_incarnation(self, sid: int, env: SimulatedEnvironment) -> MemberIncarnation:
+        return MemberIncarnation(self, sid, env)
 
-    def start_failed(self, incarnation: Life, error: QuorateError) -> None:
+    def start_failed(self, incarnation: MemberIncarnation, error: QuorateError) -> None:
         """The member does not start. Right if its disk was damaged: then the operator empties it."""
         sid = incarnation.sid
         if sid not in self.damaged:
@@ -341,7 +343,7 @@ class World(Cluster[Life, MemberDisks]):
             return
         self.probe("refused to start on a damaged disk")
         self.kill(sid, powered=True, reason=f"does not start: {error}")
-        if self.spare(sid):
+        if self.is_redundant(sid):
             self.wipe(sid)
         else:
             # what it holds is held by too few others: an operator would get it back from the disk, whatever that takes
@@ -357,7 +359,7 @@ class World(Cluster[Life, MemberDisks]):
         self.promises[sid].forget()
         self.damaged.add(sid)
 
-    def served(self, incarnation: Life) -> None:
+    def served(self, incarnation: MemberIncarnation) -> None:
         """It has everything again that was committed before."""
         if incarnation.sid in self.damaged and self.disks[incarnation.sid].trusted:
             self.damaged.discard(incarnation.sid)
@@ -365,7 +367,7 @@ class World(Cluster[Life, MemberDisks]):
     def may_stop(self, sid: int) -> bool:
         return super().may_stop(sid) or sid in self.damaged
 
-    def spare(self, sid: int) -> bool:
+    def is_redundant(self, sid: int) -> bool:
         """Whether the member's disk may be emptied: enough other voters surely hold all that it holds or ever promised."""
         if sid not in self.voters:
             return True
@@ -397,7 +399,7 @@ class World(Cluster[Life, MemberDisks]):
         self.commits += 1
         self.note(kinds.COMMIT, sid, f"{zxid:#x}")
 
-    def commits_first(self, sid: int, zxid: int) -> None:
+    def check_first_commit(self, sid: int, zxid: int) -> None:
         """Nobody has applied this entry before. It must be on the disks of a quorum; a damaged one may have lost it since."""
         holders = sum(voter in self.damaged or self.promises[voter].holds(zxid) for voter in self.voters)
         if holders <= len(self.voters) // 2:

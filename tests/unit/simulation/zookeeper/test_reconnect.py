@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.zookeeper import options as swarm
-from quorate.simulation.zookeeper.client import Client
+from quorate.simulation.zookeeper.client import ZooKeeperClient
 from quorate.simulation.zookeeper.member import CLIENT_PORT, address_of
 from quorate.simulation.zookeeper.world import World
 from quorate.verification.history import History, Operation
@@ -34,7 +34,9 @@ def test_a_client_that_counts_from_one_again_gets_no_other_requests_answers() ->
     env = machine.start(random.Random(1))
     world.start(1)
     servers = [(address_of(1), CLIENT_PORT)]
-    client = Client(env, RandomStream(1, "client"), "c1", servers, 10_000, history, ended.append, counts_anew=True)
+    client = ZooKeeperClient(
+        env, RandomStream(1, "client"), "c1", servers, 10_000, history, ended.append, resets_xid=True
+    )
     client.start()
     step_until(world, lambda: client.ready)
     asked: list[Operation] = []
@@ -46,14 +48,14 @@ def test_a_client_that_counts_from_one_again_gets_no_other_requests_answers() ->
         asked.append(client.submit("set", "/", {"data": "second", "version": -1}))
         asked.append(client.submit("create", "/a", {"data": "third"}))
 
-    client.act(create)
+    client.run_in_process(create)
     member = world.member(1)
     assert member is not None
     step_until(world, lambda: member.server.outstanding == 1)
     world.network.reset(next(end for end in world.network.ends if end.machine is machine and end.open))
     step_until(world, lambda: not client.ready)
     step_until(world, lambda: client.ready)
-    client.act(get_and_set)
+    client.run_in_process(get_and_set)
     step_until(world, lambda: len(asked) == 3 and client.session.outstanding == 0)
     first, second, third = asked
     assert first.outcome == "unknown"
