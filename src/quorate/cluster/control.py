@@ -11,12 +11,10 @@ import socket
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from quorate.cluster.child import Child
 from quorate.errors import UsageError
-
-if TYPE_CHECKING:
-    from quorate.cluster.supervisor import Child
 
 _LINE_MAX: Final = 1 << 16
 _PATIENCE: Final = 20.0
@@ -60,7 +58,7 @@ class _Client:
 class Control:
     def __init__(
         self,
-        children: Sequence["Child"],
+        children: Sequence[Child],
         selector: selectors.BaseSelector,
         folder: str,
         told_in: str,
@@ -216,7 +214,7 @@ class Control:
             return self._tell_all()
         raise UsageError(f"there is no fault {what!r}")
 
-    def _member(self, name: object) -> "Child":
+    def _member(self, name: object) -> Child:
         """By ``service/number`` or ``service/role``."""
         if isinstance(name, str):
             found = self._children.get(name)
@@ -228,7 +226,7 @@ class Control:
                     return child
         raise UsageError(f"there is no member {name!r} now; the members are: {', '.join(self._children)}")
 
-    def _describe(self, child: "Child") -> dict[str, Any]:
+    def _describe(self, child: Child) -> dict[str, Any]:
         return {
             "name": child.name,
             "role": child.role,
@@ -247,7 +245,7 @@ class Control:
 
     # ---- the network
 
-    def line_to(self, child: "Child") -> socket.socket:
+    def line_to(self, child: Child) -> socket.socket:
         """The end of a new line that the child's next process is to have. The state of its network is on it already."""
         self._hang_up(child)
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -263,13 +261,13 @@ class Control:
         ours.send(self._state(child))
         return theirs
 
-    def _hang_up(self, child: "Child") -> None:
+    def _hang_up(self, child: Child) -> None:
         if child.line is not None:
             self._selector.unregister(child.line)
             child.line.close()
             child.line = None
 
-    def _shaped(self, child: "Child") -> None:
+    def _shaped(self, child: Child) -> None:
         """Raises UsageError unless the child's network can have faults."""
         if not child.ours:
             raise UsageError(
@@ -278,11 +276,11 @@ class Control:
         if not self._network:
             raise UsageError("the network can only be cut with `quorate up --faults`")
 
-    def _cut(self, child: "Child", others: Sequence["Child"]) -> None:
+    def _cut(self, child: Child, others: Sequence[Child]) -> None:
         self._shaped(child)
         self._cuts.update(frozenset((child.name, other.name)) for other in others if other is not child)
 
-    def _state(self, child: "Child") -> bytes:
+    def _state(self, child: Child) -> bytes:
         ports = sorted(
             port
             for pair in self._cuts

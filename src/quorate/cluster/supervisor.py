@@ -16,13 +16,11 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import nullcontext
-from types import MappingProxyType
-from typing import NamedTuple
 
+from quorate.cluster.child import DOWN, FIRST_BACKOFF, NOT_SERVING, SILENT, STARTING, Asked, Child
 from quorate.cluster.control import Control
-from quorate.cluster.services import Question
 from quorate.cluster.status import Asker
 from quorate.common.text_table import table
 from quorate.errors import QuorateError
@@ -34,7 +32,6 @@ STOP_SECONDS = 10.0
 """Children that have not ended so long after SIGTERM are killed."""
 SILENT_SECONDS = 3.0
 """A healthy child reports several times within this time; a silent one hangs."""
-_FIRST_BACKOFF = 0.1
 _LAST_BACKOFF = 10.0
 _START_TRIES = 5
 """Deaths before the first `ready` after which it is given up."""
@@ -53,82 +50,6 @@ _ASK_SOON_SECONDS = 0.05
 _USER_MISTAKE = 2
 _FULL_BYTES = 1 << 16
 """With less free, a log may lack what its member said last."""
-
-STARTING, SILENT, DOWN = "starting", "not answering", "down"
-NOT_SERVING = frozenset((STARTING, ELECTING, SILENT, DOWN))
-
-
-class Asked(NamedTuple):
-    """How to ask a child for its role if its program is not ours and does not report."""
-
-    host: str
-    port: int
-    question: Question
-    role: Callable[[bytes], str]
-    """By the answer; empty if it does not serve."""
-    pause: float = 0.0
-    """Seconds before it is started again."""
-
-
-class Child:
-    """A process that the supervisor runs, and what it knows of it."""
-
-    __slots__ = (
-        "address", "after", "ask_at", "asked", "backoff", "command", "deaths", "heard_at", "line", "log", "name", "off", "page", "ports", "process", "restart_at",
-        "role", "served", "timeless", "told",
-    )  # fmt: skip
-
-    def __init__(
-        self,
-        name: str,
-        address: str,
-        page: str,
-        command: list[str],
-        log: str,
-        asked: Asked | None = None,
-        after: "Child | None" = None,
-        ports: Mapping[str, int] = MappingProxyType({}),
-        timeless: str = "",
-    ) -> None:
-        """``address`` and ``page``: where clients and people find it, for the table that is shown. ``after``: it is started once that one answers. ``ports``: all of them,
-        by name. ``timeless``: why tests cannot let time pass for it."""
-        self.name = name
-        self.address = address
-        self.page = page
-        self.command = command
-        self.log = log
-        self.asked = asked
-        self.ask_at = 0.0
-        self.after = after
-        self.ports = ports
-        self.timeless = timeless
-        self.off = False
-        """It was ended on purpose, and stays so."""
-        self.line: socket.socket | None = None
-        """On which its process hears of faults (``runtime.net.faults``)."""
-        self.process: subprocess.Popen[bytes] | None = None
-        self.role = DOWN
-        self.told = STARTING
-        """The role that it told last."""
-        self.served = False
-        """This process has."""
-        self.heard_at = 0.0
-        self.restart_at = 0.0
-        self.backoff = _FIRST_BACKOFF
-        self.deaths = 0
-
-    @property
-    def held(self) -> bool:
-        """Whether it is not to be started now: it waits for another one, or was ended on purpose."""
-        return self.off or (self.after is not None and not self.after.heard_at)
-
-    @property
-    def ours(self) -> bool:
-        return self.asked is None
-
-    @property
-    def serves(self) -> bool:
-        return self.role not in NOT_SERVING
 
 
 class Supervisor:
@@ -348,7 +269,7 @@ class Supervisor:
             raise QuorateError(f"{child.name} does not start; its log {child.log} ends with: {last}")
         # only a child that never gets to serve waits longer each time
         delay, child.backoff = (
-            (child.asked.pause if child.asked is not None else 0.0, _FIRST_BACKOFF)
+            (child.asked.pause if child.asked is not None else 0.0, FIRST_BACKOFF)
             if child.served
             else (child.backoff, min(child.backoff * 2, _LAST_BACKOFF))
         )

@@ -4,7 +4,8 @@ import os
 import sys
 from pathlib import Path
 
-from quorate.cluster.supervisor import Child, Supervisor
+from quorate.cluster.child import Child
+from quorate.cluster.supervisor import Supervisor
 from quorate.errors import QuorateError
 
 

@@ -10,9 +10,10 @@ import sys
 
 from quorate import __version__
 from quorate.cli import logs
+from quorate.cluster.child import Asked, Child
 from quorate.cluster.data_dir import CONTROL, PORTS_SPANNED, USUAL_BASE, DataFolder
 from quorate.cluster.services import HOST, SERVICES, Service
-from quorate.cluster.supervisor import Asked, Child, Supervisor
+from quorate.cluster.supervisor import Supervisor
 from quorate.errors import UsageError
 from quorate.runtime.disk.secret_files import keep_private
 

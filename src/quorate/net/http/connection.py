@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 
 from quorate.common.environment import Connection, Timer
 from quorate.net.http.message import Pending, Request, Response, error_response
+from quorate.net.http.server_state import ServerState
 
 if TYPE_CHECKING:
     from quorate.net.http.parser import RequestParser
-    from quorate.net.http.server import HttpServer
 
 log = logging.getLogger(__name__)
 
@@ -45,7 +45,7 @@ class HttpConnection:
         "_without_body",
     )
 
-    def __init__(self, server: "HttpServer") -> None:
+    def __init__(self, server: ServerState) -> None:
         self._server = server
         self._connection: Connection | None = None
         self._over = False

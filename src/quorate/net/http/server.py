@@ -8,107 +8,15 @@ All connections share one budget for requests that are not handled yet. When it 
 reading instead would let a few clients that never finish keep all others waiting.
 """
 
-from functools import partial
-
-from quorate.common.environment import MILLISECOND, Environment
-from quorate.common.internal_errors import Watchdog
-from quorate.net.backlog import Backlog
 from quorate.net.http.connection import HttpConnection
-from quorate.net.http.fast_parser import Heads
-from quorate.net.http.message import Larger, Pending, Router, error_response, http_date
-from quorate.net.limits import Shares
-from quorate.net.time_slicing import Arrivals
-
-MAX_BODY_BYTES = 1 << 20
-MAX_UNHANDLED_BYTES = 64 << 20
-"""Of all connections of a server together: unfinished bodies, and requests that wait for their turn."""
-IDLE_MS = 30_000
-"""Milliseconds from the end of one answer to the end of the next request; and for a client to take some more of an answer."""
+from quorate.net.http.server_state import ServerState
 
 
-class HttpServer:
-    """What to answer, and within which bounds; ``accept`` makes the handler of a new connection.
+class HttpServer(ServerState):
+    """An HTTP server. ``environment.listen(host, port, HttpServer(environment, router).accept)`` starts serving."""
 
-    A body of more than ``max_body`` bytes is refused, unless ``larger`` takes it. Of ``max_connections``, each address leaves some to others.
-
-    ``environment.listen(host, port, HttpServer(environment, router).accept)`` starts serving.
-    """
-
-    __slots__ = (
-        "_date",
-        "_second",
-        "_unhandled",
-        "_unhandled_bytes",
-        "_watchdog",
-        "arrivals",
-        "backlog",
-        "connections",
-        "environment",
-        "heads",
-        "idle",
-        "larger",
-        "max_body",
-        "max_connections",
-        "router",
-        "shares",
-        "waiting",
-    )
-
-    def __init__(
-        self,
-        environment: Environment,
-        router: Router,
-        *,
-        max_body: int = MAX_BODY_BYTES,
-        larger: Larger | None = None,
-        idle_ms: int = IDLE_MS,
-        max_connections: int = 256,
-        backlog: Backlog | None = None,
-    ) -> None:
-        self.environment = environment
-        self.router = router
-        self.waiting: dict[Pending, None] = {}
-        """Responses that are still to come, except those of blocking queries, which end by their own timers."""
-        self._watchdog = Watchdog(environment, lambda: [partial(self._fail, pending) for pending in self.waiting])
-        self.max_body = max_body
-        self.larger = larger
-        self.idle = idle_ms * MILLISECOND
-        self.max_connections = max_connections
-        self.connections = 0
-        self.shares = Shares()
-        self.backlog = backlog or Backlog(environment)
-        self.arrivals = Arrivals(environment)
-        self.heads = Heads()
-        self._unhandled: dict[HttpConnection, int] = {}
-        """Bytes by connection, the oldest first."""
-        self._unhandled_bytes = 0
-        self._second = -1
-        self._date = ""
-
-    def date(self) -> str:
-        """As the header has it."""
-        wall_ms = self.environment.wall_ms()
-        if wall_ms // 1000 != self._second:
-            self._second, self._date = wall_ms // 1000, http_date(wall_ms)
-        return self._date
-
-    def _fail(self, pending: Pending) -> None:
-        if pending in self.waiting:
-            cancelled = pending.cancelled
-            pending.respond(error_response(500))
-            if cancelled is not None:
-                cancelled()
+    __slots__ = ()
 
     def accept(self) -> HttpConnection:
+        """Return the handler for a new connection."""
         return HttpConnection(self)
-
-    def holds(self, connection: HttpConnection, size: int) -> None:
-        """The connection now has so many bytes that are not handled. This may evict it, or others."""
-        unhandled = self._unhandled
-        if not size:
-            self._unhandled_bytes -= unhandled.pop(connection, 0)
-            return
-        self._unhandled_bytes += size - unhandled.get(connection, 0)
-        unhandled[connection] = size
-        while self._unhandled_bytes > MAX_UNHANDLED_BYTES:
-            next(iter(unhandled)).evict(MAX_UNHANDLED_BYTES)
