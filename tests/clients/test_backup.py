@@ -120,7 +120,7 @@ def test_an_ensemble(tmp_path: Path) -> None:
 
 
 def test_a_member_that_does_not_run_is_not_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr("quorate.cli.commands.backup.session")
+    monkeypatch.delattr("quorate.node.backup.session")
     (port,) = free_ports(1)
     (tmp_path / "zoo.cfg").write_text(f"dataDir={tmp_path}/data\nclientPort={port}\n")
     said = quorate("backup", "zookeeper", tmp_path / "zoo.cfg", tmp_path / "backup", status=2)

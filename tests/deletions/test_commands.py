@@ -13,7 +13,7 @@ from tests.support.kafka import OURS, Cluster
 from tests.support.kvcluster import KvCluster
 from tests.unit.transactions.test_local_log import NOW, fill, gtid
 
-from quorate.cli.commands.member import sockets
+from quorate.cluster.admin_client import sockets
 from quorate.transactions.logs import local
 from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.protocol.records import Decision, Record

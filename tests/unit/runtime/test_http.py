@@ -14,7 +14,8 @@ from quorate.common.environment import Handler, Listener, Timer
 from quorate.net.http.connection import HttpConnection
 from quorate.net.http.message import Pending, Request, Response, Router, error_response, http_date, json_response
 from quorate.net.http.parser import MAX_HEADER_BYTES
-from quorate.net.http.server import IDLE_MS, MAX_BODY_BYTES, HttpServer
+from quorate.net.http.server import HttpServer
+from quorate.net.http.server_state import IDLE_MS, MAX_BODY_BYTES
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 SECOND = 1_000_000_000

@@ -1,0 +1,269 @@
+"""Backs up a ZooKeeper ensemble or a key-value store while it serves (``quorate backup``)."""
+
+import asyncio
+import http.client
+import json
+import os
+import shutil
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Final
+
+from quorate.cluster.admin_client import Cluster, Connection, sockets
+from quorate.common.address import split_host_port
+from quorate.common.disk import Done, Operation
+from quorate.consensus.paxos import snapshots
+from quorate.consensus.paxos.snapshot_transfer import CHUNK
+from quorate.errors import QuorateError, UsageError
+from quorate.kv.server.admin import PREFIX, SNAPSHOT
+from quorate.runtime.disk.file_disk import FileDisk
+from quorate.runtime.disk.secret_files import keep_private, unusable
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.zookeeper.client import requests
+from quorate.zookeeper.client.oneshot import ask, session
+from quorate.zookeeper.config import parser as zoocfg
+from quorate.zookeeper.config.member_config import WILDCARD, MemberConfig
+from quorate.zookeeper.persistence.backup import Files
+from quorate.zookeeper.persistence.recovery import snapshot_paths
+from quorate.zookeeper.persistence.snapshot import snapshot_file
+from quorate.zookeeper.tree.data_tree import DataTree
+
+_PATIENCE: Final = 30.0
+"""Seconds in which a member has to answer, and to log what it has answered."""
+_PAUSE: Final = 0.05
+
+
+def create(service: str, source: str, target: str) -> str:
+    """Write a backup into the new directory ``target``, and return a one-line summary.
+
+    Args:
+        service: ``zookeeper`` or ``kv``.
+        source: The configuration file of a running member, or for ``kv`` its data directory.
+
+    Raises:
+        UsageError: ``target`` exists or cannot be created, or ``source`` names no running member.
+        QuorateError: The member's data cannot be read.
+    """
+    folder = os.path.abspath(target)
+    if os.path.lexists(folder):
+        raise UsageError(f"{target} is there already, expected the name of a new folder")
+    keep_private()
+    above, name = os.path.split(folder)
+    try:
+        os.makedirs(above, exist_ok=True)
+        # its own: another backup to the same folder may be under way
+        unfinished = tempfile.mkdtemp(".unfinished", f"{name}.", above)
+    except OSError as error:
+        raise UsageError(f"{target}: {unusable(folder, error)}") from None
+    try:
+        if service == "zookeeper":
+            said = asyncio.run(_zookeeper(zoocfg.load(source), unfinished))
+        else:
+            said = _kv(source, unfinished)
+        os.rename(unfinished, folder)
+        sync(above)
+    except BaseException:
+        shutil.rmtree(unfinished, ignore_errors=True)
+        raise
+    return said
+
+
+def write(folder: str, tree: DataTree) -> None:
+    """The tree as a snapshot below ``folder``, on disk when this returns."""
+    path = os.path.join(folder, snapshot_paths(tree.last_zxid)[1])
+    above = os.path.dirname(path)
+    os.makedirs(above)
+    with open(path, "xb") as file:
+        for piece in snapshot_file(tree):
+            file.write(piece)
+        file.flush()
+        os.fsync(file.fileno())
+    sync(above)
+    sync(folder)
+
+
+def sync(folder: str) -> None:
+    descriptor = os.open(folder, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+# ---- the ensemble
+
+
+async def _zookeeper(config: MemberConfig, folder: str) -> str:
+    address = config.client_address
+    if address is None:
+        raise UsageError(f"{config.file}: a backup asks the member at its clientPort, which is missing")
+    host = "localhost" if address.host in (WILDCARD, "::") else address.host
+    tree = await _tree(config, f"{host}:{address.port}")
+    write(folder, tree)
+    return f"{len(tree.nodes)} znodes as of zxid {tree.last_zxid:#x}"
+
+
+async def _tree(config: MemberConfig, address: str) -> DataTree:
+    """Of the member's files, as they are once the member has been asked."""
+    loop = asyncio.get_running_loop()
+    until = loop.time() + _PATIENCE
+    log_disk, data_disk = (FileDisk(folder, loop) for folder in (config.data_log_dir, config.data_dir))
+    try:
+        while True:
+            try:
+                files = Files(log_disk, data_disk, f"{config.data_log_dir}/", f"{config.data_dir}/")
+                zxid = await _reached(address, _credentials(config))
+                while (tree := files.tree(zxid)) is None:
+                    if loop.time() > until:
+                        raise UsageError(
+                            f"{config.data_log_dir}: the log does not reach {zxid:#x}, as the member at {address} does: expected the folder of that member"
+                        )
+                    await asyncio.sleep(_PAUSE)
+                return tree
+            except UsageError:
+                raise
+            except QuorateError:
+                # the member writes and removes files while they are read
+                if loop.time() > until:
+                    raise
+                await asyncio.sleep(_PAUSE)
+    finally:
+        log_disk.close()
+        data_disk.close()
+
+
+def _credentials(config: MemberConfig) -> list[tuple[str, bytes]]:
+    """What the member asks of every client before it answers. Raises UsageError."""
+    logins = config.logins
+    if not logins.required or "ip" in logins.required:
+        return []
+    if "digest" in logins.required:
+        return [("digest", b"backup:backup")]  # any name will do
+    if "sasl" in logins.required and logins.clients is not None and logins.clients.users:
+        user, password = next(iter(logins.clients.users.items()))
+        return [("sasl", f"{user}:{password}".encode())]
+    raise UsageError(f"{config.file}: a backup logs in by sasl or digest, expected one of them in enforce.auth.schemes")
+
+
+async def _reached(address: str, credentials: list[tuple[str, bytes]]) -> int:
+    """A zxid with everything acknowledged by now, which the member has reached: a session begins there after all writes before it."""
+    nobody = UsageError(f"no member serves at {address}; the folder of one that is stopped can be copied as it is")
+    try:
+        # a session would be tried for again and again, until the time is up
+        async with asyncio.timeout(_PATIENCE):
+            _, writer = await asyncio.open_connection(*split_host_port(address))
+        writer.close()
+    except OSError:
+        raise nobody from None
+    environment = AsyncioEnvironment(asyncio.get_running_loop())
+    try:
+        async with asyncio.timeout(_PATIENCE), session(environment, address, credentials=credentials) as client:
+            (reply,) = await ask(client, [requests.exists("/")])
+            if reply.code:
+                raise QuorateError(f"the member at {address} answers error {reply.code}")
+            return reply.zxid
+    except TimeoutError:
+        raise nobody from None
+    finally:
+        environment.close()
+
+
+# ---- the store
+
+
+def _kv(source: str, folder: str) -> str:
+    members = sockets(source)
+    groups = Cluster(members, _PATIENCE).groups()
+    size = 0
+    for group in groups:
+        errors = []
+        for path in members:
+            try:
+                size += _group(_Member(path), group, folder)
+                break
+            except (OSError, http.client.HTTPException, QuorateError) as error:
+                errors.append(f"{path}: {error}")
+        else:
+            raise QuorateError(f"group {group}: {'; '.join(errors)}")
+    return f"{len(groups)} groups, {size} bytes"
+
+
+class _Member:
+    def __init__(self, path: str) -> None:
+        self._connection = Connection(path, _PATIENCE)
+
+    def ask(self, method: str, path: str) -> bytes:
+        """Raises QuorateError, OSError, HTTPException."""
+        self._connection.request(method, PREFIX + path)
+        answer = self._connection.getresponse()
+        body = answer.read()
+        if answer.status != 200:
+            raise QuorateError(f"status {answer.status}, {body[:200].decode('utf-8', 'replace').strip()}")
+        return body
+
+    def close(self) -> None:
+        self._connection.close()
+
+
+def _group(member: _Member, group: int, folder: str) -> int:
+    """The size of the group's snapshot, which is in ``folder`` then."""
+    unfinished = os.path.join(folder, f"{group}.unfinished")
+    path = f"groups/{group}/{SNAPSHOT}"
+    try:
+        index = json.loads(member.ask("PUT", path))["index"]
+        with open(unfinished, "wb") as file:
+            while True:
+                chunk = member.ask("GET", f"{path}?index={index}&offset={file.tell()}")
+                found, size, offset = CHUNK.unpack_from(chunk)
+                if not found:
+                    raise QuorateError("it has no snapshot")
+                if found != index:
+                    # a newer one has taken its place
+                    index = found
+                    file.seek(0)
+                    os.ftruncate(file.fileno(), 0)
+                if offset != file.tell():
+                    raise QuorateError(f"a chunk from offset {offset}, expected {file.tell()}")
+                file.write(chunk[CHUNK.size :])
+                if file.tell() >= size:
+                    break
+            file.flush()
+            os.fsync(file.fileno())
+    finally:
+        member.close()
+    target = os.path.join(folder, snapshots.path_of(group, index))
+    os.makedirs(os.path.dirname(target))
+    os.rename(unfinished, target)
+    for above in (os.path.dirname(target), os.path.dirname(os.path.dirname(target)), folder):
+        sync(above)
+    with opened(folder) as disk:
+        for _ in snapshots.Reader(disk, snapshots.path_of(group, index), group, f"{folder}/").feed(_Checked()):
+            """Only the checksums matter."""
+    return int(size)
+
+
+class _Checked:
+    """A restorer that keeps nothing."""
+
+    def feed(self, piece: bytes) -> None: ...
+
+    def finish(self) -> None: ...
+
+
+class _Backup(FileDisk):
+    """Changes nothing: a member's log is repaired when it is read, and a backup has to stay as it is."""
+
+    def submit(self, operations: Sequence[Operation], done: Done) -> None: ...
+
+
+@contextmanager
+def opened(folder: str) -> Iterator[FileDisk]:
+    """To be read only."""
+    loop = asyncio.new_event_loop()
+    disk = _Backup(folder, loop)
+    try:
+        yield disk
+    finally:
+        disk.close()
+        loop.close()

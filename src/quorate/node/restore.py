@@ -1,0 +1,169 @@
+"""Creates the data directory of a member of a new cluster from a backup (``quorate restore``)."""
+
+import asyncio
+import os
+import socket
+import tempfile
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Final
+
+from quorate.common.address import split_address
+from quorate.consensus import watermark
+from quorate.consensus.paxos import journal, offline, snapshots
+from quorate.consensus.paxos.members import PEER
+from quorate.errors import StorageError, UsageError
+from quorate.kv.store.backup import renew
+from quorate.kv.store.snapshot import Restorer, snapshot
+from quorate.kv.store.state_machine import Machine
+from quorate.node import config as nodeconfig
+from quorate.node.backup import opened, sync, write
+from quorate.node.config import KvConfig
+from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
+from quorate.runtime.disk.secret_files import act_for_owner, keep_private
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+from quorate.zookeeper.config import parser as zoocfg
+from quorate.zookeeper.persistence.backup import Files
+from quorate.zookeeper.persistence.txn_log import FOLDER
+
+_PROBE_SECONDS: Final = 2.0
+_NO_DATA: Final = frozenset((LOCK_FILE, "lost+found"))
+
+
+def restore(service: str, file: str, backup: str, restored: int) -> str:
+    """Restore ``backup`` into the data directory that ``file`` names, and return a one-line summary.
+
+    Args:
+        service: ``zookeeper`` or ``kv``.
+        file: The new member's configuration file.
+        restored: How often this backup or a later one has been restored before.
+
+    Raises:
+        UsageError: The backup is incomplete, the data directory is not empty, or a member is running.
+        QuorateError: The backup cannot be read or the data cannot be written.
+    """
+    if not os.path.isdir(backup):
+        raise UsageError(f"{backup} is no folder, expected a backup")
+    keep_private()
+    return (_zookeeper if service == "zookeeper" else _kv)(file, backup, restored + 1)
+
+
+def _empty(folder: str, but: Iterable[str] = _NO_DATA) -> None:
+    """Raises UsageError."""
+    try:
+        there = sorted(set(os.listdir(folder)) - set(but))
+    except FileNotFoundError:
+        return
+    if there:
+        raise UsageError(f"{folder} holds {there[0]}: a backup is restored to an empty data folder")
+
+
+def _stopped(members: Sequence[tuple[str, int]]) -> None:
+    """A member that runs and one that is restored would take each other for members of one cluster, and one of them would lose its data. Raises UsageError."""
+    for host, port in members:
+        try:
+            socket.create_connection((host, port), _PROBE_SECONDS).close()
+        except OSError:
+            continue
+        raise UsageError(
+            f"a member runs at {host}:{port}: stop all members of the old cluster, and restore all of the new one before the first of them starts"
+        )
+
+
+@contextmanager
+def _whole(data_dir: str, name: str) -> Iterator[str]:
+    """The folder ``name`` that is made in the folder given here comes to the data folder as a whole or not at all. It belongs to the data folder's owner, also if root restores it."""
+    act_for_owner(data_dir)
+    os.makedirs(data_dir, exist_ok=True)
+    with tempfile.TemporaryDirectory(prefix="restoring.", dir=data_dir) as folder:
+        yield folder
+        os.rename(os.path.join(folder, name), os.path.join(data_dir, name))
+        sync(data_dir)
+
+
+def _zookeeper(file: str, backup: str, times: int) -> str:
+    """``times``: how often the numbers that clients compare go on far beyond, so that no other restore gives out the same."""
+    config = zoocfg.load(file)
+    for folder in (config.data_dir, config.data_log_dir):
+        _empty(os.path.join(folder, FOLDER), ())
+    _stopped([(server.election.host, server.election.port) for server in config.servers])
+    if not os.path.isdir(os.path.join(backup, FOLDER)):
+        raise UsageError(f"{backup} has no folder {FOLDER}, expected a backup of an ensemble")
+    with opened(backup) as disk:
+        files = Files(disk, disk, f"{backup}/", f"{backup}/")
+        if files.empty:
+            raise UsageError(f"{backup}/{FOLDER} has no whole snapshot, expected one")
+        files.check_complete()
+        tree = files.tree()
+    assert tree is not None
+    for _ in range(times):
+        tree.renew()
+    with _whole(config.data_dir, FOLDER) as folder:
+        write(folder, tree)
+    return f"{config.data_dir}: {len(tree.nodes)} znodes; the ensemble goes on after zxid {tree.last_zxid:#x}"
+
+
+def _kv(file: str, backup: str, times: int) -> str:
+    """As ``_zookeeper``."""
+    config = nodeconfig.load(file).kv
+    if config is None:
+        raise UsageError(f"{file}: there is no table kv, whose data could be restored")
+    _empty(config.data_dir)
+    _stopped([split_address(member.addresses[PEER]) for member in config.members])
+    found: list[tuple[int, int, Machine]] = []
+    with opened(backup) as disk:
+        groups = [str(number) for number in range(1, len(config.shards) + 1)]
+        there = disk.list("groups")
+        if sorted(there) != sorted(groups):
+            raise UsageError(
+                f"{backup}/groups has {', '.join(there) or 'nothing'}, expected a backup with a folder for each of kv.shards in {file}: {', '.join(groups)}"
+            )
+        # a copy of a member's folder has what came after the snapshot in its journal
+        durable = watermark.read(disk, 0, f"{backup}/")
+        has_journal = durable or disk.list(journal.FOLDER)
+        logs = journal.Journal(disk, folder=f"{backup}/").recover(durable)[0] if has_journal else {}
+        for number in range(1, len(config.shards) + 1):
+            restorer = Restorer()
+            index, _, commands = offline.read(
+                disk, number, logs.get(number, journal.GroupLog()), restorer, f"{backup}/"
+            )
+            if not index and not snapshots.indices(disk, number):
+                raise UsageError(f"{backup}/{snapshots.folder_of(number)} has no snapshot and no log, expected one")
+            machine = restorer.machine
+            for command in commands:
+                machine.apply(command)
+            _belongs(machine, config, number)
+            for _ in range(times):
+                renew(machine)
+            found.append((number, index, machine))
+    with _whole(config.data_dir, "groups") as folder:
+        asyncio.run(_write(folder, config, found))
+    keys = sum(len(machine.store.current) for _, _, machine in found)
+    return f"{config.data_dir}: {keys} keys; revisions go on after {max(machine.store.revision for _, _, machine in found)}"
+
+
+def _belongs(machine: Machine, config: KvConfig, number: int) -> None:
+    """Raises UsageError if the shard's keys are others than the configuration says."""
+    start, end = config.shards[number - 1], (*config.shards, b"")[number]
+    for key in machine.store.current:
+        if key < start or (end and key >= end):
+            raise UsageError(
+                f"the backup has the key {key!r} in shard {number}, and kv.shards in {config.file} elsewhere"
+            )
+
+
+async def _write(folder: str, config: KvConfig, found: list[tuple[int, int, Machine]]) -> None:
+    loop = asyncio.get_running_loop()
+    environment, disk = AsyncioEnvironment(loop), FileDisk(folder, loop)
+    try:
+        for number, index, machine in found:
+            disk.make_folder(snapshots.folder_of(number))
+            ended: asyncio.Future[StorageError | None] = loop.create_future()
+            pieces = snapshot(machine)
+            snapshots.Writer(environment, disk, number, index, config.members, pieces, tuple, ended.set_result)
+            error = await ended
+            if error is not None:
+                raise error
+    finally:
+        disk.close()
+        environment.close()
