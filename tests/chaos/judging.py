@@ -24,7 +24,7 @@ class _Folder:
     def exists(self, path: str) -> bool:
         return (self.root / path).exists()
 
-    def room(self) -> int:
+    def free_bytes(self) -> int:
         raise AssertionError("only for reading")
 
     def make_folder(self, folder: str) -> None:

@@ -25,7 +25,7 @@ from quorate.cli.main import main
 from quorate.cluster.services import SERVICES
 from quorate.errors import UsageError
 from quorate.testing import Cluster, ClusterError
-from quorate.testing.parts import PARTS
+from quorate.testing.parts import SERVICE_TYPES
 from quorate.zookeeper.protocol.constants import EPHEMERAL, PERSISTENT_WITH_TTL, Op
 
 PATIENCE = 60.0
@@ -281,8 +281,8 @@ def test_expire_refuses_what_is_no_session(words: tuple[str, str], capsys: pytes
 
 
 def test_every_row_of_the_service_table_has_its_part() -> None:
-    assert {part.name for part in PARTS.values()} == set(SERVICES)
-    assert all(hasattr(Cluster, name) for name in PARTS)
+    assert {part.name for part in SERVICE_TYPES.values()} == set(SERVICES)
+    assert all(hasattr(Cluster, name) for name in SERVICE_TYPES)
 
 
 def test_faults_from_the_command_line(cluster: Cluster) -> None:

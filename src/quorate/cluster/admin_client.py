@@ -26,11 +26,13 @@ _WRONG = 400
 _AGAIN = "then the same command may be given again: it goes on where this one ended"
 
 
-def sockets(place: str) -> list[str]:
-    """Where members that run here may be asked. ``place``: a data folder, or a member's configuration file. Raises UsageError."""
-    folder = place
-    if not os.path.isdir(place):
-        folder = os.path.join(os.path.dirname(os.path.abspath(place)), toml.read(place).table("node").text("data_dir"))
+def sockets(layout: str) -> list[str]:
+    """Where members that run here may be asked. ``layout``: a data folder, or a member's configuration file. Raises UsageError."""
+    folder = layout
+    if not os.path.isdir(layout):
+        folder = os.path.join(
+            os.path.dirname(os.path.abspath(layout)), toml.read(layout).table("node").text("data_dir")
+        )
     own = os.path.join(folder, _SOCKET)
     found = (
         [own]
@@ -44,7 +46,7 @@ def sockets(place: str) -> list[str]:
     return found
 
 
-class Cluster:
+class AdminClient:
     """Known by the sockets of some members. ``seconds``: what a change may take in a group."""
 
     def __init__(self, sockets: list[str], seconds: float) -> None:
@@ -53,7 +55,7 @@ class Cluster:
 
     def status(self) -> dict[str, Any]:
         """Of the first member that answers. Raises QuorateError."""
-        status, body = self._ask("GET", "status", _STATUS_SECONDS)
+        status, body = self._request("GET", "status", _STATUS_SECONDS)
         if status != http.client.OK or not isinstance(body, dict):
             raise QuorateError(f"the member answers with status {status}")
         return body
@@ -64,19 +66,19 @@ class Cluster:
     def leader(self, group: int) -> int:
         """Waits until there is one. Raises QuorateError."""
 
-        def look() -> int | None:
+        def poll() -> int | None:
             known = next(found for found in self.status()["groups"] if found["group"] == group)
             return known["leader"] or None
 
-        found = self._until(look, _LEADER_SECONDS)
+        found = self._until(poll, _LEADER_SECONDS)
         if found is None:
             raise QuorateError(f"group {group} has no leader")
         return int(found)
 
-    def _until(self, look: Callable[[], Any], seconds: float) -> Any:
+    def _until(self, poll: Callable[[], Any], seconds: float) -> Any:
         deadline = time.monotonic() + seconds
         while True:
-            found = look()
+            found = poll()
             if found is not None or time.monotonic() > deadline:
                 return found
             # who answered may be cut off from the others, or removed: another one is asked first
@@ -90,13 +92,13 @@ class Cluster:
         def attempt() -> bool | None:
             nonlocal reason
             try:
-                status, answer = self._ask(method, path, self._seconds + _GRACE_SECONDS, body)
+                status, response = self._request(method, path, self._seconds + _GRACE_SECONDS, body)
             except QuorateError as error:
                 reason = str(error)
                 return None
             if status == http.client.OK:
                 return True
-            reason = answer.get("error", "") if isinstance(answer, dict) else str(answer)
+            reason = response.get("error", "") if isinstance(response, dict) else str(response)
             if status == _NO_LEADER:
                 return None
             raise QuorateError(f"group {group}: {reason}" if status == _WRONG else f"group {group}: {reason}; {_AGAIN}")
@@ -104,11 +106,11 @@ class Cluster:
         if self._until(attempt, self._seconds + _LEADER_SECONDS) is None:
             raise QuorateError(f"group {group}: {reason}; {_AGAIN}")
 
-    def _ask(self, method: str, path: str, seconds: float, body: dict[str, str] | None = None) -> tuple[int, Any]:
+    def _request(self, method: str, path: str, seconds: float, body: dict[str, str] | None = None) -> tuple[int, Any]:
         """The first member that can be reached. Raises QuorateError."""
         reasons = []
         for address in self._sockets:
-            connection = Connection(address, seconds)
+            connection = UnixHttpConnection(address, seconds)
             try:
                 connection.request(method, _PREFIX + path, None if body is None else json.dumps(body))
                 response = connection.getresponse()
@@ -127,7 +129,7 @@ class Cluster:
         raise QuorateError(f"no member answers: {'; '.join(reasons)}")
 
 
-class Connection(http.client.HTTPConnection):
+class UnixHttpConnection(http.client.HTTPConnection):
     """HTTP over a member's socket."""
 
     sock: socket.socket

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import NamedTuple
 
-from quorate.cluster.services import Question
+from quorate.cluster.services import StatusProbe
 from quorate.runtime.process.sd_notify import ELECTING
 
 FIRST_BACKOFF = 0.1
@@ -14,12 +14,12 @@ STARTING, SILENT, DOWN = "starting", "not answering", "down"
 NOT_SERVING = frozenset((STARTING, ELECTING, SILENT, DOWN))
 
 
-class Asked(NamedTuple):
+class RoleProbe(NamedTuple):
     """How to ask a child for its role if its program is not ours and does not report."""
 
     host: str
     port: int
-    question: Question
+    probe: StatusProbe
     role: Callable[[bytes], str]
     """By the answer; empty if it does not serve."""
     pause: float = 0.0
@@ -30,8 +30,26 @@ class Child:
     """A process that the supervisor runs, and what it knows of it."""
 
     __slots__ = (
-        "address", "after", "ask_at", "asked", "backoff", "command", "deaths", "heard_at", "line", "log", "name", "off", "page", "ports", "process", "restart_at",
-        "role", "served", "timeless", "told",
+        "address",
+        "after",
+        "backoff",
+        "command",
+        "deaths",
+        "heard_at",
+        "line",
+        "log",
+        "name",
+        "no_clock_advance_reason",
+        "off",
+        "page",
+        "ports",
+        "probe_at",
+        "process",
+        "reported_role",
+        "restart_at",
+        "role",
+        "role_probe",
+        "served",
     )  # fmt: skip
 
     def __init__(
@@ -41,30 +59,30 @@ class Child:
         page: str,
         command: list[str],
         log: str,
-        asked: Asked | None = None,
+        role_probe: RoleProbe | None = None,
         after: "Child | None" = None,
         ports: Mapping[str, int] = MappingProxyType({}),
-        timeless: str = "",
+        no_clock_advance_reason: str = "",
     ) -> None:
         """``address`` and ``page``: where clients and people find it, for the table that is shown. ``after``: it is started once that one answers. ``ports``: all of them,
-        by name. ``timeless``: why tests cannot let time pass for it."""
+        by name. ``no_clock_advance_reason``: why tests cannot let time pass for it."""
         self.name = name
         self.address = address
         self.page = page
         self.command = command
         self.log = log
-        self.asked = asked
-        self.ask_at = 0.0
+        self.role_probe = role_probe
+        self.probe_at = 0.0
         self.after = after
         self.ports = ports
-        self.timeless = timeless
+        self.no_clock_advance_reason = no_clock_advance_reason
         self.off = False
         """It was ended on purpose, and stays so."""
         self.line: socket.socket | None = None
         """On which its process hears of faults (``runtime.net.faults``)."""
         self.process: subprocess.Popen[bytes] | None = None
         self.role = DOWN
-        self.told = STARTING
+        self.reported_role = STARTING
         """The role that it told last."""
         self.served = False
         """This process has."""
@@ -80,7 +98,7 @@ class Child:
 
     @property
     def ours(self) -> bool:
-        return self.asked is None
+        return self.role_probe is None
 
     @property
     def serves(self) -> bool:

@@ -17,7 +17,7 @@ from quorate.cluster.child import Child
 from quorate.errors import UsageError
 
 _LINE_MAX: Final = 1 << 16
-_PATIENCE: Final = 20.0
+_TIMEOUT_S: Final = 20.0
 """Seconds that a request waits for what it asked for."""
 
 _UNREAD: Final = 0.5
@@ -44,10 +44,10 @@ class _Client:
         """What it waits for, in words."""
         self.until = 0.0
 
-    def answer(self, answer: Mapping[str, Any]) -> None:
+    def response(self, response: Mapping[str, Any]) -> None:
         self.waits = None
         try:
-            self.sock.sendall(json.dumps(answer).encode() + b"\n")
+            self.sock.sendall(json.dumps(response).encode() + b"\n")
         except OSError:
             # it has left, or does not read: the supervisor has others to look after
             self.received = b""
@@ -55,25 +55,25 @@ class _Client:
                 self.sock.shutdown(socket.SHUT_RDWR)
 
 
-class Control:
+class ControlServer:
     def __init__(
         self,
         children: Sequence[Child],
         selector: selectors.BaseSelector,
         folder: str,
-        told_in: str,
+        path_file: str,
         network: bool,
     ) -> None:
-        """``folder``: where the socket is made. ``told_in``: the file that its path is written to. ``network``: whether the members' processes can have faults of the network
+        """``folder``: where the socket is made. ``path_file``: the file that its path is written to. ``network``: whether the members' processes can have faults of the network
         and the clock."""
         self._network = network
         self._children = {child.name: child for child in children}
         self._selector = selector
-        self._told_in = told_in
+        self._path_file = path_file
         self._clients: list[_Client] = []
         self._cuts: set[frozenset[str]] = set()
         """Pairs of members that are cut off from each other."""
-        self._lonely: set[str] = set()
+        self._cut_from_clients: set[str] = set()
         """Members that are cut off from their clients."""
         self._delays: dict[str, int] = {}
         """In milliseconds."""
@@ -89,12 +89,12 @@ class Control:
         self._listener.listen()
         self._listener.setblocking(False)
         selector.register(self._listener, selectors.EVENT_READ, lambda _: self._accept())
-        with open(told_in, "w", encoding="utf-8") as file:
+        with open(path_file, "w", encoding="utf-8") as file:
             file.write(path)
 
     def close(self) -> None:
         with suppress(OSError):
-            os.unlink(self._told_in)
+            os.unlink(self._path_file)
         for client in self._clients:
             self._selector.unregister(client.sock)
             client.sock.close()
@@ -131,36 +131,36 @@ class Control:
     def deadline(self) -> float:
         return min((client.until for client in self._clients if client.waits is not None), default=float("inf"))
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Carry out what came, and answer those who wait for what is so now."""
         for client in self._clients:
             if client.waits is not None:
                 if client.waits():
-                    client.answer({"ok": True})
+                    client.response({"ok": True})
                 elif time.monotonic() >= client.until:
-                    client.answer({"error": f"{client.wanted}: not within {_PATIENCE:g} s"})
+                    client.response({"error": f"{client.wanted}: not within {_TIMEOUT_S:g} s"})
             while client.waits is None and b"\n" in client.received:
                 line, _, client.received = client.received.partition(b"\n")
-                self._carry_out(client, line)
+                self._execute(client, line)
 
-    def _carry_out(self, client: _Client, line: bytes) -> None:
+    def _execute(self, client: _Client, line: bytes) -> None:
         try:
             request = json.loads(line)
             if not isinstance(request, dict):
                 raise ValueError(request)
             found = self._do(str(request.pop("do", "")), request)
         except UsageError as error:
-            client.answer({"error": str(error)})
+            client.response({"error": str(error)})
         except (ValueError, TypeError, OverflowError, RecursionError) as error:
-            client.answer({"error": f"a request that cannot be read: {error}"})
+            client.response({"error": f"a request that cannot be read: {error}"})
         else:
             if isinstance(found, tuple):
                 client.waits, client.wanted = found
-                client.until = time.monotonic() + _PATIENCE
+                client.until = time.monotonic() + _TIMEOUT_S
                 if client.waits():
-                    client.answer({"ok": True})
+                    client.response({"ok": True})
             else:
-                client.answer({"ok": found})
+                client.response({"ok": found})
 
     # ---- what may be asked for
 
@@ -173,9 +173,9 @@ class Control:
             return (lambda: all(self._children[name].serves for name in names)), f"{', '.join(names)} serving"
         if what == "heal":
             self._cuts.clear()
-            self._lonely.clear()
+            self._cut_from_clients.clear()
             self._delays.clear()
-            return self._tell_all()
+            return self._broadcast()
         if what == "may_reset":
             if not self._network:
                 raise UsageError(
@@ -203,15 +203,15 @@ class Control:
             others = [self._member(name) for name in request.get("others") or ()]
             self._cut(child, others or [other for other in self._children.values() if other is not child])
             if request.get("clients"):
-                self._lonely.add(child.name)
-            return self._tell_all()
+                self._cut_from_clients.add(child.name)
+            return self._broadcast()
         if what == "delay":
-            self._shaped(child)
+            self._require_network_faults(child)
             ms = float(request.get("ms", 0))
             if not 0 <= ms <= _DELAY_MAX:
                 raise UsageError(f"a delay is from 0 to {_DELAY_MAX} ms, found {ms:g}")
             self._delays[child.name] = int(ms)
-            return self._tell_all()
+            return self._broadcast()
         raise UsageError(f"there is no fault {what!r}")
 
     def _member(self, name: object) -> Child:
@@ -245,7 +245,7 @@ class Control:
 
     # ---- the network
 
-    def line_to(self, child: Child) -> socket.socket:
+    def open_fault_channel(self, child: Child) -> socket.socket:
         """The end of a new line that the child's next process is to have. The state of its network is on it already."""
         self._hang_up(child)
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -267,7 +267,7 @@ class Control:
             child.line.close()
             child.line = None
 
-    def _shaped(self, child: Child) -> None:
+    def _require_network_faults(self, child: Child) -> None:
         """Raises UsageError unless the child's network can have faults."""
         if not child.ours:
             raise UsageError(
@@ -277,7 +277,7 @@ class Control:
             raise UsageError("the network can only be cut with `quorate up --faults`")
 
     def _cut(self, child: Child, others: Sequence[Child]) -> None:
-        self._shaped(child)
+        self._require_network_faults(child)
         self._cuts.update(frozenset((child.name, other.name)) for other in others if other is not child)
 
     def _state(self, child: Child) -> bytes:
@@ -291,14 +291,14 @@ class Control:
         service = child.name.partition("/")[0]
         state = {
             "ports": ports,
-            "clients": child.name in self._lonely,
+            "clients": child.name in self._cut_from_clients,
             "delay_ms": self._delays.get(child.name, 0),
             "advanced_ms": self._advanced.get(service, 0),
             "elapsed_ms": self._elapsed.get(service, 0),
         }
         return json.dumps(state).encode()
 
-    def _tell_all(self) -> tuple[Condition, str]:
+    def _broadcast(self) -> tuple[Condition, str]:
         wanted = {name: self._state(child) for name, child in self._children.items() if child.line is not None}
         for name, state in wanted.items():
             line = self._children[name].line
@@ -321,8 +321,8 @@ class Control:
         if not children:
             names = dict.fromkeys(name.partition("/")[0] for name in self._children)
             raise UsageError(f"there is no service {service!r}; the services are: {', '.join(names)}")
-        if children[0].timeless:
-            raise UsageError(f"time cannot be moved for {service}: {children[0].timeless}")
+        if children[0].no_clock_advance_reason:
+            raise UsageError(f"time cannot be moved for {service}: {children[0].no_clock_advance_reason}")
         if not self._network:
             raise UsageError("time can only be moved with `quorate up --faults`")
         before = self._advanced.get(service, 0)
@@ -331,14 +331,14 @@ class Control:
                 f"time can be moved by more than 0 and at most {_ADVANCE_MAX} seconds in all, found {seconds:g}"
             )
         self._advanced[service] = before + round(seconds * 1000)
-        counted, _ = self._tell_all()
+        counted, _ = self._broadcast()
         over: Condition | None = None
 
         def passed() -> bool:
             nonlocal over
             if over is None and counted():
                 self._elapsed[service] = self._advanced[service]
-                over, _ = self._tell_all()
+                over, _ = self._broadcast()
             return over is not None and over()
 
         return passed, f"{service} {seconds:g} s later"

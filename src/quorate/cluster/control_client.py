@@ -10,8 +10,8 @@ from typing import Any
 from quorate.cluster.data_dir import CONTROL
 from quorate.errors import QuorateError, UsageError
 
-_QUESTIONS = ("members", "serve", "may_reset")
-_PATIENCE = 30.0
+_QUERIES = ("members", "serve", "may_reset")
+_TIMEOUT_S = 30.0
 """Seconds. The supervisor answers sooner, if only that something did not come about."""
 
 
@@ -19,12 +19,12 @@ class ClusterError(QuorateError):
     """The platform does not do what was asked, or not in time."""
 
 
-class Supervised:
+class ControlClient:
     """One connection, for any thread. Raises UsageError if no ``quorate up`` runs with that data folder."""
 
     def __init__(self, data_dir: str) -> None:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        self._socket.settimeout(_PATIENCE)
+        self._socket.settimeout(_TIMEOUT_S)
         self._turn = threading.Lock()
         self._received = b""
         self.faults: list[tuple[float, str]] = []
@@ -38,11 +38,11 @@ class Supervised:
                 f"no `quorate up` runs with the data folder {data_dir}; name one with --data-dir"
             ) from None
 
-    def ask(self, what: str, **details: object) -> Any:
+    def request(self, what: str, **details: object) -> Any:
         """What the supervisor answers once it is so. Raises ClusterError."""
-        if what not in _QUESTIONS:
-            told = " ".join(str(detail) for detail in details.values() if detail not in (False, []))
-            self.faults.append((time.time(), f"{what} {told}".strip()))
+        if what not in _QUERIES:
+            arguments = " ".join(str(detail) for detail in details.values() if detail not in (False, []))
+            self.faults.append((time.time(), f"{what} {arguments}".strip()))
         with self._turn:
             try:
                 self._socket.sendall(json.dumps({"do": what, **details}).encode() + b"\n")
@@ -54,10 +54,10 @@ class Supervised:
             except OSError as error:
                 raise ClusterError(f"`quorate up` does not answer: {error}") from None
             line, _, self._received = self._received.partition(b"\n")
-        answer = json.loads(line)
-        if "error" in answer:
-            raise ClusterError(answer["error"])
-        return answer["ok"]
+        response = json.loads(line)
+        if "error" in response:
+            raise ClusterError(response["error"])
+        return response["ok"]
 
     def close(self) -> None:
         self._socket.close()

@@ -24,9 +24,9 @@ from collections.abc import Iterable
 from typing import Any
 
 from quorate import __version__
-from quorate.cluster.services import HOST, SERVICES, Place
+from quorate.cluster.services import HOST, SERVICES, MemberLayout
 from quorate.errors import UnavailableError, UsageError
-from quorate.runtime.disk.secret_files import make_key, unusable
+from quorate.runtime.disk.secret_files import describe_access_error, make_key
 
 LAYOUT = 3
 MARKER = "quorate.json"
@@ -39,7 +39,7 @@ MAX_NODES = 5
 PORTS_SPANNED = max(offset for service in SERVICES.values() for offset in service.ports.values()) + MAX_NODES
 """Ports from --port-base on that one platform may take."""
 
-_NOT_OURS_TO_JUDGE = frozenset((LOCK, CONTROL, MARKER + ".new", "lost+found"))
+_IGNORED_ENTRIES = frozenset((LOCK, CONTROL, MARKER + ".new", "lost+found"))
 _NAMES_OF_2 = {
     "client": ("zookeeper", "client"),
     "quorum": ("zookeeper", "quorum"),
@@ -72,8 +72,8 @@ class DataFolder:
         except FileExistsError:
             raise UsageError(f"{path} cannot be the data folder: it is a file") from None
         except OSError as error:
-            raise UsageError(f"the data folder {path} cannot be used: {unusable(path, error)}") from None
-        if MARKER not in entries and not _NOT_OURS_TO_JUDGE.issuperset(entries):
+            raise UsageError(f"the data folder {path} cannot be used: {describe_access_error(path, error)}") from None
+        if MARKER not in entries and not _IGNORED_ENTRIES.issuperset(entries):
             raise UsageError(
                 f"the data folder {path} is not empty and was not made by quorate; name another with --data-dir"
             )
@@ -144,8 +144,10 @@ class DataFolder:
                 for number in range(1, self.nodes + 1):
                     folder = self.member(name, number)
                     os.makedirs(folder, exist_ok=True)
-                    place = Place(number, os.path.abspath(folder), self.ports[name], self.ports, moved, key, started)
-                    for file, text in service.files(place).items():
+                    layout = MemberLayout(
+                        number, os.path.abspath(folder), self.ports[name], self.ports, moved, key, started
+                    )
+                    for file, text in service.files(layout).items():
                         texts[os.path.join(folder, file)] = text
             for path, text in texts.items():
                 _replace(path, text)

@@ -6,57 +6,62 @@ import socket
 import time
 from collections.abc import Callable
 
-from quorate.cluster.services import Question
+from quorate.cluster.services import StatusProbe
 
 MAX_REPLY_BYTES = 1 << 20
 
-Answered = Callable[[bytes, str], None]
+ProbeCallback = Callable[[bytes, str], None]
 """Called once with the answer, or with nothing and the reason why there is none."""
 
 
-class Asked:
+class PendingProbe:
     """One question on its way: connecting, then sent, then reading until the answer is whole."""
 
-    __slots__ = ("addresses", "answered", "deadline", "host", "question", "reason", "received", "sock")
+    __slots__ = ("addresses", "callback", "deadline", "host", "probe", "reason", "received", "sock")
 
     def __init__(
-        self, host: str, addresses: list[tuple[int, str, int]], question: Question, deadline: float, answered: Answered
+        self,
+        host: str,
+        addresses: list[tuple[int, str, int]],
+        probe: StatusProbe,
+        deadline: float,
+        callback: ProbeCallback,
     ) -> None:
         self.host = host
         self.addresses = addresses
-        self.question = question
+        self.probe = probe
         self.deadline = deadline
-        self.answered = answered
+        self.callback = callback
         self.sock: socket.socket | None = None
         self.received = b""
         self.reason = "no address"
 
 
-class Asker:
+class Prober:
     """:meth:`turn` waits for the next event and handles it, for as long as something is :attr:`pending`."""
 
-    nothing_yet: tuple[type[OSError], ...] = (BlockingIOError,)
+    would_block: tuple[type[OSError], ...] = (BlockingIOError,)
     """What a socket raises that has to be read again later."""
 
     def __init__(self, selector: selectors.BaseSelector) -> None:
         self._selector = selector
-        self._pending: list[Asked] = []
+        self._pending: list[PendingProbe] = []
         self._hosts: dict[str, list[tuple[int, str]] | OSError] = {}
 
     @property
     def pending(self) -> int:
         return len(self._pending)
 
-    def ask(self, host: str, port: int, question: Question, timeout: float, answered: Answered) -> None:
-        """Ask the server at ``host:port``; ``answered`` may be called before this returns."""
+    def probe(self, host: str, port: int, probe: StatusProbe, timeout: float, callback: ProbeCallback) -> None:
+        """Ask the server at ``host:port``; ``callback`` may be called before this returns."""
         found = self._look_up(host)
         if isinstance(found, OSError):
-            answered(b"", found.strerror or str(found))
+            callback(b"", found.strerror or str(found))
             return
         addresses = [(family, address, port) for family, address in found]
-        asked = Asked(host, addresses, question, time.monotonic() + timeout, answered)
-        self._pending.append(asked)
-        self._connect(asked)
+        pending_probe = PendingProbe(host, addresses, probe, time.monotonic() + timeout, callback)
+        self._pending.append(pending_probe)
+        self._connect(pending_probe)
 
     def _look_up(self, host: str) -> list[tuple[int, str]] | OSError:
         """The families and IP addresses of ``host``. Blocks, but only once for each host."""
@@ -68,60 +73,64 @@ class Asker:
             except OSError as error:
                 self._hosts[host] = error
             # no socket was served meanwhile, so this time does not count against other servers
-            for asked in self._pending:
-                asked.deadline += time.monotonic() - began
+            for pending_probe in self._pending:
+                pending_probe.deadline += time.monotonic() - began
         return self._hosts[host]
 
     def turn(self) -> None:
         """Wait for the next event or deadline and handle it. Something must be pending."""
         for key, events in self._selector.select(max(0.0, self.deadline - time.monotonic())):
             key.data(events)
-        self.give_up()
+        self.expire()
 
     @property
     def deadline(self) -> float:
         """When the first question is to be given up."""
-        return min((asked.deadline for asked in self._pending), default=float("inf"))
+        return min((pending_probe.deadline for pending_probe in self._pending), default=float("inf"))
 
-    def give_up(self) -> None:
+    def expire(self) -> None:
         """Give up the questions that are too old. Called by whoever turns the selector itself."""
         now = time.monotonic()
-        for asked in [late for late in self._pending if late.deadline <= now]:
-            self.finish(asked, b"", "no answer in time")
+        for pending_probe in [late for late in self._pending if late.deadline <= now]:
+            self.finish(pending_probe, b"", "no answer in time")
 
     def close(self) -> None:
         """Drop every question without an answer."""
-        for asked in self._pending:
-            self._drop_socket(asked)
+        for pending_probe in self._pending:
+            self._drop_socket(pending_probe)
         self._pending.clear()
 
-    def _connect(self, asked: Asked) -> None:
-        while asked.addresses:
-            family, host, port = asked.addresses.pop(0)
-            sock = asked.sock = socket.socket(family, socket.SOCK_STREAM)
+    def _connect(self, pending_probe: PendingProbe) -> None:
+        while pending_probe.addresses:
+            family, host, port = pending_probe.addresses.pop(0)
+            sock = pending_probe.sock = socket.socket(family, socket.SOCK_STREAM)
             sock.setblocking(False)
             try:
                 sock.connect((host, port))
             except BlockingIOError:
-                self.watch(asked, sock, selectors.EVENT_WRITE, self._connected)
+                self.watch(pending_probe, sock, selectors.EVENT_WRITE, self._connected)
                 return
             except OSError as error:
-                asked.reason = error.strerror or str(error)
+                pending_probe.reason = error.strerror or str(error)
                 sock.close()
-                asked.sock = None
+                pending_probe.sock = None
                 continue
-            self.begin(asked, sock)
+            self.begin(pending_probe, sock)
             return
-        self.finish(asked, b"", asked.reason)
+        self.finish(pending_probe, b"", pending_probe.reason)
 
     def watch(
-        self, asked: Asked, sock: socket.socket, events: int, then: Callable[[Asked, socket.socket], None]
+        self,
+        pending_probe: PendingProbe,
+        sock: socket.socket,
+        events: int,
+        then: Callable[[PendingProbe, socket.socket], None],
     ) -> None:
         """Call ``then`` at each of these events, in place of what was watched before."""
 
         def handle(_: int) -> None:
-            if asked.sock is sock:
-                then(asked, sock)
+            if pending_probe.sock is sock:
+                then(pending_probe, sock)
 
         self._forget(sock)
         self._selector.register(sock, events, handle)
@@ -130,52 +139,52 @@ class Asker:
         if sock in self._selector.get_map():
             self._selector.unregister(sock)
 
-    def _connected(self, asked: Asked, sock: socket.socket) -> None:
+    def _connected(self, pending_probe: PendingProbe, sock: socket.socket) -> None:
         error = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         self._forget(sock)
         if error:
-            asked.reason = os.strerror(error)
+            pending_probe.reason = os.strerror(error)
             sock.close()
-            asked.sock = None
-            self._connect(asked)
+            pending_probe.sock = None
+            self._connect(pending_probe)
             return
-        self.begin(asked, sock)
+        self.begin(pending_probe, sock)
 
-    def begin(self, asked: Asked, sock: socket.socket) -> None:
+    def begin(self, pending_probe: PendingProbe, sock: socket.socket) -> None:
         """The socket is connected."""
-        self.send(asked, sock)
+        self.send(pending_probe, sock)
 
-    def send(self, asked: Asked, sock: socket.socket) -> None:
+    def send(self, pending_probe: PendingProbe, sock: socket.socket) -> None:
         try:
             # a question always fits into the buffer of a new connection
-            sock.send(asked.question.sent)
+            sock.send(pending_probe.probe.request)
         except OSError as error:
-            self.finish(asked, b"", error.strerror or str(error))
+            self.finish(pending_probe, b"", error.strerror or str(error))
             return
-        self.watch(asked, sock, selectors.EVENT_READ, self._receive)
+        self.watch(pending_probe, sock, selectors.EVENT_READ, self._receive)
 
-    def _receive(self, asked: Asked, sock: socket.socket) -> None:
-        while asked.sock is sock:
+    def _receive(self, pending_probe: PendingProbe, sock: socket.socket) -> None:
+        while pending_probe.sock is sock:
             try:
                 data = sock.recv(65536)
-            except self.nothing_yet:
+            except self.would_block:
                 return
             except OSError as error:
-                self.finish(asked, b"", error.strerror or str(error))
+                self.finish(pending_probe, b"", error.strerror or str(error))
                 return
-            asked.received += data
-            if len(asked.received) > MAX_REPLY_BYTES:
-                self.finish(asked, b"", "the answer is too long")
-            elif not data or asked.question.whole(asked.received):
-                self.finish(asked, asked.received, "the connection was closed without an answer")
+            pending_probe.received += data
+            if len(pending_probe.received) > MAX_REPLY_BYTES:
+                self.finish(pending_probe, b"", "the answer is too long")
+            elif not data or pending_probe.probe.is_complete(pending_probe.received):
+                self.finish(pending_probe, pending_probe.received, "the connection was closed without an answer")
 
-    def _drop_socket(self, asked: Asked) -> None:
-        sock, asked.sock = asked.sock, None
+    def _drop_socket(self, pending_probe: PendingProbe) -> None:
+        sock, pending_probe.sock = pending_probe.sock, None
         if sock is not None:
             self._forget(sock)
             sock.close()
 
-    def finish(self, asked: Asked, answer: bytes, reason: str) -> None:
-        self._drop_socket(asked)
-        self._pending.remove(asked)
-        asked.answered(answer, "" if answer else reason)
+    def finish(self, pending_probe: PendingProbe, response: bytes, reason: str) -> None:
+        self._drop_socket(pending_probe)
+        self._pending.remove(pending_probe)
+        pending_probe.callback(response, "" if response else reason)

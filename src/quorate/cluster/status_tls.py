@@ -4,35 +4,37 @@ import selectors
 import socket
 import ssl
 
-from quorate.cluster.status import Asked, Asker
+from quorate.cluster.status import PendingProbe, Prober
 
 
-class TlsAsker(Asker):
-    nothing_yet = (BlockingIOError, ssl.SSLWantReadError)
+class TlsProber(Prober):
+    would_block = (BlockingIOError, ssl.SSLWantReadError)
 
     def __init__(self, selector: selectors.BaseSelector, context: ssl.SSLContext) -> None:
         super().__init__(selector)
         self._context = context
 
-    def begin(self, asked: Asked, sock: socket.socket) -> None:
+    def begin(self, pending_probe: PendingProbe, sock: socket.socket) -> None:
         try:
-            asked.sock = self._context.wrap_socket(sock, server_hostname=asked.host, do_handshake_on_connect=False)
+            pending_probe.sock = self._context.wrap_socket(
+                sock, server_hostname=pending_probe.host, do_handshake_on_connect=False
+            )
         except (OSError, ValueError) as error:
-            self.finish(asked, b"", str(error))
+            self.finish(pending_probe, b"", str(error))
             return
-        self._shake_hands(asked, asked.sock)
+        self._handshake(pending_probe, pending_probe.sock)
 
-    def _shake_hands(self, asked: Asked, sock: socket.socket) -> None:
+    def _handshake(self, pending_probe: PendingProbe, sock: socket.socket) -> None:
         assert isinstance(sock, ssl.SSLSocket)
         try:
             sock.do_handshake()
         except ssl.SSLWantReadError:
-            self.watch(asked, sock, selectors.EVENT_READ, self._shake_hands)
+            self.watch(pending_probe, sock, selectors.EVENT_READ, self._handshake)
         except ssl.SSLWantWriteError:
-            self.watch(asked, sock, selectors.EVENT_WRITE, self._shake_hands)
+            self.watch(pending_probe, sock, selectors.EVENT_WRITE, self._handshake)
         except ssl.SSLCertVerificationError as error:
-            self.finish(asked, b"", f"its certificate is refused: {error.verify_message}")
+            self.finish(pending_probe, b"", f"its certificate is refused: {error.verify_message}")
         except OSError as error:
-            self.finish(asked, b"", f"no TLS: {error.strerror or error}")
+            self.finish(pending_probe, b"", f"no TLS: {error.strerror or error}")
         else:
-            self.send(asked, sock)
+            self.send(pending_probe, sock)

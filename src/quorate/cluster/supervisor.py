@@ -19,9 +19,9 @@ import time
 from collections.abc import Callable
 from contextlib import nullcontext
 
-from quorate.cluster.child import DOWN, FIRST_BACKOFF, NOT_SERVING, SILENT, STARTING, Asked, Child
-from quorate.cluster.control import Control
-from quorate.cluster.status import Asker
+from quorate.cluster.child import DOWN, FIRST_BACKOFF, NOT_SERVING, SILENT, STARTING, Child, RoleProbe
+from quorate.cluster.control import ControlServer
+from quorate.cluster.status import Prober
 from quorate.common.text_table import table
 from quorate.errors import QuorateError
 from quorate.runtime.process import pdeathsig
@@ -39,15 +39,15 @@ _SETTLE_SECONDS = 0.2
 """Changes that come so close together are shown as one."""
 _QUIET_START_SECONDS = 3.0
 """A start that takes longer shows the children before all of them serve, so that the user sees which ones do not."""
-_INSIST_SECONDS = 0.2
+_RESEND_SECONDS = 0.2
 """Redis drops the signal to end while it writes its first file, and has to be told again (findings/redis_drops_sigterm.sh). Ours end at once at the second one."""
 _PARENT_SECONDS = 0.2
 """So often this process looks whether its parent is there."""
 _MESSAGE_MAX = 4096
-_ASK_SECONDS = 1.0
-_ASK_SOON_SECONDS = 0.05
+_PROBE_SECONDS = 1.0
+_PROBE_SOON_SECONDS = 0.05
 """While the child does not serve yet."""
-_USER_MISTAKE = 2
+_USAGE_ERROR = 2
 _FULL_BYTES = 1 << 16
 """With less free, a log may lack what its member said last."""
 
@@ -74,25 +74,25 @@ class Supervisor:
         self._lock = lock
         self._ready: Callable[[], None] | None = ready
         self._selector = selectors.DefaultSelector()
-        self._asker = Asker(self._selector)
+        self._prober = Prober(self._selector)
         self._sockets: dict[str, tuple[socket.socket, str]] = {}
         """By the child's name: the socket on which it reports, and its path."""
         self._stop_seconds = stop_seconds
         self._control_file = control
         self._network = network
-        self._control: Control | None = None
+        self._control: ControlServer | None = None
         self._parent = os.getppid() if with_parent else 0
         self._stopping = False
         self._show_at: float | None = None
         self._started_at = time.monotonic()
-        self._orphans = pdeathsig.none_left()
+        self._preexec = pdeathsig.die_with_parent()
 
     def run(self) -> int:
         """Returns the exit status: 0 after a signal to stop. Raises QuorateError if the children cannot be started."""
         wake, waker = socket.socketpair()
         wake.setblocking(False)
         waker.setblocking(False)
-        self._selector.register(wake, selectors.EVENT_READ, lambda _: _empty(wake))
+        self._selector.register(wake, selectors.EVENT_READ, lambda _: _drain(wake))
         previous = {number: signal.signal(number, self._on_stop) for number in _STOP_SIGNALS}
         # a child's end must interrupt the wait, which an ignored signal would not
         previous[signal.SIGCHLD] = signal.signal(signal.SIGCHLD, lambda number, frame: None)
@@ -101,7 +101,9 @@ class Supervisor:
         folder = tempfile.TemporaryDirectory(prefix="quorate-")
         try:
             if self._control_file:
-                self._control = Control(self._children, self._selector, folder.name, self._control_file, self._network)
+                self._control = ControlServer(
+                    self._children, self._selector, folder.name, self._control_file, self._network
+                )
             for index, child in enumerate(self._children):
                 self._listen(child, os.path.join(folder.name, str(index)))
                 if not child.held:
@@ -119,7 +121,7 @@ class Supervisor:
             for listener, _ in self._sockets.values():
                 listener.close()
             folder.cleanup()
-            self._asker.close()
+            self._prober.close()
             self._selector.close()
             wake.close()
             waker.close()
@@ -132,11 +134,11 @@ class Supervisor:
         if self._parent and os.getppid() != self._parent:
             self._stopping = True
             return
-        self._asker.give_up()
+        self._prober.expire()
         now = time.monotonic()
         for child in self._children:
-            if child.asked is not None and child.process is not None and child.ask_at <= now:
-                self._ask(child, child.asked, child.process)
+            if child.role_probe is not None and child.process is not None and child.probe_at <= now:
+                self._probe(child, child.role_probe, child.process)
             process = child.process
             if process is None:
                 if child.restart_at <= now and not child.held:
@@ -144,7 +146,7 @@ class Supervisor:
             elif process.poll() is not None:
                 if not self._stopping:
                     self._died(child, process.returncode)
-            elif child.heard_at + SILENT_SECONDS <= now and child.told != STARTING:
+            elif child.heard_at + SILENT_SECONDS <= now and child.reported_role != STARTING:
                 self._set_role(child, SILENT)
         if self._ready is not None and all(child.role not in NOT_SERVING for child in self._children):
             ready, self._ready = self._ready, None
@@ -153,7 +155,7 @@ class Supervisor:
         elif self._show_at is not None and self._show_due(self._show_at) <= now:
             self._show()
         if self._control is not None:
-            self._control.look()
+            self._control.poll()
 
     def _show_due(self, changed: float) -> float:
         return changed if self._ready is None else max(changed, self._started_at + _QUIET_START_SECONDS)
@@ -172,24 +174,24 @@ class Supervisor:
             else:
                 if child.role not in (STARTING, SILENT):
                     times.append(child.heard_at + SILENT_SECONDS)
-                if child.asked is not None:
-                    times.append(child.ask_at)
+                if child.role_probe is not None:
+                    times.append(child.probe_at)
         if self._show_at is not None:
             times.append(self._show_due(self._show_at))
         if self._parent:
             times.append(time.monotonic() + _PARENT_SECONDS)
         if self._control is not None:
             times.append(self._control.deadline)
-        return min(*times, self._asker.deadline)
+        return min(*times, self._prober.deadline)
 
     def _listen(self, child: Child, path: str) -> None:
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._sockets[child.name] = listener, path
         listener.bind(path)
         listener.setblocking(False)
-        self._selector.register(listener, selectors.EVENT_READ, lambda _: self._hear(child, listener))
+        self._selector.register(listener, selectors.EVENT_READ, lambda _: self._receive(child, listener))
 
-    def _hear(self, child: Child, listener: socket.socket) -> None:
+    def _receive(self, child: Child, listener: socket.socket) -> None:
         """What the child tells: lines of ``NAME=value``, see sd_notify(3)."""
         try:
             text = listener.recv(_MESSAGE_MAX).decode("utf-8", "replace")
@@ -199,38 +201,38 @@ class Supervisor:
         for line in text.splitlines():
             name, _, value = line.partition("=")
             if name == "STATUS":
-                child.told = value
+                child.reported_role = value
         if child.process is not None:
-            self._set_role(child, child.told)
+            self._set_role(child, child.reported_role)
 
-    def _ask(self, child: Child, asked: Asked, process: "subprocess.Popen[bytes]") -> None:
+    def _probe(self, child: Child, role_probe: RoleProbe, process: "subprocess.Popen[bytes]") -> None:
         # for as long as the question is under way
-        child.ask_at = time.monotonic() + SILENT_SECONDS
+        child.probe_at = time.monotonic() + SILENT_SECONDS
 
-        def answered(answer: bytes, _: str) -> None:
+        def on_response(response: bytes, _: str) -> None:
             if child.process is not process:
                 return
             now = time.monotonic()
-            if answer:
+            if response:
                 child.heard_at = now
-                child.told = asked.role(answer) or ELECTING
-                self._set_role(child, child.told)
-            child.ask_at = now + (_ASK_SOON_SECONDS if child.told in NOT_SERVING else _ASK_SECONDS)
+                child.reported_role = role_probe.role(response) or ELECTING
+                self._set_role(child, child.reported_role)
+            child.probe_at = now + (_PROBE_SOON_SECONDS if child.reported_role in NOT_SERVING else _PROBE_SECONDS)
 
-        self._asker.ask(asked.host, asked.port, asked.question, _ASK_SECONDS, answered)
+        self._prober.probe(role_probe.host, role_probe.port, role_probe.probe, _PROBE_SECONDS, on_response)
 
     def _start(self, child: Child) -> None:
         listener, path = self._sockets[child.name]
         # what the process before it said last
-        _empty(listener)
+        _drain(listener)
         environment = {**os.environ, SOCKET: path, WATCHDOG: str(round(SILENT_SECONDS * 1_000_000))}
-        child.told = STARTING
+        child.reported_role = STARTING
         child.served = False
-        child.ask_at = 0.0
+        child.probe_at = 0.0
         inherited = [self._lock]
         theirs: socket.socket | None = None
         if self._control is not None and self._network and child.ours:
-            theirs = self._control.line_to(child)
+            theirs = self._control.open_fault_channel(child)
             environment[FAULTS] = str(theirs.fileno())
             inherited.append(theirs.fileno())
         with open(child.log, "ab") as log, theirs or nullcontext():
@@ -242,7 +244,7 @@ class Supervisor:
                     stderr=log,
                     env=environment,
                     pass_fds=inherited,
-                    preexec_fn=self._orphans,
+                    preexec_fn=self._preexec,
                     # Ctrl-C is for this process alone, which then asks each child once to end
                     process_group=0,
                 )
@@ -261,22 +263,24 @@ class Supervisor:
         child.process = None
         if child.off:
             self._set_role(child, DOWN)
-            _say(f"{child.name} {_fate(status)}, and stays so until it is started with `quorate fault start`\n")
+            _print(
+                f"{child.name} {_describe_exit(status)}, and stays so until it is started with `quorate fault start`\n"
+            )
             return
         last = _last_line(child.log)
         child.deaths += 1
-        if self._ready is not None and (status == _USER_MISTAKE or child.deaths >= _START_TRIES):
+        if self._ready is not None and (status == _USAGE_ERROR or child.deaths >= _START_TRIES):
             raise QuorateError(f"{child.name} does not start; its log {child.log} ends with: {last}")
         # only a child that never gets to serve waits longer each time
         delay, child.backoff = (
-            (child.asked.pause if child.asked is not None else 0.0, FIRST_BACKOFF)
+            (child.role_probe.pause if child.role_probe is not None else 0.0, FIRST_BACKOFF)
             if child.served
             else (child.backoff, min(child.backoff * 2, _LAST_BACKOFF))
         )
         child.restart_at = time.monotonic() + delay
         self._set_role(child, DOWN)
         when = f"in {delay:g} s" if delay else "at once"
-        _say(f"{child.name} {_fate(status)} and starts again {when}; its log ends with: {last}\n")
+        _print(f"{child.name} {_describe_exit(status)} and starts again {when}; its log ends with: {last}\n")
 
     def _show(self) -> None:
         self._show_at = None
@@ -285,7 +289,7 @@ class Supervisor:
             pid = str(child.process.pid) if child.process is not None else "-"
             rows.append((child.name, pid, child.role, child.address, child.page, child.log))
         serving = sum(child.role not in NOT_SERVING for child in self._children)
-        _say(f"{self._title}: {serving} of {len(self._children)} serve\n{table(rows)}")
+        _print(f"{self._title}: {serving} of {len(self._children)} serve\n{table(rows)}")
 
     def _end_children(self) -> None:
         deadline = time.monotonic() + self._stop_seconds
@@ -293,21 +297,21 @@ class Supervisor:
         for child in running:
             _signal(child, signal.SIGTERM)
             _signal(child, signal.SIGCONT)  # it may have been paused
-        again = time.monotonic() + _INSIST_SECONDS
+        again = time.monotonic() + _RESEND_SECONDS
         while any(child.process is not None and child.process.poll() is None for child in running):
             now = time.monotonic()
             if now >= deadline:
                 break
             if now >= again:
-                again = now + _INSIST_SECONDS
+                again = now + _RESEND_SECONDS
                 for child in running:
-                    if child.asked is not None:
+                    if child.role_probe is not None:
                         _signal(child, signal.SIGTERM)
             self._wait(min(deadline, again))
         for child in running:
             process = child.process
             if process is not None and process.poll() is None:
-                _say(f"{child.name} did not end within {self._stop_seconds:g} s and is killed\n")
+                _print(f"{child.name} did not end within {self._stop_seconds:g} s and is killed\n")
                 _signal(child, signal.SIGKILL)
                 process.wait()
 
@@ -318,7 +322,7 @@ def _signal(child: Child, number: signal.Signals) -> None:
         child.process.send_signal(number)
 
 
-def _fate(status: int) -> str:
+def _describe_exit(status: int) -> str:
     if status >= 0:
         return f"ended with status {status}"
     try:
@@ -339,7 +343,7 @@ def _last_line(path: str) -> str:
     return (lines[-1] if lines else "(nothing)") + full
 
 
-def _empty(sock: socket.socket) -> None:
+def _drain(sock: socket.socket) -> None:
     try:
         while sock.recv(4096):
             pass
@@ -347,7 +351,7 @@ def _empty(sock: socket.socket) -> None:
         return
 
 
-def _say(text: str) -> None:
+def _print(text: str) -> None:
     """Tell the user. The children run on if standard error is closed."""
     try:
         sys.stderr.write(text)

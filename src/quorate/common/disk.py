@@ -120,7 +120,7 @@ class Disk(Protocol):
     def file(self, path: str) -> File:
         """Raises StorageError."""
 
-    def room(self) -> int:
+    def free_bytes(self) -> int:
         """Bytes that can still be written. Raises StorageError."""
 
     def make_folder(self, folder: str) -> None:

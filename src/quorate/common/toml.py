@@ -30,25 +30,25 @@ class Table:
         self.file = file
         self._values = values
         self._name = name
-        self._asked: set[str] = set()
+        self._known_keys: set[str] = set()
 
     def key(self, key: str) -> str:
         """As a message names it."""
         return f"{self._name}.{key}" if self._name else key
 
-    def _get(self, key: str, default: Any, wanted: str, fits: Callable[[Any], bool]) -> Any:
-        self._asked.add(key)
+    def _get(self, key: str, default: Any, expected: str, is_valid: Callable[[Any], bool]) -> Any:
+        self._known_keys.add(key)
         value = self._values.get(key, default)
         if value is None:
-            raise ConfigError(f"{self.key(key)} is missing, expected {wanted}", self.file)
-        if not fits(value):
+            raise ConfigError(f"{self.key(key)} is missing, expected {expected}", self.file)
+        if not is_valid(value):
             secret = any(word in f"{self.key(key)} {value}" for word in _SECRETS)
             found = "another value, which may be a secret" if secret else repr(value)
-            raise ConfigError(f"{self.key(key)}: expected {wanted}, found {found}", self.file)
+            raise ConfigError(f"{self.key(key)}: expected {expected}, found {found}", self.file)
         return value
 
     def has(self, key: str) -> bool:
-        self._asked.add(key)
+        self._known_keys.add(key)
         return key in self._values
 
     def names(self) -> list[str]:
@@ -68,21 +68,21 @@ class Table:
         return [Table(item, f"{self.key(key)}[{index}]", self.file) for index, item in enumerate(found)]
 
     def number(self, key: str, least: int, most: int, default: int | None = None) -> int:
-        wanted = f"a number from {least} to {most}"
-        return int(self._get(key, default, wanted, lambda value: type(value) is int and least <= value <= most))
+        expected = f"a number from {least} to {most}"
+        return int(self._get(key, default, expected, lambda value: type(value) is int and least <= value <= most))
 
-    def truth(self, key: str, default: bool) -> bool:
+    def boolean(self, key: str, default: bool) -> bool:
         return bool(self._get(key, default, "true or false", lambda value: isinstance(value, bool)))
 
     def seconds(self, key: str, least: float, most: float, default: float) -> float:
-        wanted = f"a number of seconds from {least:g} to {most:g}"
+        expected = f"a number of seconds from {least:g} to {most:g}"
         return float(
-            self._get(key, default, wanted, lambda value: type(value) in (int, float) and least <= value <= most)
+            self._get(key, default, expected, lambda value: type(value) in (int, float) and least <= value <= most)
         )
 
     def one_of(self, key: str, choices: Sequence[str], default: str | None = None) -> str:
-        wanted = f"one of {', '.join(choices)}"
-        return str(self._get(key, default, wanted, lambda value: value in choices))
+        expected = f"one of {', '.join(choices)}"
+        return str(self._get(key, default, expected, lambda value: value in choices))
 
     def text(self, key: str, default: str | None = None) -> str:
         return str(self._get(key, default, "a text", lambda value: isinstance(value, str) and value != ""))
@@ -100,9 +100,10 @@ class Table:
     def address(self, key: str) -> str:
         return str(self._get(key, None, '"host:port"', is_host_port))
 
-    def nothing_else(self) -> None:
-        unknown = sorted(set(self._values) - self._asked)
+    def reject_unknown_keys(self) -> None:
+        unknown = sorted(set(self._values) - self._known_keys)
         if unknown:
             raise ConfigError(
-                f"{self.key(unknown[0])} is not known; the keys here are: {', '.join(sorted(self._asked))}", self.file
+                f"{self.key(unknown[0])} is not known; the keys here are: {', '.join(sorted(self._known_keys))}",
+                self.file,
             )

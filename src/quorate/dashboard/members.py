@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from quorate.cluster.services import SERVICES, Question, Service
+from quorate.cluster.services import SERVICES, Service, StatusProbe
 from quorate.cluster.services.table import Address
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.dashboard.progress import epoch, lag, progress_of
@@ -16,7 +16,7 @@ from quorate.net.http.message import Pending, Response
 from quorate.net.oneshot import OneShot
 
 FRESH: Final = 1000 * MILLISECOND
-PATIENCE_MS: Final = 2000
+TIMEOUT_MS: Final = 2000
 """For a connection, and again for the answer."""
 JSON: Final = "application/json"
 
@@ -27,7 +27,7 @@ class Members:
     def __init__(self, env: Environment, addresses: Mapping[str, Sequence[Address]]) -> None:
         self._env = env
         self._members = [(SERVICES[name], address) for name, found in addresses.items() for address in found]
-        self._answers: list[list[bytes]] = []
+        self._responses: list[list[bytes]] = []
         self._left = 0
         """Questions without an answer so far."""
         self._waiting: list[Pending] = []
@@ -40,20 +40,20 @@ class Members:
         pending = Pending()
         self._waiting.append(pending)
         if not self._left:
-            self._ask()
+            self._probe_all()
         return pending
 
-    def _ask(self) -> None:
-        self._answers = [[b""] * len(_questions(service)) for service, _ in self._members]
-        self._left = 1 + sum(len(answers) for answers in self._answers)
-        for place, (service, (host, port)) in enumerate(self._members):
-            for number, question in enumerate(_questions(service)):
-                callback = partial(self._answered, place, number)
-                OneShot(self._env, (host, port), question.sent, question.whole, PATIENCE_MS, callback)
+    def _probe_all(self) -> None:
+        self._responses = [[b""] * len(_probes(service)) for service, _ in self._members]
+        self._left = 1 + sum(len(responses) for responses in self._responses)
+        for layout, (service, (host, port)) in enumerate(self._members):
+            for number, probe in enumerate(_probes(service)):
+                callback = partial(self._on_response, layout, number)
+                OneShot(self._env, (host, port), probe.request, probe.is_complete, TIMEOUT_MS, callback)
         self._one_less()
 
-    def _answered(self, place: int, number: int, answer: bytes) -> None:
-        self._answers[place][number] = answer
+    def _on_response(self, layout: int, number: int, response: bytes) -> None:
+        self._responses[layout][number] = response
         self._one_less()
 
     def _one_less(self) -> None:
@@ -67,28 +67,28 @@ class Members:
             pending.respond(Response(200, self._body, JSON))
 
     def _described(self) -> list[dict[str, Any]]:
-        asked = [(*member, answers) for member, answers in zip(self._members, self._answers, strict=True)]
-        everyone = [progress_of(service, address, answers) for service, address, answers in asked]
+        results = [(*member, responses) for member, responses in zip(self._members, self._responses, strict=True)]
+        everyone = [progress_of(service, address, responses) for service, address, responses in results]
         found: dict[str, dict[str, Any]] = {}
-        for (service, (host, port), answers), own in zip(asked, everyone, strict=True):
+        for (service, (host, port), responses), own in zip(results, everyone, strict=True):
             peers = [one for (other, _), one in zip(self._members, everyone, strict=True) if other is service]
             first = {"epoch": epoch(own, everyone), f"lag ({service.measure.unit})": lag(own, peers)}
-            heads = list(dict.fromkeys((*first, *service.heads)))
-            described = found.setdefault(service.name, {"service": service.name, "heads": heads, "members": []})
-            described["members"].append({"address": f"{host}:{port}", **_state(service, answers, first)})
+            columns = list(dict.fromkeys((*first, *service.columns)))
+            described = found.setdefault(service.name, {"service": service.name, "heads": columns, "members": []})
+            described["members"].append({"address": f"{host}:{port}", **_state(service, responses, first)})
         return list(found.values())
 
 
-def _questions(service: Service) -> tuple[Question, ...]:
-    return service.questions + service.measure.questions
+def _probes(service: Service) -> tuple[StatusProbe, ...]:
+    return service.probes + service.measure.probes
 
 
-def _state(service: Service, answers: list[bytes], first: dict[str, str]) -> dict[str, Any]:
+def _state(service: Service, responses: list[bytes], first: dict[str, str]) -> dict[str, Any]:
     """``first``: the values of the first columns, by their heads."""
-    status = service.status(answers[: len(service.questions)])
+    status = service.status(responses[: len(service.probes)])
     if status is None or not status[0]:
         return {"role": "", "state": "unreachable" if status is None else "not serving", "values": []}
-    values = first | dict(zip(service.heads, status[1:], strict=True))
-    if failing := service.failing(answers[: len(service.questions)]):
+    values = first | dict(zip(service.columns, status[1:], strict=True))
+    if failing := service.failing(responses[: len(service.probes)]):
         return {"role": f"{status[0]} ({failing})", "state": "failing", "values": list(values.values())}
     return {"role": status[0], "state": "serving", "values": list(values.values())}

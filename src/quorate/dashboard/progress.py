@@ -9,10 +9,10 @@ from quorate.errors import RemoteProtocolError
 UNKNOWN: Final = "-"
 
 
-def progress_of(service: Service, address: Address, answers: Sequence[bytes]) -> Progress:
+def progress_of(service: Service, address: Address, responses: Sequence[bytes]) -> Progress:
     """An empty one if the answers do not tell it."""
     try:
-        return service.measure.read(address, answers)
+        return service.measure.read(address, responses)
     except (ValueError, LookupError, TypeError, OverflowError, RemoteProtocolError):
         return Progress()
 

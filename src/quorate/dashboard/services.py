@@ -19,23 +19,23 @@ class Services:
 
     def all(self, request: Request) -> Pending:
         """Raises Refusal."""
-        catalogue = self._backend.catalogue
+        catalog = self._backend.catalogue
 
-        def look() -> tuple[int, Any]:
-            index = catalogue.index
+        def query() -> tuple[int, Any]:
+            index = catalog.index
             return index, lambda: self._backend.cached(("page",), index, lambda: packed(self._list()))
 
-        return read_list(self._backend, request, None, look, None)
+        return read_list(self._backend, request, None, query, None)
 
     def one(self, request: Request, name: str) -> Pending:
         """Raises Refusal."""
-        catalogue = self._backend.catalogue
+        catalog = self._backend.catalogue
 
-        def look() -> tuple[int, Any]:
-            found = catalogue.instances(name)
-            return catalogue.index_of(name), lambda: packed([_instance(instance) for instance in found])
+        def query() -> tuple[int, Any]:
+            found = catalog.instances(name)
+            return catalog.index_of(name), lambda: packed([_instance(instance) for instance in found])
 
-        return read_list(self._backend, request, name, look, None)
+        return read_list(self._backend, request, name, query, None)
 
     def _list(self) -> list[dict[str, Any]]:
         services = self._backend.catalogue.services()

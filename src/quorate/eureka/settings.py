@@ -39,8 +39,8 @@ def load(table: Table) -> EurekaSettings:
         if peer is None:
             raise ConfigError(f'{table.key("peers")}: expected "http://host:port/eureka/", found {text!r}', table.file)
         peers.append(peer)
-    settings = EurekaSettings(peers, table.truth("self_preservation", False))
-    table.nothing_else()
+    settings = EurekaSettings(peers, table.boolean("self_preservation", False))
+    table.reject_unknown_keys()
     return settings
 
 

@@ -175,7 +175,7 @@ class Broker:
             DescribingApis(config, metadata.image).handlers(),
             AlteringApis(config.node_id, metadata.image, metadata.controllers).handlers(),
             StorageApis(
-                self.replicas, config.log_dirs, lambda number: node.folders.logs[number].disk.room()
+                self.replicas, config.log_dirs, lambda number: node.folders.logs[number].disk.free_bytes()
             ).handlers(),
             ClientApis(metadata.image).handlers(),
         ):

@@ -20,7 +20,7 @@ _REST = _SLICE
 """After work that took long nothing of it is done for a while: a write needs several turns of the loop."""
 
 
-_PATIENCE = 5000 * MILLISECOND
+_STALL_TIMEOUT = 5000 * MILLISECOND
 """While others wait for room, a client that takes nothing for so long is dropped."""
 
 
@@ -35,7 +35,7 @@ class Client(Protocol):
 class Backlog:
     """One for all that serve clients in a process."""
 
-    __slots__ = ("_env", "_looking", "_scheduled", "_total", "_unread", "_work")
+    __slots__ = ("_check_scheduled", "_env", "_scheduled", "_total", "_unread", "_work")
 
     def __init__(self, env: Environment) -> None:
         self._env = env
@@ -43,7 +43,7 @@ class Backlog:
         self._unread: dict[Client, int] = {}
         self._total = 0
         self._scheduled = False
-        self._looking = False
+        self._check_scheduled = False
         """Soon it is seen which clients take nothing."""
 
     def unread(self, client: Client, size: int) -> None:
@@ -62,28 +62,28 @@ class Backlog:
         """The same for work in many parts, with others' between them. ``done`` is called after the last one."""
 
         @recursive
-        def go_on(itself: Callable[[], None]) -> None:
+        def step(itself: Callable[[], None]) -> None:
             for _ in parts:
                 self.run(itself)
                 return
             done()
 
-        self.run(go_on)
+        self.run(step)
 
     def _schedule(self) -> None:
         if not self._work:
             return
         if self._total >= UNREAD_MAX:
-            if not self._looking:
-                self._looking = True
+            if not self._check_scheduled:
+                self._check_scheduled = True
                 before = {client: client.queued() for client in self._unread}
-                self._env.call_at(self._env.now() + _PATIENCE, lambda: self._make_room(before))
+                self._env.call_at(self._env.now() + _STALL_TIMEOUT, lambda: self._drop_stalled(before))
         elif not self._scheduled:
             self._scheduled = True
-            self._env.call_soon(self._go)
+            self._env.call_soon(self._run_slice)
 
-    def _make_room(self, before: dict[Client, int]) -> None:
-        self._looking = False
+    def _drop_stalled(self, before: dict[Client, int]) -> None:
+        self._check_scheduled = False
         for client, queued in before.items():
             if self._total < UNREAD_MAX or not self._work:
                 break
@@ -91,7 +91,7 @@ class Backlog:
                 client.drop("it takes nothing, and others wait for the memory that its answers need")
         self._schedule()
 
-    def _go(self) -> None:
+    def _run_slice(self) -> None:
         self._scheduled = False
         began = now = self._env.now()
         work = self._work
@@ -100,6 +100,6 @@ class Backlog:
             now = self._env.now()
         if now - began >= _LONG:
             self._scheduled = True
-            self._env.call_at(now + _REST, self._go)
+            self._env.call_at(now + _REST, self._run_slice)
         else:
             self._schedule()

@@ -10,7 +10,7 @@ _SHARE: Final = 7
 """An address may have so many connections for each one that is left to others."""
 
 
-class Shares:
+class AddressLimiter:
     """Connections by address."""
 
     __slots__ = ("_counts",)

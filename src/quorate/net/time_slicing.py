@@ -18,7 +18,7 @@ _FREE: Final = MILLISECOND
 """So often, at most, a slice begins: most turns of the loop are over sooner, and need none."""
 
 
-class Arrivals:
+class TimeSlicer:
     """One for each server."""
 
     __slots__ = ("_env", "_free_until", "_until", "_waiting")

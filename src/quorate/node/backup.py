@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
-from quorate.cluster.admin_client import Cluster, Connection, sockets
+from quorate.cluster.admin_client import AdminClient, UnixHttpConnection, sockets
 from quorate.common.address import split_host_port
 from quorate.common.disk import Done, Operation
 from quorate.consensus.paxos import snapshots
@@ -18,7 +18,7 @@ from quorate.consensus.paxos.snapshot_transfer import CHUNK
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.server.admin import PREFIX, SNAPSHOT
 from quorate.runtime.disk.file_disk import FileDisk
-from quorate.runtime.disk.secret_files import keep_private, unusable
+from quorate.runtime.disk.secret_files import describe_access_error, restrict_umask
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.zookeeper.client import requests
 from quorate.zookeeper.client.oneshot import ask, session
@@ -29,7 +29,7 @@ from quorate.zookeeper.persistence.recovery import snapshot_paths
 from quorate.zookeeper.persistence.snapshot import snapshot_file
 from quorate.zookeeper.tree.data_tree import DataTree
 
-_PATIENCE: Final = 30.0
+_TIMEOUT_S: Final = 30.0
 """Seconds in which a member has to answer, and to log what it has answered."""
 _PAUSE: Final = 0.05
 
@@ -48,25 +48,25 @@ def create(service: str, source: str, target: str) -> str:
     folder = os.path.abspath(target)
     if os.path.lexists(folder):
         raise UsageError(f"{target} is there already, expected the name of a new folder")
-    keep_private()
+    restrict_umask()
     above, name = os.path.split(folder)
     try:
         os.makedirs(above, exist_ok=True)
         # its own: another backup to the same folder may be under way
         unfinished = tempfile.mkdtemp(".unfinished", f"{name}.", above)
     except OSError as error:
-        raise UsageError(f"{target}: {unusable(folder, error)}") from None
+        raise UsageError(f"{target}: {describe_access_error(folder, error)}") from None
     try:
         if service == "zookeeper":
-            said = asyncio.run(_zookeeper(zoocfg.load(source), unfinished))
+            summary = asyncio.run(_zookeeper(zoocfg.load(source), unfinished))
         else:
-            said = _kv(source, unfinished)
+            summary = _kv(source, unfinished)
         os.rename(unfinished, folder)
         sync(above)
     except BaseException:
         shutil.rmtree(unfinished, ignore_errors=True)
         raise
-    return said
+    return summary
 
 
 def write(folder: str, tree: DataTree) -> None:
@@ -107,7 +107,7 @@ async def _zookeeper(config: MemberConfig, folder: str) -> str:
 async def _tree(config: MemberConfig, address: str) -> DataTree:
     """Of the member's files, as they are once the member has been asked."""
     loop = asyncio.get_running_loop()
-    until = loop.time() + _PATIENCE
+    until = loop.time() + _TIMEOUT_S
     log_disk, data_disk = (FileDisk(folder, loop) for folder in (config.data_log_dir, config.data_dir))
     try:
         while True:
@@ -148,23 +148,23 @@ def _credentials(config: MemberConfig) -> list[tuple[str, bytes]]:
 
 async def _reached(address: str, credentials: list[tuple[str, bytes]]) -> int:
     """A zxid with everything acknowledged by now, which the member has reached: a session begins there after all writes before it."""
-    nobody = UsageError(f"no member serves at {address}; the folder of one that is stopped can be copied as it is")
+    unreachable = UsageError(f"no member serves at {address}; the folder of one that is stopped can be copied as it is")
     try:
         # a session would be tried for again and again, until the time is up
-        async with asyncio.timeout(_PATIENCE):
+        async with asyncio.timeout(_TIMEOUT_S):
             _, writer = await asyncio.open_connection(*split_host_port(address))
         writer.close()
     except OSError:
-        raise nobody from None
+        raise unreachable from None
     environment = AsyncioEnvironment(asyncio.get_running_loop())
     try:
-        async with asyncio.timeout(_PATIENCE), session(environment, address, credentials=credentials) as client:
+        async with asyncio.timeout(_TIMEOUT_S), session(environment, address, credentials=credentials) as client:
             (reply,) = await ask(client, [requests.exists("/")])
             if reply.code:
                 raise QuorateError(f"the member at {address} answers error {reply.code}")
             return reply.zxid
     except TimeoutError:
-        raise nobody from None
+        raise unreachable from None
     finally:
         environment.close()
 
@@ -174,7 +174,7 @@ async def _reached(address: str, credentials: list[tuple[str, bytes]]) -> int:
 
 def _kv(source: str, folder: str) -> str:
     members = sockets(source)
-    groups = Cluster(members, _PATIENCE).groups()
+    groups = AdminClient(members, _TIMEOUT_S).groups()
     size = 0
     for group in groups:
         errors = []
@@ -191,15 +191,15 @@ def _kv(source: str, folder: str) -> str:
 
 class _Member:
     def __init__(self, path: str) -> None:
-        self._connection = Connection(path, _PATIENCE)
+        self._connection = UnixHttpConnection(path, _TIMEOUT_S)
 
-    def ask(self, method: str, path: str) -> bytes:
+    def request(self, method: str, path: str) -> bytes:
         """Raises QuorateError, OSError, HTTPException."""
         self._connection.request(method, PREFIX + path)
-        answer = self._connection.getresponse()
-        body = answer.read()
-        if answer.status != 200:
-            raise QuorateError(f"status {answer.status}, {body[:200].decode('utf-8', 'replace').strip()}")
+        response = self._connection.getresponse()
+        body = response.read()
+        if response.status != 200:
+            raise QuorateError(f"status {response.status}, {body[:200].decode('utf-8', 'replace').strip()}")
         return body
 
     def close(self) -> None:
@@ -211,10 +211,10 @@ def _group(member: _Member, group: int, folder: str) -> int:
     unfinished = os.path.join(folder, f"{group}.unfinished")
     path = f"groups/{group}/{SNAPSHOT}"
     try:
-        index = json.loads(member.ask("PUT", path))["index"]
+        index = json.loads(member.request("PUT", path))["index"]
         with open(unfinished, "wb") as file:
             while True:
-                chunk = member.ask("GET", f"{path}?index={index}&offset={file.tell()}")
+                chunk = member.request("GET", f"{path}?index={index}&offset={file.tell()}")
                 found, size, offset = CHUNK.unpack_from(chunk)
                 if not found:
                     raise QuorateError("it has no snapshot")

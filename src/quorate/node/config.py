@@ -171,13 +171,13 @@ def load(file: str) -> NodeConfig:
     has_registry = top.has("registry")
     kv_table = top.table("kv") if top.has("kv") or not has_registry else None
     tls = _tls(top.table("tls")) if top.has("tls") else None
-    top.nothing_else()
+    top.reject_unknown_keys()
 
     sid = node.number("id", 1, 0xFFFF)
     if kv_table is None and node.has("data_dir"):
         raise ConfigError("node.data_dir: the registry keeps everything on its ensemble and has no data folder", file)
     data_dir = "" if kv_table is None else _path(node, "data_dir")
-    node.nothing_else()
+    node.reject_unknown_keys()
 
     kv = None if kv_table is None else _kv(kv_table, sid, data_dir, tls)
     shared_address = "" if kv is None else kv.myself.addresses["http"]
@@ -197,7 +197,7 @@ def _tls(table: Table) -> TlsConfig:
         _path(table, "authority"),
         table.one_of("client_certificates", CLIENT_CERTIFICATES, "none"),
     )
-    table.nothing_else()
+    table.reject_unknown_keys()
     return config
 
 
@@ -226,7 +226,7 @@ def _kv(table: Table, sid: int, data_dir: str, tls: TlsConfig | None) -> KvConfi
         cluster=table.text("cluster", "quorate"),
         cluster_key=_path(table, "cluster_key") if table.has("cluster_key") else "",
         shards=shards,
-        join=table.truth("join", False),
+        join=table.boolean("join", False),
         accept_quorum=accept_quorum,
         heartbeat_ms=heartbeat,
         election_timeout_ms=election,
@@ -239,20 +239,20 @@ def _kv(table: Table, sid: int, data_dir: str, tls: TlsConfig | None) -> KvConfi
         consul=load_consul(table.table("consul")) if table.has("consul") else ConsulSettings(),
         tls=tls,
     )
-    table.nothing_else()
+    table.reject_unknown_keys()
     return config
 
 
 def _member(table: Table) -> PaxosMember:
     sid = table.number("id", 1, 0xFFFF)
     addresses = {name: table.address(name) for name in ADDRESS_NAMES}
-    table.nothing_else()
+    table.reject_unknown_keys()
     return PaxosMember(sid, addresses)
 
 
 def _listen(table: Table) -> dict[str, str]:
     addresses = {name: table.address(name) for name in ADDRESS_NAMES if table.has(name)}
-    table.nothing_else()
+    table.reject_unknown_keys()
     return addresses
 
 
@@ -304,16 +304,16 @@ def _registry(
         eureka=load_eureka(table.table("eureka")) if table.has("eureka") else EurekaSettings(),
         page=page,
         credentials=credentials,
-        spring=table.truth("spring", False),
-        script_checks=table.truth("enable_script_checks", False),
+        spring=table.boolean("spring", False),
+        script_checks=table.boolean("enable_script_checks", False),
     )
-    table.nothing_else()
+    table.reject_unknown_keys()
     return config
 
 
 def _page(table: Table) -> Mapping[str, Sequence[tuple[str, int]]]:
     addresses = {name: _address_list(table, name) for name in SERVICES if table.has(name)}
-    table.nothing_else()
+    table.reject_unknown_keys()
     return addresses
 
 

@@ -9,7 +9,7 @@ from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.net.udp import DatagramListener
 
 
-class Names:
+class DnsListener:
     """Raises UsageError."""
 
     def __init__(

@@ -6,7 +6,7 @@ from quorate.common.environment import Environment
 from quorate.consul.http.router import Router
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
-from quorate.net.http.origin_check import Browsers
+from quorate.net.http.origin_check import OriginCheck
 from quorate.net.http.server import HttpServer
 
 _IDLE_MS = 150_000
@@ -29,7 +29,7 @@ def create_http_server(
     """
     return HttpServer(
         env,
-        Browsers(hosts, _HOSTS_SETTING).shield(route),
+        OriginCheck(hosts, _HOSTS_SETTING).protect(route),
         max_body=consul.max_body,
         larger=consul.larger,
         idle_ms=_IDLE_MS,

@@ -20,7 +20,7 @@ from quorate.node import open_ports as exposure
 from quorate.node.open_ports import OpenPort
 from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk
-from quorate.runtime.disk.secret_files import unusable
+from quorate.runtime.disk.secret_files import describe_access_error
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process import allocator
 from quorate.runtime.process.sd_notify import ELECTING
@@ -64,7 +64,7 @@ class KafkaProcess:
             if config.metrics is not None:
                 self._serve_metrics(*config.metrics)
             self.node.start()
-            exposure.tell(open_ports(config))
+            exposure.warn(open_ports(config))
             env.advanced.append(self._age)
         except BaseException:
             self._close()
@@ -96,7 +96,7 @@ class KafkaProcess:
             if folder not in self._unusable:
                 os.makedirs(folder, exist_ok=True)
         except OSError as error:
-            raise UsageError(f"{folder}: {unusable(folder, error)}") from None
+            raise UsageError(f"{folder}: {describe_access_error(folder, error)}") from None
         disk = FileDisk(folder, self._env.loop)
         self._disks.append(disk)
         return disk
@@ -104,19 +104,19 @@ class KafkaProcess:
     def _keys(self, url: str, refresh_ms: int) -> KeySource:
         """Of those who issue tokens. Raises UsageError."""
         # most nodes do without, and start sooner then
-        from quorate.runtime.net.url_cache import Fetched
+        from quorate.runtime.net.url_cache import UrlCache
 
-        return Fetched(self._env, url, refresh_ms)
+        return UrlCache(self._env, url, refresh_ms)
 
     def _serve_metrics(self, host: str, port: int) -> None:
         """Raises UsageError if the port is unavailable."""
         # imported here because many nodes do without, and start sooner then
         from quorate.kafka.metrics.endpoint import Endpoint
-        from quorate.net.http.origin_check import Browsers
+        from quorate.net.http.origin_check import OriginCheck
         from quorate.net.http.server import HttpServer
         from quorate.runtime.process.usage import usage
 
-        router = Browsers([host]).monitored(host, Endpoint(self.node, usage, time.thread_time))
+        router = OriginCheck([host]).protect_monitoring(host, Endpoint(self.node, usage, time.thread_time))
         server = HttpServer(self._env, router, max_connections=_SCRAPERS)
         self._metrics = self._env.listen(host, port, server.accept)
 
@@ -130,11 +130,11 @@ class KafkaProcess:
         if not self._serves:
             self._serves = True
             log.info("ready")
-        self._env.tell_role("controller" if self.node.metadata.leader == self._config.node_id else "broker")
+        self._env.report_role("controller" if self.node.metadata.leader == self._config.node_id else "broker")
 
     def _fail(self, reason: str) -> None:
         log.error("%s", reason)
-        self._env.tell_role(ELECTING)
+        self._env.report_role(ELECTING)
         self._env.end(1)
 
     def stop(self, stopped: Callable[[], None]) -> None:
@@ -188,7 +188,7 @@ def lock(folder: str) -> int:
         os.makedirs(folder, exist_ok=True)
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
     except OSError as error:
-        raise UsageError(f"{folder}: {unusable(folder, error)}") from None
+        raise UsageError(f"{folder}: {describe_access_error(folder, error)}") from None
     try:
         # Java locks files in this way
         fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -29,7 +29,7 @@ from quorate.kafka.quorum.voters import GROUP
 from quorate.node import kafka_export_offers
 from quorate.node.kafka import lock
 from quorate.runtime.disk.file_disk import FileDisk
-from quorate.runtime.disk.secret_files import act_for_owner
+from quorate.runtime.disk.secret_files import switch_to_owner
 
 _OURS = FOLDER.removeprefix(f"{kraft_import.FOLDER}/")
 
@@ -41,7 +41,7 @@ def export(config: ServerConfig) -> str:
         raise UsageError(
             f"{root}: no metadata of ours is there to export; Apache Kafka can start on this node's folders as they are"
         )
-    act_for_owner(root)
+    switch_to_owner(root)
     locks = [lock(folder) for folder in dict.fromkeys((*config.log_dirs, root))]
     loop = asyncio.new_event_loop()
     ours, theirs, top = (FileDisk(f"{root}/{folder}", loop) for folder in (FOLDER, kraft_import.FOLDER, ""))

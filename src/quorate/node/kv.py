@@ -35,7 +35,7 @@ from quorate.node.tls import NodeTls
 from quorate.registry.catalog.records import OWN_NODE
 from quorate.runtime import loop
 from quorate.runtime.disk.file_disk import FileDisk
-from quorate.runtime.disk.secret_files import KeyFile, unusable
+from quorate.runtime.disk.secret_files import KeyFile, describe_access_error
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.sd_notify import ELECTING
 from quorate.runtime.process.usage import usage
@@ -93,7 +93,7 @@ class KvProcess:
             os.makedirs(config.data_dir, exist_ok=True)
         except OSError as error:
             raise UsageError(
-                f"{config.file}: node.data_dir: {config.data_dir}: {unusable(config.data_dir, error)}"
+                f"{config.file}: node.data_dir: {config.data_dir}: {describe_access_error(config.data_dir, error)}"
             ) from None
         # two on one folder, so that snapshots do not delay the journal
         self._disks = [FileDisk(config.data_dir, env.loop), FileDisk(config.data_dir, env.loop)]
@@ -136,7 +136,7 @@ class KvProcess:
         http = create_http_server(env, route, consul, self._hosts, self._backlog)
         self._listeners.append(self._tls.clients.listen(*config.address("http"), http.accept))
         http_address = config.address("http")
-        exposure.tell([*open_ports(config), *open_http(http_address, config.tls, self._access, self._registry_config)])
+        exposure.warn([*open_ports(config), *open_http(http_address, config.tls, self._access, self._registry_config)])
 
     def _administer(self, administration: Administration) -> None:
         path = os.path.join(self._config.data_dir, SOCKET)
@@ -163,9 +163,9 @@ class KvProcess:
         assert self.host is not None
         groups = self.host.groups.values()
         if all(group.leader for group in groups):
-            self._env.tell_role("leader" if any(group.leading for group in groups) else "follower")
+            self._env.report_role("leader" if any(group.leading for group in groups) else "follower")
         else:
-            self._env.tell_role(ELECTING)
+            self._env.report_role(ELECTING)
 
     def _describe(self) -> dict[str, Any]:
         assert self.host is not None

@@ -18,7 +18,7 @@ class OpenPort(NamedTuple):
     closed_by: str
 
 
-def tell(ports: Iterable[OpenPort]) -> None:
+def warn(ports: Iterable[OpenPort]) -> None:
     """Say it in the log, unless only this machine reaches them."""
     found = [
         f"{may} at port {port} (closed by {closed_by})" for host, port, may, closed_by in ports if not is_loopback(host)

@@ -22,10 +22,10 @@ from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, not_found
 from quorate.node import open_ports
 from quorate.node.config import RegistryConfig, TlsConfig
-from quorate.node.dns_listener import Names
+from quorate.node.dns_listener import DnsListener
 from quorate.node.http_server import create_http_server
 from quorate.node.open_ports import OpenPort
-from quorate.node.tls import NodeTls, checking
+from quorate.node.tls import NodeTls, health_check_context
 from quorate.registry.health.witnesses import PATHS
 from quorate.registry.registry import Registry
 from quorate.runtime import loop
@@ -56,7 +56,7 @@ class RegistryPart:
             config.address,
             members_env,
             config.curator,
-            lambda definition, alpn: env.secured(None, checking(definition, alpn)),
+            lambda definition, alpn: env.secured(None, health_check_context(definition, alpn)),
             config.eureka.self_preservation,
             config.credentials,
             config.spring,
@@ -73,7 +73,9 @@ class RegistryPart:
         self._show = access.guarded(lambda request: page.route(request) or not_found(), _sees_all)
         self._lease = access.guarded(self._eureka)
         self._hear = access.guarded(self.registry.health.witnesses.route, lambda rights: not rights.limited)
-        self._names = Names(env, backend, queries, access.anonymous, *split_address(config.dns)) if config.dns else None
+        self._names = (
+            DnsListener(env, backend, queries, access.anonymous, *split_address(config.dns)) if config.dns else None
+        )
         # so that the router lets its bodies pass; ``route`` answers before
         self.endpoints[EUREKA] = Endpoint("GET,POST,PUT,DELETE", lambda request, rest: self._lease(request), BODY_MAX)
         self.registry.start()
@@ -139,8 +141,8 @@ class RegistryProcess:
         except UsageError:
             self._tls.close()
             raise
-        open_ports.tell(open_http(split_address(config.listen), tls, access, config))
-        env.tell_role(_ROLE)
+        open_ports.warn(open_http(split_address(config.listen), tls, access, config))
+        env.report_role(_ROLE)
 
     def stop(self, stopped: Callable[[], None]) -> None:
         self._listener.close()

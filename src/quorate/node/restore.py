@@ -20,7 +20,7 @@ from quorate.node import config as nodeconfig
 from quorate.node.backup import opened, sync, write
 from quorate.node.config import KvConfig
 from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
-from quorate.runtime.disk.secret_files import act_for_owner, keep_private
+from quorate.runtime.disk.secret_files import restrict_umask, switch_to_owner
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.zookeeper.config import parser as zoocfg
 from quorate.zookeeper.persistence.backup import Files
@@ -44,7 +44,7 @@ def restore(service: str, file: str, backup: str, restored: int) -> str:
     """
     if not os.path.isdir(backup):
         raise UsageError(f"{backup} is no folder, expected a backup")
-    keep_private()
+    restrict_umask()
     return (_zookeeper if service == "zookeeper" else _kv)(file, backup, restored + 1)
 
 
@@ -73,7 +73,7 @@ def _stopped(members: Sequence[tuple[str, int]]) -> None:
 @contextmanager
 def _whole(data_dir: str, name: str) -> Iterator[str]:
     """The folder ``name`` that is made in the folder given here comes to the data folder as a whole or not at all. It belongs to the data folder's owner, also if root restores it."""
-    act_for_owner(data_dir)
+    switch_to_owner(data_dir)
     os.makedirs(data_dir, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="restoring.", dir=data_dir) as folder:
         yield folder

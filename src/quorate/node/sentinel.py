@@ -97,9 +97,9 @@ class SentinelProcess:
         log.info("Sentinel ID is %s", config.my_id)
         for tls in self._tls.followed if self._tls is not None else ():
             tls.follow(env)
-        exposure.tell(open_ports(config, self._clients.users.open))
+        exposure.warn(open_ports(config, self._clients.users.open))
         self._monitor.start()
-        env.tell_role(_ROLE)
+        env.report_role(_ROLE)
 
     def _load_users(self, path: str) -> None:
         try:
@@ -115,7 +115,7 @@ class SentinelProcess:
 
     def _serve_metrics(self, port: int) -> None:
         # imported here because most sentinels do without, and start sooner then
-        from quorate.net.http.origin_check import Browsers
+        from quorate.net.http.origin_check import OriginCheck
         from quorate.net.http.server import HttpServer
         from quorate.runtime.process.usage import usage
         from quorate.sentinel.server.metrics import Metrics
@@ -123,7 +123,9 @@ class SentinelProcess:
         metrics = Metrics(self._clients, self._state, self._events, usage)
 
         def listen(host: str) -> Listener:
-            return self._env.listen(host, port, HttpServer(self._env, Browsers([host]).monitored(host, metrics)).accept)
+            return self._env.listen(
+                host, port, HttpServer(self._env, OriginCheck([host]).protect_monitoring(host, metrics)).accept
+            )
 
         self._listeners += _bound(self._config.bind, listen)
 

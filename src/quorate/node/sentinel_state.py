@@ -20,7 +20,7 @@ class StateFile:
     def __init__(self, worker: Worker, file: ConfigFile) -> None:
         self._worker = worker
         self._file = file
-        self._seen = _look(file.path)
+        self._seen = _fingerprint(file.path)
         self._failed = False
         self.writes = 0
         self.failures = 0
@@ -42,7 +42,7 @@ class StateFile:
         self._note(*self._replaced(self._text()))
 
     def _text(self) -> bytes:
-        if _look(self._file.path) != self._seen:
+        if _fingerprint(self._file.path) != self._seen:
             # where it cannot be read it is written as it was
             with contextlib.suppress(ConfigError):
                 self._file.look_again()
@@ -52,7 +52,7 @@ class StateFile:
         began = time.monotonic()
         try:
             replace(self._file.path, text)
-            self._seen = _look(self._file.path)
+            self._seen = _fingerprint(self._file.path)
         except OSError as error:
             return (error.strerror or str(error)).lower(), time.monotonic() - began
         return "", time.monotonic() - began
@@ -73,7 +73,7 @@ class StateFile:
         self._failed = bool(error)
 
 
-def _look(path: str) -> tuple[int, int, int]:
+def _fingerprint(path: str) -> tuple[int, int, int]:
     """Changes when somebody writes the file."""
     try:
         status = os.stat(path)

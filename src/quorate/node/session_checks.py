@@ -37,15 +37,15 @@ class SessionChecks:
 
     def _tick(self) -> None:
         self._timer = self._env.call_at(self._env.now() + _EVERY, self._tick)
-        self._look()
+        self._poll()
 
     def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
         """Once for all changes of a batch; and only if there is less health than before."""
         if before is not None and (after is None or after.health == CRITICAL) and not self._soon:
             self._soon = True
-            self._env.call_soon(self._look)
+            self._env.call_soon(self._poll)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         self._soon = False
         registry = self._services.registry
         if not registry.loaded or not registry.members.chosen(_TASK):

@@ -27,17 +27,17 @@ class SessionQueries:
         self._queries = queries
         self._timer: Timer | None = None
         queries.look_up = self._look_up
-        self._sessions.lease_waiters[self] = self._look
+        self._sessions.lease_waiters[self] = self._poll
         self._tick()
 
-    def _look_up(self, session: str, told: Told) -> None:
+    def _look_up(self, session: str, callback: Told) -> None:
         def ready(fresh: bool) -> None:
-            told((f'invalid session "{session}"' if not self._is_there(session) else "") if fresh else NO_LEADER)
+            callback((f'invalid session "{session}"' if not self._is_there(session) else "") if fresh else NO_LEADER)
 
         try:
             known_lease_of(session)
-        except Refusal as refusal:
-            told(str(refusal).replace("failed session lookup", "invalid session"))
+        except Refusal as error:
+            callback(str(error).replace("failed session lookup", "invalid session"))
         else:
             self._sessions.read(ready)
 
@@ -48,9 +48,9 @@ class SessionQueries:
 
     def _tick(self) -> None:
         self._timer = self._env.call_at(self._env.now() + _EVERY, self._tick)
-        self._look()
+        self._poll()
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         if not self._registry.loaded or not self._registry.members.chosen(_TASK):
             return
         bound = self._queries.bound()

@@ -50,7 +50,7 @@ class _Named(ssl.SSLContext):
         return super().wrap_bio(incoming, outgoing, server_side, self.name or server_hostname, session)
 
 
-def checking(definition: Mapping[str, Any], alpn: str) -> ssl.SSLContext:
+def health_check_context(definition: Mapping[str, Any], alpn: str) -> ssl.SSLContext:
     """The TLS context for a health check with this ``definition``. It trusts the system's authorities.
 
     ``alpn``: the application protocol to offer in the handshake; empty for none.

@@ -17,7 +17,7 @@ from quorate.common.environment import Listener
 from quorate.common.metrics import CONTENT_TYPE
 from quorate.errors import QuorateError
 from quorate.net.http.message import Request, Response, json_response, method_not_allowed, not_found
-from quorate.net.http.origin_check import Browsers
+from quorate.net.http.origin_check import OriginCheck
 from quorate.net.http.server import HttpServer
 from quorate.node import open_ports
 from quorate.runtime import loop
@@ -33,10 +33,10 @@ LATE_ROUNDS = 3
 
 def run(config: Config, http: tuple[str, int] | None) -> int:
     """Until SIGTERM or SIGINT; the exit status. Raises UsageError, StorageError, CorruptionError."""
-    return loop.run(lambda env: Watchman(env, config, http).stop)
+    return loop.run(lambda env: RecoveryDaemon(env, config, http).stop)
 
 
-class Watchman:
+class RecoveryDaemon:
     """Started by its construction. ``http``: where to serve, None for nowhere."""
 
     def __init__(self, env: AsyncioEnvironment, config: Config, http: tuple[str, int] | None) -> None:
@@ -51,9 +51,9 @@ class Watchman:
         if http is not None:
             host, port = http
             self._listener = env.listen(
-                host, port, HttpServer(env, Browsers([host]).monitored(host, self._route)).accept
+                host, port, HttpServer(env, OriginCheck([host]).protect_monitoring(host, self._route)).accept
             )
-            open_ports.tell([open_ports.OpenPort(host, port, "read metrics and health", "--http on 127.0.0.1")])
+            open_ports.warn([open_ports.OpenPort(host, port, "read metrics and health", "--http on 127.0.0.1")])
         names = ", ".join(self._coordinator.engine.participants)
         log.info("looks after transactions of %s every %g s, at %s", config.space, self._every, names)
         self._task = env.loop.create_task(self._sweep_always())

@@ -13,7 +13,7 @@ from quorate.common.histogram import Histogram
 from quorate.consensus.watermark import Watermark
 from quorate.errors import UsageError
 from quorate.net.http.message import Router
-from quorate.net.http.origin_check import Browsers
+from quorate.net.http.origin_check import OriginCheck
 from quorate.net.http.server import HttpServer
 from quorate.node import open_ports as exposure
 from quorate.node.open_ports import OpenPort
@@ -61,7 +61,7 @@ class MemberProcess:
         self._listeners: list[Listener] = []
         self._tls: list[ContextBuilder] = []
         self._admin = env
-        exposure.tell(open_ports(config))
+        exposure.warn(open_ports(config))
         _warn_of_passwords(config)
         ports = self._secure()
         self._disks = self._open_disks()
@@ -85,7 +85,7 @@ class MemberProcess:
             store,
             lambda word, argument, secure: answer(word, report, config.four_letter_words, argument, secure),
             self._fail,
-            lambda: env.tell_role(report.role.value if self.member.role.serving else ELECTING),
+            lambda: env.report_role(report.role.value if self.member.role.serving else ELECTING),
             ports,
         )
         report.attach(self.member)
@@ -99,14 +99,16 @@ class MemberProcess:
             self.member.start()
             self._purger.start()
             named = (config.admin_address, config.metrics_address, *[server.quorum for server in config.servers])
-            browsers = Browsers(address.host for address in named if address is not None)
+            origin_check = OriginCheck(address.host for address in named if address is not None)
             if config.admin_enabled:
                 commands = AdminCommands(report, config.admin_command_url)
                 host, port = config.admin_address.bind_host, config.admin_address.port
-                self._serve_http(self._admin, host, port, browsers.monitored(host, commands, commands.changes))
+                self._serve_http(
+                    self._admin, host, port, origin_check.protect_monitoring(host, commands, commands.changes)
+                )
             if config.metrics_address is not None:
                 host, port = config.metrics_address.bind_host, config.metrics_address.port
-                self._serve_http(env, host, port, browsers.monitored(host, MetricsEndpoint(report)))
+                self._serve_http(env, host, port, origin_check.protect_monitoring(host, MetricsEndpoint(report)))
         except BaseException:
             self.stop(lambda: None)
             raise
@@ -120,7 +122,7 @@ class MemberProcess:
         if how is not None:
             context = self._follow(ContextBuilder(how, self._refused)).server()
             secured = env.secured(context, None)
-            clients = env.secured(context, None, plain_too=True) if config.port_unification else env
+            clients = env.secured(context, None, allow_plaintext=True) if config.port_unification else env
         how = config.members_tls
         if how is not None:
             tls = self._follow(ContextBuilder(how))
@@ -131,7 +133,7 @@ class MemberProcess:
                 members = env.secured(accepted, calling, config.quorum_port_unification)
             if config.admin_https or config.admin_port_unification:
                 context = tls.server(REQUIRED if config.admin_client_auth else NONE)
-                self._admin = env.secured(context, None, plain_too=not config.admin_https)
+                self._admin = env.secured(context, None, allow_plaintext=not config.admin_https)
         return Ports(clients, secured, members)
 
     def _follow(self, tls: ContextBuilder) -> ContextBuilder:

@@ -21,7 +21,7 @@ class LoopThread:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
         self._guard = threading.Lock()
-        fork.tell_children(self)
+        fork.register(self)
 
     def forked(self) -> None:
         fork.leave_to_parent(self._loop)

@@ -35,7 +35,7 @@ class Service(NamedTuple):
         return f"{self.protocol}/{self.name}"
 
 
-class Acceptor:
+class DigestServer:
     """The server's side of one login. ``user`` is None until the client has proved who it is."""
 
     __slots__ = ("_nonce", "_service", "_step", "_users", "user")
@@ -49,7 +49,7 @@ class Acceptor:
         self._step = 0
         self.user: str | None = None
 
-    def answer(self, token: bytes) -> bytes:
+    def evaluate(self, token: bytes) -> bytes:
         """The answer to the client's next token: the first one asks for the challenge, the second one answers it. Raises PermissionError."""
         self._step += 1
         if self._step == 1:
@@ -59,31 +59,33 @@ class Acceptor:
         return self._check(token)
 
     def _check(self, token: bytes) -> bytes:
-        said = _directives(token)
-        user = said.get("username", "")
-        _expect(said, "nonce", self._nonce)
-        _expect(said, "nc", _FIRST)
-        _expect(said, "realm", self._service.name)
-        _expect(said, "qop", "auth", "auth")
-        uri = said.get("digest-uri", "")
+        directives = _directives(token)
+        user = directives.get("username", "")
+        _expect(directives, "nonce", self._nonce)
+        _expect(directives, "nc", _FIRST)
+        _expect(directives, "realm", self._service.name)
+        _expect(directives, "qop", "auth", "auth")
+        uri = directives.get("digest-uri", "")
         if uri.lower() != self._service.uri.lower():
             raise PermissionError(f"the login is for {uri!r}, expected {self._service.uri!r}")
-        if not said.get("cnonce"):
+        if not directives.get("cnonce"):
             raise PermissionError("the client's nonce is missing")
-        if said.get("authzid", user) != user:
-            raise PermissionError(f"user {user!r} asks to act as {said['authzid']!r}")
+        if directives.get("authzid", user) != user:
+            raise PermissionError(f"user {user!r} asks to act as {directives['authzid']!r}")
         # an unknown user takes as long as a known one
-        secret = _secret(said, self._users.get(user, ""))
-        proven = hmac.compare_digest(_digest(secret, said, "AUTHENTICATE").encode(), said.get("response", "").encode())
+        secret = _secret(directives, self._users.get(user, ""))
+        proven = hmac.compare_digest(
+            _digest(secret, directives, "AUTHENTICATE").encode(), directives.get("response", "").encode()
+        )
         if user not in self._users:
             raise PermissionError(f"user {user!r} is unknown")
         if not proven:
             raise PermissionError(f"user {user!r} has another password")
         self.user = user
-        return f"rspauth={_digest(secret, said, '')}".encode()
+        return f"rspauth={_digest(secret, directives, '')}".encode()
 
 
-class Caller:
+class DigestClient:
     """The client's side of one login."""
 
     __slots__ = ("_cnonce", "_expected", "_password", "_service", "_user", "done")
@@ -97,7 +99,7 @@ class Caller:
         self.done = False
         """The server has proved that it knows the password, too."""
 
-    def answer(self, token: bytes) -> bytes:
+    def evaluate(self, token: bytes) -> bytes:
         """The response to the server's challenge; empty for its last word. Raises PermissionError."""
         if self._expected:
             if not hmac.compare_digest(token, self._expected):
@@ -110,7 +112,7 @@ class Caller:
             raise PermissionError("the server's nonce is missing")
         if "auth" not in [qop.strip() for qop in challenge.get("qop", "auth").split(",")]:
             raise PermissionError(f"the server offers {challenge['qop']!r}, expected auth")
-        said = {
+        directives = {
             "charset": "utf-8",
             "username": self._user,
             "realm": challenge.get("realm", self._service.name),
@@ -120,12 +122,12 @@ class Caller:
             "digest-uri": self._service.uri,
             "qop": "auth",
         }
-        secret = _secret(said, self._password)
-        self._expected = f"rspauth={_digest(secret, said, '')}".encode()
-        said["response"] = _digest(secret, said, "AUTHENTICATE")
+        secret = _secret(directives, self._password)
+        self._expected = f"rspauth={_digest(secret, directives, '')}".encode()
+        directives["response"] = _digest(secret, directives, "AUTHENTICATE")
         plain = ("charset", "nc", "qop", "response")
         return ",".join(
-            [f"{key}={value}" if key in plain else f'{key}="{_quoted(value)}"' for key, value in said.items()]
+            [f"{key}={value}" if key in plain else f'{key}="{_quoted(value)}"' for key, value in directives.items()]
         ).encode()
 
 
@@ -157,8 +159,8 @@ def _directives(token: bytes, repeated: str = "") -> dict[str, str]:
     return found
 
 
-def _expect(said: Mapping[str, str], name: str, expected: str, default: str = "") -> None:
-    value = said.get(name, default)
+def _expect(directives: Mapping[str, str], name: str, expected: str, default: str = "") -> None:
+    value = directives.get(name, default)
     if value != expected:
         raise PermissionError(f"{name} is {value!r}, expected {expected!r}")
 
@@ -171,16 +173,20 @@ def _bytes(text: str) -> bytes:
         return text.encode()
 
 
-def _secret(said: Mapping[str, str], password: str) -> str:
+def _secret(directives: Mapping[str, str], password: str) -> str:
     """H(A1) in hexadecimal."""
-    user = md5(b":".join([_bytes(said.get("username", "")), _bytes(said.get("realm", "")), _bytes(password)])).digest()
-    nonces = f":{said['nonce']}:{said['cnonce']}"
-    if "authzid" in said:
-        nonces += f":{said['authzid']}"
+    user = md5(
+        b":".join([_bytes(directives.get("username", "")), _bytes(directives.get("realm", "")), _bytes(password)])
+    ).digest()
+    nonces = f":{directives['nonce']}:{directives['cnonce']}"
+    if "authzid" in directives:
+        nonces += f":{directives['authzid']}"
     return md5(user + nonces.encode()).hexdigest()
 
 
-def _digest(secret: str, said: Mapping[str, str], method: str) -> str:
+def _digest(secret: str, directives: Mapping[str, str], method: str) -> str:
     """The client's proof, or, without a method, the server's."""
-    what = md5(f"{method}:{said['digest-uri']}".encode()).hexdigest()
-    return md5(f"{secret}:{said['nonce']}:{said['nc']}:{said['cnonce']}:auth:{what}".encode()).hexdigest()
+    what = md5(f"{method}:{directives['digest-uri']}".encode()).hexdigest()
+    return md5(
+        f"{secret}:{directives['nonce']}:{directives['nc']}:{directives['cnonce']}:auth:{what}".encode()
+    ).hexdigest()

@@ -30,7 +30,7 @@ _NAMED: Final = {"n": "\n", "t": "\t", "r": "\r", "f": "\f", "b": "\b", "a": "\a
 _USER: Final = "user_"
 
 
-class Module(NamedTuple):
+class LoginModule(NamedTuple):
     """One login module of a section, and where it stands."""
 
     name: str
@@ -43,7 +43,7 @@ class Module(NamedTuple):
         return {name.removeprefix(_USER): value for name, value in self.options.items() if name.startswith(_USER)}
 
 
-def parse(data: bytes, file: str) -> dict[str, list[Module]]:
+def parse(data: bytes, file: str) -> dict[str, list[LoginModule]]:
     """The modules of each section. Raises ConfigError."""
     return _Parser(properties.decode(data, file), file).parse()
 
@@ -95,8 +95,8 @@ class _Parser:
         # a word may be a password
         return "the file ends" if self.mark == "end" else f"found {self.mark!r}" if self.mark else "found a word"
 
-    def parse(self) -> dict[str, list[Module]]:
-        sections: dict[str, list[Module]] = {}
+    def parse(self) -> dict[str, list[LoginModule]]:
+        sections: dict[str, list[LoginModule]] = {}
         while self.mark != "end":
             name = self.take("a section's name")
             if name in sections:
@@ -109,7 +109,7 @@ class _Parser:
             self.expect(";")
         return sections
 
-    def module(self) -> Module:
+    def module(self) -> LoginModule:
         line = self.line
         name = self.take("a login module's class")
         flag = self.take("required")
@@ -124,7 +124,7 @@ class _Parser:
                 raise self.fail(f"{key} has a property of Java's (${{…}}), expected the value itself")
             options[key] = value
         self.expect(";")
-        return Module(name, options, line)
+        return LoginModule(name, options, line)
 
 
 def _unescaped(match: re.Match[str]) -> str:

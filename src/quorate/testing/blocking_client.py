@@ -10,10 +10,10 @@ from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
 Value = TypeVar("Value")
 
-_PATIENCE: Final = 20.0
+_TIMEOUT_S: Final = 20.0
 
 
-class Speaker:
+class BlockingClient:
     """The thread starts with the first call."""
 
     def __init__(self) -> None:
@@ -25,10 +25,10 @@ class Speaker:
         async def run() -> Value:
             environment = AsyncioEnvironment(asyncio.get_running_loop())
             try:
-                async with asyncio.timeout(_PATIENCE):
+                async with asyncio.timeout(_TIMEOUT_S):
                     return await work(environment)
             except TimeoutError:
-                raise TimeoutError(f"the members do not answer within {_PATIENCE:g} s") from None
+                raise TimeoutError(f"the members do not answer within {_TIMEOUT_S:g} s") from None
             finally:
                 environment.close()
 

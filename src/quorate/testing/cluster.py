@@ -14,7 +14,7 @@ from quorate.cluster.control_client import ClusterError
 from quorate.errors import UsageError
 from quorate.runtime.process.platform_check import require_linux
 from quorate.testing.kafka import Kafka
-from quorate.testing.parts import PARTS, Parts
+from quorate.testing.parts import SERVICE_TYPES, ServiceSet
 from quorate.testing.redis import Redis, Sentinel
 from quorate.testing.store import Kv, Registry
 from quorate.testing.zookeeper import ZooKeeper
@@ -43,16 +43,18 @@ class Cluster:
 
         Raises UsageError."""
         wanted = {"zookeeper": zookeeper, "kv": kv, "registry": registry, "sentinel": sentinel, "kafka": kafka}
-        asked = {name: count for name, count in wanted.items() if count}
-        sizes = set(asked.values())
-        if not asked:
+        request = {name: count for name, count in wanted.items() if count}
+        sizes = set(request.values())
+        if not request:
             raise UsageError(f"a cluster of nothing; ask for one of {', '.join(wanted)}, such as Cluster(zookeeper=3)")
         if len(sizes) > 1 or not sizes <= {1, 3, 5}:
-            raise UsageError(f"members of a cluster are 1, 3 or 5, the same for each service, found {asked}")
+            raise UsageError(f"members of a cluster are 1, 3 or 5, the same for each service, found {request}")
         self._nodes = sizes.pop()
-        self._services = list(dict.fromkeys(part for name in asked for part in (PARTS[name].name, *PARTS[name].needs)))
+        self._services = list(
+            dict.fromkeys(part for name in request for part in (SERVICE_TYPES[name].name, *SERVICE_TYPES[name].needs))
+        )
         self._kept = None if data_dir is None else os.fspath(data_dir)
-        self._parts: Parts | None = None
+        self._parts: ServiceSet | None = None
         self._process: subprocess.Popen[bytes] | None = None
         self.data_dir = ""
 
@@ -62,22 +64,22 @@ class Cluster:
         self.data_dir = self._kept or tempfile.mkdtemp(prefix="quorate-testing-")
         command = [sys.executable, "-m", "quorate", "up", "--with-parent", "--faults", "--data-dir", self.data_dir]
         command += ["--nodes", str(self._nodes), "--services", ",".join(self._services)]
-        with tempfile.TemporaryFile() as said:
-            self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=said)
+        with tempfile.TemporaryFile() as output:
+            self._process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=output)
             try:
                 assert self._process.stdout is not None
                 if self._process.stdout.readline() != b"ready\n":
                     self._process.wait()
-                    said.seek(0)
-                    lines = said.read().decode("utf-8", "replace").splitlines()
+                    output.seek(0)
+                    lines = output.read().decode("utf-8", "replace").splitlines()
                     raise ClusterError(f"the cluster does not start: {lines[-1] if lines else 'it says nothing'}")
-                self._parts = Parts(self.data_dir)
+                self._parts = ServiceSet(self.data_dir)
             except BaseException:
                 self.close()
                 raise
         return self
 
-    def _running(self) -> Parts:
+    def _running(self) -> ServiceSet:
         if self._parts is None:
             raise ClusterError("the cluster does not run; use it inside `with`, or call start()")
         return self._parts
@@ -115,10 +117,10 @@ class Cluster:
     def heal(self) -> None:
         """End all faults: cuts and delays, and members that were killed, stopped or paused. Returns when everything serves."""
         control = self._running().control
-        control.ask("heal")
-        for row in control.ask("members"):
-            control.ask("resume" if row["pid"] else "start", member=row["name"])
-        control.ask("serve")
+        control.request("heal")
+        for row in control.request("members"):
+            control.request("resume" if row["pid"] else "start", member=row["name"])
+        control.request("serve")
 
     @property
     def faults(self) -> Sequence[tuple[float, str]]:
@@ -127,7 +129,7 @@ class Cluster:
 
     def logs(self) -> dict[str, Path]:
         """Of each member, by name."""
-        return {row["name"]: Path(row["log"]) for row in self._running().control.ask("members")}
+        return {row["name"]: Path(row["log"]) for row in self._running().control.request("members")}
 
     def close(self) -> None:
         """End all processes and remove the temporary folder."""

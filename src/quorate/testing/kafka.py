@@ -20,28 +20,30 @@ class Kafka(Service):
     """``hosts`` is what clients call ``bootstrap.servers``. ``leader`` is the controller that leads."""
 
     name = "kafka"
-    leads = "controller"
+    leader_role = "controller"
 
-    async def _ask(self, env: AsyncioEnvironment, address: str, api: Api, version: int, message: Message) -> Message:
-        answered: asyncio.Future[Message | None] = asyncio.get_running_loop().create_future()
+    async def _request(
+        self, env: AsyncioEnvironment, address: str, api: Api, version: int, message: Message
+    ) -> Message:
+        future: asyncio.Future[Message | None] = asyncio.get_running_loop().create_future()
         connection = NodeConnection(env, split_host_port(address), "quorate-testing", lambda _: None, _TIMEOUT)
         try:
-            connection.send_request(api, version, message, answered.set_result)
-            answer = await answered
+            connection.send_request(api, version, message, future.set_result)
+            response = await future
         finally:
             connection.abort()
-        if answer is None:
+        if response is None:
             raise ClusterError(f"the broker {address} does not answer")
-        return answer
+        return response
 
     async def _topics(self, env: AsyncioEnvironment) -> Any:
         address = self.leader.address
-        asked = {"topics": None, "allow_auto_topic_creation": False}
-        return (await self._ask(env, address, Api.METADATA, _METADATA, asked))["topics"]
+        request = {"topics": None, "allow_auto_topic_creation": False}
+        return (await self._request(env, address, Api.METADATA, _METADATA, request))["topics"]
 
     def leader_of(self, topic: str, partition: int = 0) -> Member:
         """The broker that leads a partition. Raises ClusterError if there is none."""
-        for found in self._speaker.do(self._topics):
+        for found in self._client.do(self._topics):
             for led in found["partitions"]:
                 if (found["name"], led["partition_index"]) == (topic, partition) and led["leader_id"] > 0:
                     return self[led["leader_id"]]
@@ -53,17 +55,17 @@ class Kafka(Service):
         async def work(env: AsyncioEnvironment) -> None:
             names = [topic["name"] for topic in await self._topics(env) if topic["name"] not in _INTERNAL]
             if names:
-                asked = {"topic_names": names, "timeout_ms": 10_000}
-                answer = await self._ask(env, self.leader.address, Api.DELETE_TOPICS, 5, asked)
-                _check(answer["responses"], "name", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+                request = {"topic_names": names, "timeout_ms": 10_000}
+                response = await self._request(env, self.leader.address, Api.DELETE_TOPICS, 5, request)
+                _check(response["responses"], "name", ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
             for address in self.hosts.split(","):
-                groups = (await self._ask(env, address, Api.LIST_GROUPS, 3, {}))["groups"]
+                groups = (await self._request(env, address, Api.LIST_GROUPS, 3, {}))["groups"]
                 if groups:
-                    asked = {"groups_names": [group["group_id"] for group in groups]}
-                    answer = await self._ask(env, address, Api.DELETE_GROUPS, 2, asked)
-                    _check(answer["results"], "group_id", ErrorCode.GROUP_ID_NOT_FOUND)
+                    request = {"groups_names": [group["group_id"] for group in groups]}
+                    response = await self._request(env, address, Api.DELETE_GROUPS, 2, request)
+                    _check(response["results"], "group_id", ErrorCode.GROUP_ID_NOT_FOUND)
 
-        self._speaker.do(work)
+        self._client.do(work)
 
 
 def _check(results: list[Message], name: str, gone: ErrorCode) -> None:

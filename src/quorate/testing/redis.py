@@ -7,21 +7,21 @@ from quorate.cluster.control_client import ClusterError
 from quorate.common.address import split_host_port
 from quorate.testing.members import Service
 
-_PATIENCE: Final = 20.0
+_TIMEOUT_S: Final = 20.0
 
 
 class Redis(Service):
     name = "redis"
-    leads = "master"
+    leader_role = "master"
 
     def reset(self) -> None:
         """FLUSHALL at the master."""
         host, port = split_host_port(self.leader.address)
-        with socket.create_connection((host, port), _PATIENCE) as connection:
+        with socket.create_connection((host, port), _TIMEOUT_S) as connection:
             connection.sendall(b"FLUSHALL\r\n")
-            answer = connection.recv(1024)
-        if answer != b"+OK\r\n":
-            raise ClusterError(f"{host}:{port} answers to FLUSHALL: {answer.decode('utf-8', 'replace').strip()}")
+            response = connection.recv(1024)
+        if response != b"+OK\r\n":
+            raise ClusterError(f"{host}:{port} answers to FLUSHALL: {response.decode('utf-8', 'replace').strip()}")
 
 
 class Sentinel(Service):

@@ -11,7 +11,7 @@ from urllib.parse import quote
 from quorate.cluster.control_client import ClusterError
 from quorate.testing.members import Service
 
-_PATIENCE: Final = 20.0
+_TIMEOUT_S: Final = 20.0
 _AT_ONCE: Final = 32
 """Deregistrations under way, so that they share the ensemble's syncs."""
 
@@ -29,19 +29,19 @@ class _Consul(Service):
         its members have asked each other."""
         super().advance(seconds)
         # what has ended comes before this in the log
-        self._ask("DELETE", "/v1/kv/quorate/advance")
+        self._request("DELETE", "/v1/kv/quorate/advance")
 
-    def _ask(self, method: str, path: str, body: Any = None, port: int = 0) -> Any:
+    def _request(self, method: str, path: str, body: Any = None, port: int = 0) -> Any:
         """At ``port``, or at the leader, which needs nobody else to answer. Raises ClusterError."""
-        connection = HTTPConnection("127.0.0.1", port or self.leader.ports["http"], timeout=_PATIENCE)
+        connection = HTTPConnection("127.0.0.1", port or self.leader.ports["http"], timeout=_TIMEOUT_S)
         try:
             connection.request(method, path, None if body is None else json.dumps(body))
-            answer = connection.getresponse()
-            text = answer.read().decode()
+            response = connection.getresponse()
+            text = response.read().decode()
         finally:
             connection.close()
-        if answer.status != 200:
-            raise ClusterError(f"{method} {path}: {answer.status} {text}")
+        if response.status != 200:
+            raise ClusterError(f"{method} {path}: {response.status} {text}")
         return json.loads(text) if text else None
 
 
@@ -50,9 +50,9 @@ class Kv(_Consul):
 
     def reset(self) -> None:
         """Remove all keys and Consul's sessions."""
-        for session in self._ask("GET", "/v1/session/list"):
-            self._ask("PUT", f"/v1/session/destroy/{session['ID']}")
-        self._ask("DELETE", "/v1/kv/?recurse=true")
+        for session in self._request("GET", "/v1/session/list"):
+            self._request("PUT", f"/v1/session/destroy/{session['ID']}")
+        self._request("DELETE", "/v1/kv/?recurse=true")
 
 
 class Registry(_Consul):
@@ -72,15 +72,15 @@ class Registry(_Consul):
         # instances of Eureka's in several services may share an id, and one request removes one of them
         instances = Counter(
             (found["Node"], found["ServiceID"])
-            for service in self._ask("GET", "/v1/catalog/services")
-            for found in self._ask("GET", f"/v1/catalog/service/{quote(service)}")
+            for service in self._request("GET", "/v1/catalog/services")
+            for found in self._request("GET", f"/v1/catalog/service/{quote(service)}")
             if (service, found["Node"], found["ServiceID"]) not in own
         )
         port = self.leader.ports["http"] if instances else 0
 
         def remove(place: tuple[str, str]) -> None:
             for _ in range(instances[place]):
-                self._ask("PUT", "/v1/catalog/deregister", {"Node": place[0], "ServiceID": place[1]}, port)
+                self._request("PUT", "/v1/catalog/deregister", {"Node": place[0], "ServiceID": place[1]}, port)
 
         with ThreadPoolExecutor(_AT_ONCE) as threads:
             list(threads.map(remove, instances))

@@ -31,7 +31,7 @@ class ZooKeeper(Service):
             async with session(env, self.hosts, id, password):
                 """Nothing else is asked."""
 
-        self._speaker.do(work)
+        self._client.do(work)
 
     def advance(self, seconds: float) -> None:
         """Remove TTL nodes whose time is over, and containers that are empty. Sessions end whose clients are gone: of several members, once all have named those that are connected, after
@@ -39,7 +39,7 @@ class ZooKeeper(Service):
         super().advance(seconds)
         reached = [
             row["address"]
-            for row in self._control.ask("members")
+            for row in self._control.request("members")
             if row["name"].startswith("zookeeper/") and row["serves"] and not row["lost"]
         ]
 
@@ -49,7 +49,7 @@ class ZooKeeper(Service):
                 async with session(env, address):
                     """Nothing is asked."""
 
-        self._speaker.do(work)
+        self._client.do(work)
 
     def reset(self) -> None:
         async def work(env: AsyncioEnvironment) -> None:
@@ -60,7 +60,7 @@ class ZooKeeper(Service):
                     if codes:
                         raise ClusterError(f"the ensemble cannot be emptied: it answers {sorted(codes)}")
 
-        self._speaker.do(work)
+        self._client.do(work)
 
     async def _found(self, client: Client) -> list[str]:
         """All nodes, parents first."""

@@ -91,7 +91,7 @@ class Coordinator:
         self._owns_log = chosen is not decisions
         self._closed = False
         self._begin()
-        fork.tell_children(self)
+        fork.register(self)
 
     def _begin(self) -> None:
         """What is each process's own."""

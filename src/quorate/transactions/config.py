@@ -127,8 +127,8 @@ def load(file: str | Path) -> Config:
         general.seconds("keep", 0.0, SECONDS_MAX, KEEP_SECONDS),
         _key(general),
     )
-    top.nothing_else()
-    general.nothing_else()
+    top.reject_unknown_keys()
+    general.reject_unknown_keys()
     return config
 
 
@@ -171,7 +171,7 @@ def _participants(top: Table) -> dict[str, Callable[[], Any]]:
             raise ConfigError(f"{table.key('name')}: there are two participants named {name!r}", table.file)
         kind = table.one_of("kind", tuple(KINDS))
         found[name] = KINDS[kind](name, table)
-        table.nothing_else()
+        table.reject_unknown_keys()
     return found
 
 
@@ -182,7 +182,7 @@ def _limits(table: Table) -> dict[str, Any]:
 def _postgres(name: str, table: Table) -> Callable[[], Any]:
     conninfo = table.text("conninfo")
     options: dict[str, Any] = _limits(table)
-    if not table.truth("prepare_statements", True):
+    if not table.boolean("prepare_statements", True):
         options["prepare_threshold"] = None
 
     def make() -> Any:

@@ -48,7 +48,7 @@ class Postgres(PostgresParticipant):
         # what a service file says only libpq knows
         database = "" if "service" in settings else settings.get("dbname") or settings.get("user", "")
         super().__init__(name, Pool(name, lambda: connect(self.conninfo, CONNECT_SECONDS)), database)
-        fork.tell_children(self)
+        fork.register(self)
 
     def connect(self) -> Session:
         """For a transaction of a program that blocks."""
@@ -89,7 +89,7 @@ class MariaDB(MariaDBParticipant):
         self.parameters: dict[str, Any] = {"database": database, **options}
         pool = Pool(name, lambda: connect(self.parameters, CONNECT_SECONDS))
         super().__init__(name, pool, database, ignore_tables)
-        fork.tell_children(self)
+        fork.register(self)
 
     def connect(self) -> Session:
         from quorate.transactions.drivers.pymysql import connect

@@ -95,7 +95,7 @@ class Coordinator:
         self._closing = False
         self._sweeping = False
         self._begin()
-        fork.tell_children(self)
+        fork.register(self)
 
     def _begin(self) -> None:
         """What is each process's own. Threads are started when there is something to do."""

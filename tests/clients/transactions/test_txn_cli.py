@@ -17,7 +17,7 @@ from tests.support.bank import INNODB_SECONDS, Bank, until
 from tests.support.kvcluster import KvCluster
 from tests.support.processes import free_ports
 
-from quorate.cli.commands.txn import needs_somebody
+from quorate.cli.commands.txn import needs_operator
 from quorate.cli.main import main
 from quorate.transactions.gtid import parse
 from quorate.transactions.protocol.flow import side_by_side
@@ -293,10 +293,10 @@ def test_what_needs_somebody() -> None:
     gtid = parse("q.s.01kbn5x0000000000000000000.1e8")
     assert gtid is not None
     report = SweepReport()
-    assert not needs_somebody(report, gtid.deadline)
+    assert not needs_operator(report, gtid.deadline)
     report.in_doubt.append((gtid.text, "orders", 1.0))
-    assert not needs_somebody(report, gtid.deadline + 1)
-    assert needs_somebody(report, gtid.deadline + 3)
+    assert not needs_operator(report, gtid.deadline + 1)
+    assert needs_operator(report, gtid.deadline + 3)
     for attribute, value in (
         ("unknown", [(gtid.text, "orders")]),
         ("unreachable", {"orders": "gone"}),
@@ -305,9 +305,9 @@ def test_what_needs_somebody() -> None:
     ):
         report = SweepReport()
         report.foreign.append(("orders", "x"))
-        assert not needs_somebody(report, gtid.deadline)
+        assert not needs_operator(report, gtid.deadline)
         setattr(report, attribute, value)
-        assert needs_somebody(report, gtid.deadline)
+        assert needs_operator(report, gtid.deadline)
 
 
 def test_an_operator_who_went_his_own_way_is_found_and_acknowledged(desk: Desk) -> None:

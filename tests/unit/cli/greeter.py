@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from quorate.cluster.services import HOST, SERVICES, Service
-from quorate.cluster.services.table import Place, Question, until_the_end
+from quorate.cluster.services.table import MemberLayout, StatusProbe, until_closed
 from quorate.common.environment import Connection
 from quorate.runtime import loop
 from quorate.runtime.loop import Stopper
@@ -35,7 +35,7 @@ def member(file: str) -> int:
         pems = os.environ.get("GREETER_TLS")
         ports = env.secured(Tls(PemSource(PemFiles(*pems.split(os.pathsep)))).context(accepting), None) if pems else env
         listener = ports.listen(HOST, int(Path(file).read_text()), Greeting)
-        env.tell_role("greeting")
+        env.report_role("greeting")
 
         def stop(stopped: loop.Stopped) -> None:
             listener.close()
@@ -46,8 +46,8 @@ def member(file: str) -> int:
     return loop.run(start)
 
 
-def files(place: Place) -> dict[str, str]:
-    return {"port": str(place.ports["hello"])}
+def files(layout: MemberLayout) -> dict[str, str]:
+    return {"port": str(layout.ports["hello"])}
 
 
 SERVICES["greeter"] = Service(
@@ -56,11 +56,11 @@ SERVICES["greeter"] = Service(
     file="port",
     files=files,
     ports={"hello": 70},
-    offers={"hello": "hello"},
+    endpoints={"hello": "hello"},
     page=lambda ports: "-",
-    heads=("says",),
-    questions=(Question(b"?", until_the_end, 1),),
-    status=lambda answers: ("greeting", "hello") if answers[0] == b"hello" else None,
+    columns=("says",),
+    probes=(StatusProbe(b"?", until_closed, 1),),
+    status=lambda responses: ("greeting", "hello") if responses[0] == b"hello" else None,
 )
 
 if __name__ == "__main__":

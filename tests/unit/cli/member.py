@@ -22,7 +22,7 @@ def main() -> int:
 
     def start(env: AsyncioEnvironment) -> Stopper:
         sys.stderr.write("serving\n")
-        env.tell_role(ELECTING if behaviour == "electing" else "leader")
+        env.report_role(ELECTING if behaviour == "electing" else "leader")
         return lambda stopped: None if behaviour == "stubborn" else stopped()
 
     return loop.run(start)

@@ -21,9 +21,9 @@ def test_a_lead_in_one_group_does_not_hide_a_lag_in_another() -> None:
 
 
 @pytest.mark.parametrize("service", SERVICES)
-@pytest.mark.parametrize("answer", [b"", b"-NOAUTH Authentication required.\r\n"])
-def test_a_member_that_tells_nothing_has_neither(service: str, answer: bytes) -> None:
-    found = progress_of(SERVICES[service], ADDRESS, [answer, answer])
+@pytest.mark.parametrize("response", [b"", b"-NOAUTH Authentication required.\r\n"])
+def test_a_member_that_tells_nothing_has_neither(service: str, response: bytes) -> None:
+    found = progress_of(SERVICES[service], ADDRESS, [response, response])
     assert epoch(found, [found]) == lag(found, [found]) == "-"
 
 

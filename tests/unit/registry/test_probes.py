@@ -13,7 +13,7 @@ from tests.support.processes import free_ports, wait_until
 
 from quorate.net.http.message import Request, Response
 from quorate.net.http.server import HttpServer
-from quorate.node.tls import checking
+from quorate.node.tls import health_check_context
 from quorate.registry.catalog.records import CRITICAL, GRPC, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
 from quorate.registry.health.checks import Probes
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
@@ -32,7 +32,7 @@ def results(check: Check, count: int, serve: Callable[[AsyncioEnvironment], Any]
         found: asyncio.Queue[tuple[str, str]] = asyncio.Queue()
         probes = Probes(
             env,
-            lambda how, alpn: env.secured(None, checking(how, alpn)),
+            lambda how, alpn: env.secured(None, health_check_context(how, alpn)),
             lambda *told: found.put_nowait((told[2], told[3])),
             partial(Script, env.loop),
         )

@@ -2,7 +2,7 @@
 
 from tests.support.clock import Clock
 
-from quorate.net.time_slicing import Arrivals
+from quorate.net.time_slicing import TimeSlicer
 
 
 class Server:
@@ -10,7 +10,7 @@ class Server:
 
     def __init__(self, cost: int) -> None:
         self.clock = Clock()
-        self.arrivals = Arrivals(self.clock)
+        self.arrivals = TimeSlicer(self.clock)
         self.handled: list[int] = []
         self._cost = cost
 

@@ -3,14 +3,14 @@
 import pytest
 
 from quorate.net.http.message import Request, Response
-from quorate.net.http.origin_check import HOSTS, Browsers
+from quorate.net.http.origin_check import HOSTS, OriginCheck
 
 NETWORK = "10.0.0.1"
-SHIELD = Browsers(["Registry.example", "lb"])
+SHIELD = OriginCheck(["Registry.example", "lb"])
 
 
-def asked(method: str, headers: dict[str, str], on: str = "127.0.0.1", browsers: Browsers = SHIELD) -> int:
-    answer = browsers.monitored(on, lambda request: Response(200))(
+def asked(method: str, headers: dict[str, str], on: str = "127.0.0.1", origin_check: OriginCheck = SHIELD) -> int:
+    answer = origin_check.protect_monitoring(on, lambda request: Response(200))(
         Request(method, "/", [], headers, b"", ("192.0.2.7", 4711))
     )
     assert isinstance(answer, Response)
@@ -71,11 +71,11 @@ def test_monitoring_reads_under_any_name_and_a_browser_does_not(headers: dict[st
 def test_names_in_the_environment_hold_for_every_client(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(HOSTS, "Metrics.example:7000, *.zk.svc")
     wanted = {"metrics.example": 200, "zk-0.zk.svc:7000": 200, "lb": 200, "otherzk.svc": 403, "a.zk.svc.example": 403}
-    assert {host: asked("GET", {"host": host}, NETWORK, Browsers(["lb"])) for host in wanted} == wanted
+    assert {host: asked("GET", {"host": host}, NETWORK, OriginCheck(["lb"])) for host in wanted} == wanted
 
 
 def test_a_refusal_names_the_setting(caplog: pytest.LogCaptureFixture) -> None:
-    route = Browsers(setting="node.hosts").shield(lambda request: Response(200))
+    route = OriginCheck(setting="node.hosts").protect(lambda request: Response(200))
     answer = route(Request("GET", "/", [], {"host": "a.example"}, b"", ("192.0.2.7", 4711)))
     assert isinstance(answer, Response)
     assert b"node.hosts" in answer.body

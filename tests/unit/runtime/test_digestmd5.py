@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from quorate.security.digest_md5 import Acceptor, Caller, Service
+from quorate.security.digest_md5 import DigestClient, DigestServer, Service
 
 IMAP = Service("imap", "elwood.innosoft.com")
 CHALLENGE = b'realm="elwood.innosoft.com",nonce="OA6MG9tEQGm2hh",qop="auth",algorithm=md5-sess,charset=utf-8'
@@ -15,35 +15,35 @@ RESPONSE = (
 LAST = b"rspauth=ea40f60335c427b5527b84dbabcdfffd"
 
 
-def acceptor(**users: str) -> Acceptor:
+def acceptor(**users: str) -> DigestServer:
     """That of the example."""
-    found = Acceptor(IMAP, users, Random(1))
+    found = DigestServer(IMAP, users, Random(1))
     found._nonce = "OA6MG9tEQGm2hh"
-    found.answer(b"")
+    found.evaluate(b"")
     return found
 
 
 def test_the_server_of_the_example() -> None:
     server = acceptor(chris="secret")
-    assert server.answer(RESPONSE) == LAST
+    assert server.evaluate(RESPONSE) == LAST
     assert server.user == "chris"
 
 
 def test_the_client_of_the_example() -> None:
-    client = Caller(IMAP, "chris", "secret", Random(1))
+    client = DigestClient(IMAP, "chris", "secret", Random(1))
     client._cnonce = "OA6MHXh6VqTrRk"
-    said = client.answer(CHALLENGE)
+    said = client.evaluate(CHALLENGE)
     assert sorted(said.split(b",")) == sorted(RESPONSE.split(b","))
     assert not client.done
-    assert client.answer(LAST) == b""
+    assert client.evaluate(LAST) == b""
     assert client.done
 
 
 def test_a_server_that_does_not_know_the_password_is_no_server() -> None:
-    client = Caller(IMAP, "chris", "secret", Random(1))
-    client.answer(CHALLENGE)
+    client = DigestClient(IMAP, "chris", "secret", Random(1))
+    client.evaluate(CHALLENGE)
     with pytest.raises(PermissionError, match="the server does not know the user's password"):
-        client.answer(LAST)
+        client.evaluate(LAST)
 
 
 @pytest.mark.parametrize(
@@ -51,8 +51,8 @@ def test_a_server_that_does_not_know_the_password_is_no_server() -> None:
 )
 def test_any_name_and_password(user: str, password: str) -> None:
     random = Random(1)
-    server, client = Acceptor(IMAP, {user: password}, random), Caller(IMAP, user, password, random)
-    assert client.answer(server.answer(client.answer(server.answer(b"")))) == b""
+    server, client = DigestServer(IMAP, {user: password}, random), DigestClient(IMAP, user, password, random)
+    assert client.evaluate(server.evaluate(client.evaluate(server.evaluate(b"")))) == b""
     assert (client.done, server.user) == (True, user)
 
 
@@ -81,11 +81,11 @@ def test_any_name_and_password(user: str, password: str) -> None:
 def test_what_is_refused(token: bytes, why: str) -> None:
     server = acceptor(chris="secret")
     with pytest.raises(PermissionError) as caught:
-        server.answer(token)
+        server.evaluate(token)
     assert why in str(caught.value)
     assert server.user is None
     with pytest.raises(PermissionError, match="the login was over already"):
-        server.answer(RESPONSE)
+        server.evaluate(RESPONSE)
 
 
 @pytest.mark.timeout(20)
@@ -98,9 +98,9 @@ def test_a_token_takes_no_longer_than_its_length() -> None:
         b"a=" + b" " * 4000 + b'"',
     ):
         with pytest.raises(PermissionError):
-            acceptor().answer(token)
+            acceptor().evaluate(token)
 
 
 def test_each_login_has_a_nonce_of_its_own() -> None:
     random = Random(1)
-    assert len({Acceptor(IMAP, {}, random).answer(b"") for _ in range(100)}) == 100
+    assert len({DigestServer(IMAP, {}, random).evaluate(b"") for _ in range(100)}) == 100

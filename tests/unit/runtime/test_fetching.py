@@ -12,7 +12,7 @@ import uvloop
 from quorate.errors import UsageError
 from quorate.runtime.net import url_cache
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
-from quorate.runtime.net.url_cache import Fetched
+from quorate.runtime.net.url_cache import UrlCache
 
 
 @pytest.fixture
@@ -34,7 +34,7 @@ def test_it_is_read_again(
 ) -> None:
     file = tmp_path / "keys"
     file.write_text("one")
-    fetched = Fetched(env, file.as_uri(), 3_600_000)
+    fetched = UrlCache(env, file.as_uri(), 3_600_000)
     assert fetched.data == b"one"
     file.write_text("two")
     fetched.again()  # too soon
@@ -53,7 +53,7 @@ def test_it_is_read_after_a_while(env: AsyncioEnvironment, tmp_path: Path, monke
     monkeypatch.setattr(url_cache, "_PAUSE", 0)
     file = tmp_path / "keys"
     file.write_text("one")
-    fetched = Fetched(env, file.as_uri(), 1)
+    fetched = UrlCache(env, file.as_uri(), 1)
     file.write_text("two")
     until(env, lambda: fetched.data == b"two")
 
@@ -61,10 +61,10 @@ def test_it_is_read_after_a_while(env: AsyncioEnvironment, tmp_path: Path, monke
 @pytest.mark.parametrize("url", ["file:///nowhere", "http://127.0.0.1:1/keys", "nonsense"])
 def test_what_cannot_be_read(env: AsyncioEnvironment, url: str) -> None:
     with pytest.raises(UsageError, match="cannot be read"):
-        Fetched(env, url, 1000)
+        UrlCache(env, url, 1000)
 
 
 def test_too_much(env: AsyncioEnvironment, tmp_path: Path) -> None:
     (tmp_path / "keys").write_bytes(bytes((1 << 20) + 1))
     with pytest.raises(UsageError, match="more than 1048576 bytes"):
-        Fetched(env, (tmp_path / "keys").as_uri(), 1000)
+        UrlCache(env, (tmp_path / "keys").as_uri(), 1000)

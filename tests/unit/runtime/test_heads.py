@@ -4,7 +4,7 @@ import h11
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from quorate.net.http.fast_parser import Heads, target
+from quorate.net.http.fast_parser import HeadCache, target
 
 PARTS = [
     b"GET ", b"PUT ", b"get ", b"OPTIONS ", b"/", b"/a%20b?x=1&y", b"?", b"*", b"http://h/", b" HTTP/1.1\r\n", b" HTTP/1.0\r\n", b"Host: h\r\n", b"host:h\r\n",
@@ -19,7 +19,7 @@ PARTS = [
 @example(b"GET / HTTP/1.1\r\nHost: h\r\nConnection: keep-alive\r\n\r\n")
 @example(b"GET / HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: keep-alive\r\n\r\n")
 def test_a_head_is_read_as_h11_reads_it(data: bytes) -> None:
-    head = Heads().read(data)
+    head = HeadCache().read(data)
     if head is None:
         return
     parser = h11.Connection(h11.SERVER)
@@ -39,7 +39,7 @@ def test_a_head_is_read_as_h11_reads_it(data: bytes) -> None:
 
 
 def test_common_heads_are_read() -> None:
-    heads = Heads()
+    heads = HeadCache()
     for body in (b"", b"abc"):
         length = b"Content-Length: %d\r\n" % len(body) if body else b""
         data = b"PUT /v1/x?index=1&stale HTTP/1.1\r\nHost: h:1\r\nAccept-Encoding: gzip\r\n" + length + b"\r\n" + body

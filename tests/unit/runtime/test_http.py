@@ -607,7 +607,7 @@ def test_a_refusal_after_head_has_its_body(waits: str) -> None:
     client.send("HEAD", "/")
     assert client.receive()[0] == 200
     if waits == "for its turn":
-        server.arrivals.wait(lambda: None)
+        server.slicer.wait(lambda: None)
     client.raw(client.encode("PUT", "/", bytes(1_000_001))[:-1])
     crowd(server, FITTING)
     status, _, body = client.receive()

@@ -15,7 +15,7 @@ from tests.support.stores import PASSWORD, Holder, trust_store
 from quorate.errors import UsageError
 from quorate.runtime.tls.builder import restricted
 from quorate.runtime.tls.context import accepting
-from quorate.runtime.tls.keystore import Stores
+from quorate.runtime.tls.keystore import KeyStoreSource
 from quorate.security.tls_settings import PROTOCOLS, StoreFile, openssl_suite
 
 WITHOUT = "keytool is not installed (make test-deps)"
@@ -39,7 +39,7 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Files:
     return Files(tmp_path_factory.mktemp("stores"))
 
 
-def shakes_hands(stores: Stores, authority: Path, holder: Holder) -> bool:
+def shakes_hands(stores: KeyStoreSource, authority: Path, holder: Holder) -> bool:
     """Whether a client of ``authority`` and a port with ``stores`` accept each other's certificates."""
     port = accepting("required")
     stores.load(port)
@@ -62,12 +62,12 @@ def shakes_hands(stores: Stores, authority: Path, holder: Holder) -> bool:
 @pytest.mark.parametrize("kind", ["JKS", "PKCS12", "PEM"])
 def test_stores_of_every_type(files: Files, kind: str) -> None:
     path = {"JKS": files.jks, "PKCS12": files.holder.p12, "PEM": files.pem}[kind]
-    stores = Stores(StoreFile(str(path), kind, PASSWORD), StoreFile(str(files.trusted[kind]), kind, PASSWORD))
+    stores = KeyStoreSource(StoreFile(str(path), kind, PASSWORD), StoreFile(str(files.trusted[kind]), kind, PASSWORD))
     assert shakes_hands(stores, files.trusted["PEM"], files.holder)
 
 
 def test_either_name_stands_for_both_of_java_s_formats(files: Files) -> None:
-    stores = Stores(
+    stores = KeyStoreSource(
         StoreFile(str(files.holder.p12), "JKS", PASSWORD), StoreFile(str(files.trusted["JKS"]), "PKCS12", PASSWORD)
     )
     assert shakes_hands(stores, files.trusted["PEM"], files.holder)
@@ -75,7 +75,7 @@ def test_either_name_stands_for_both_of_java_s_formats(files: Files) -> None:
 
 def refusal(keys: StoreFile, trusted: StoreFile | None = None) -> str:
     with pytest.raises(UsageError) as caught:
-        Stores(keys, trusted).load(accepting())
+        KeyStoreSource(keys, trusted).load(accepting())
     return str(caught.value)
 
 

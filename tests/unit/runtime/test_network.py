@@ -17,7 +17,7 @@ import uvloop
 
 from quorate.common.environment import MILLISECOND, Connection, Environment, Handler
 from quorate.errors import RemoteProtocolError, UnavailableError, UsageError
-from quorate.net.limits import Shares
+from quorate.net.limits import AddressLimiter
 from quorate.runtime.loop import Stopper, run
 from quorate.runtime.net import tls_stream
 from quorate.runtime.net.admission import Admission
@@ -518,8 +518,8 @@ def test_a_port_with_tls_refuses_before_the_handshake(bench: Bench, monkeypatch:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     monkeypatch.setattr(bench.real, "_clients", Admission(bench.real.now, 0))
     monkeypatch.setattr(tls_stream, "HANDSHAKE_SECONDS", 3600)
-    for plain_too in (False, True):
-        listener = bench.real.secured(context, None, plain_too).listen("127.0.0.1", 0, Recorder)
+    for allow_plaintext in (False, True):
+        listener = bench.real.secured(context, None, allow_plaintext).listen("127.0.0.1", 0, Recorder)
         with socket.create_connection(listener.address) as client:
             client.setblocking(False)
             refused: list[bytes] = []
@@ -535,7 +535,7 @@ def test_a_port_with_tls_refuses_before_the_handshake(bench: Bench, monkeypatch:
 
 
 def test_an_address_leaves_some_connections_to_others() -> None:
-    shares, left, taken = Shares(), 80, 0
+    shares, left, taken = AddressLimiter(), 80, 0
     while shares.enter("10.0.0.1", left):
         left, taken = left - 1, taken + 1
     assert taken == 70

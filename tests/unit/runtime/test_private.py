@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from quorate.errors import UsageError
-from quorate.runtime.disk.secret_files import KeyFile, make_key, read_keys, serve_privately, unusable
+from quorate.runtime.disk.secret_files import KeyFile, describe_access_error, make_key, read_keys, serve_privately
 
 
 def test_a_new_key_is_one_and_only_its_owner_may_read_it(tmp_path: Path) -> None:
@@ -88,7 +88,7 @@ def test_a_folder_of_somebody_else_is_named_with_its_owner(monkeypatch: pytest.M
     denied = OSError(errno.EACCES, "Permission denied")
     monkeypatch.setattr(os, "geteuid", lambda: 4_000_000_000)
     said = "permission denied: / belongs to root, and this process runs as user 4000000000"
-    assert unusable("/is not there/at all", denied) == said
-    assert unusable("/", OSError(errno.ENOSPC, "No space left on device")) == "no space left on device"
+    assert describe_access_error("/is not there/at all", denied) == said
+    assert describe_access_error("/", OSError(errno.ENOSPC, "No space left on device")) == "no space left on device"
     monkeypatch.setattr(os, "geteuid", lambda: 0)
-    assert unusable("/", denied) == "permission denied"
+    assert describe_access_error("/", denied) == "permission denied"

@@ -27,9 +27,9 @@ ACCEPTING, CONNECTING = contexts()
 class Caller:
     """A client of ``server``."""
 
-    def __init__(self, bench: Bench, server: Recorder, plain_too: bool) -> None:
+    def __init__(self, bench: Bench, server: Recorder, allow_plaintext: bool) -> None:
         self.bench = bench
-        self.listener = bench.real.secured(ACCEPTING, None, plain_too).listen("127.0.0.1", 0, lambda: server)
+        self.listener = bench.real.secured(ACCEPTING, None, allow_plaintext).listen("127.0.0.1", 0, lambda: server)
         self.socket = socket.create_connection(self.listener.address)
         self.socket.setblocking(False)
         self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -65,8 +65,8 @@ def call(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> Iterator[Call]:
     monkeypatch.setattr(tls_stream, "HANDSHAKE_SECONDS", 3600)
     with contextlib.ExitStack() as stack:
 
-        def call(server: Recorder, plain_too: bool = False) -> Caller:
-            caller = Caller(bench, server, plain_too)
+        def call(server: Recorder, allow_plaintext: bool = False) -> Caller:
+            caller = Caller(bench, server, allow_plaintext)
             stack.callback(bench.until, lambda: server.reason or not server.events)
             stack.callback(caller.listener.close)
             stack.enter_context(caller.socket)
@@ -84,7 +84,7 @@ class Pausing(Recorder):
 @pytest.mark.parametrize("plain", [False, True])
 def test_the_first_bytes_wait_while_reading_is_paused(bench: Bench, call: Call, plain: bool) -> None:
     server = Pausing()
-    caller = call(server, plain_too=True)
+    caller = call(server, allow_plaintext=True)
     if not plain:
         caller.greet()
     (caller.outgoing if plain else caller.tls).write(b"early")

@@ -61,7 +61,7 @@ class CutOffDisk:
         self.size = disk.size
         self.read = disk.read
         self.file = disk.file
-        self.room = disk.room
+        self.free_bytes = disk.free_bytes
         self.make_folder = disk.make_folder
 
     def submit(self, operations: Sequence[Operation], done: Done) -> None:

@@ -382,12 +382,12 @@ class TestSnapshots:
             tree = session.recover().tree
             session.append(*entries(1, 100))
             apply(tree, entries(1, 100))
-            session.data_disk.room = lambda: 15_000  # type: ignore[method-assign]  # the real disk has more
+            session.data_disk.free_bytes = lambda: 15_000  # type: ignore[method-assign]  # the real disk has more
             (error,) = session.wait(partial(session.store.take_snapshot, tree))
             assert "no snapshot is written: it takes 8" in str(error)
             assert "the disk has 15000 left, expected 1" in str(error)
             session.do(partial(session.store.store_accepted_epoch, 3))
-            session.data_disk.room = lambda: 25_000  # type: ignore[method-assign]  # as before
+            session.data_disk.free_bytes = lambda: 25_000  # type: ignore[method-assign]  # as before
             snapshot(session, tree)
             assert session.store.snapshot_zxid == 100
 

@@ -10,7 +10,7 @@ from contextlib import closing
 
 from quorate.common.text_table import table
 from quorate.errors import UsageError
-from quorate.testing.parts import PARTS, Parts
+from quorate.testing.parts import SERVICE_TYPES, ServiceSet
 from quorate.testing.zookeeper import ZooKeeper
 
 _MEMBER = {
@@ -45,7 +45,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     expire.add_argument("session", metavar="SESSION", type=_session, help="its id: decimal, or hexadecimal with 0x")
     expire.add_argument("password", metavar="PASSWORD", type=_password, help="its password: 32 hexadecimal digits")
     reset = faults.add_parser("reset", help="delete all data of clients (needs `quorate up --faults`)")
-    reset.add_argument("service", metavar="SERVICE", nargs="?", choices=PARTS, help="%(choices)s (default: all)")
+    reset.add_argument(
+        "service", metavar="SERVICE", nargs="?", choices=SERVICE_TYPES, help="%(choices)s (default: all)"
+    )
     faults.add_parser("heal", help="end all cuts and delays")
     faults.add_parser("members", help="list the members")
 
@@ -64,31 +66,33 @@ def _password(text: str) -> bytes:
 
 def run(arguments: argparse.Namespace) -> int:
     """Raises UsageError, ClusterError."""
-    with closing(Parts(arguments.data_dir)) as parts:
-        _strike(parts, arguments)
+    with closing(ServiceSet(arguments.data_dir)) as parts:
+        _inject(parts, arguments)
     return 0
 
 
-def _strike(parts: Parts, arguments: argparse.Namespace) -> None:
+def _inject(parts: ServiceSet, arguments: argparse.Namespace) -> None:
     platform, fault = parts.control, arguments.fault
     if fault == "members":
-        rows = [(row["name"], str(row["pid"] or "-"), row["role"], row["address"]) for row in platform.ask("members")]
+        rows = [
+            (row["name"], str(row["pid"] or "-"), row["role"], row["address"]) for row in platform.request("members")
+        ]
         sys.stdout.write(table([("member", "pid", "role", "client"), *rows]))
     elif fault == "reset":
         parts.reset(arguments.service)
     elif fault == "expire":
         parts.get(ZooKeeper).expire((arguments.session, arguments.password))
     elif fault == "heal":
-        platform.ask("heal")
+        platform.request("heal")
     elif fault == "advance":
-        platform.ask("advance", service=arguments.service, seconds=arguments.seconds)
+        platform.request("advance", service=arguments.service, seconds=arguments.seconds)
     elif fault == "cut":
-        platform.ask("cut", member=arguments.member, others=arguments.others, clients=arguments.clients)
+        platform.request("cut", member=arguments.member, others=arguments.others, clients=arguments.clients)
     elif fault == "delay":
         if not 0 <= arguments.ms <= 60_000:
             raise UsageError(f"a delay is 0 to 60000 milliseconds, found {arguments.ms}")
-        platform.ask("delay", member=arguments.member, ms=arguments.ms)
+        platform.request("delay", member=arguments.member, ms=arguments.ms)
     else:
-        platform.ask(fault, member=arguments.member)
+        platform.request(fault, member=arguments.member)
         if fault in ("start", "resume"):
-            platform.ask("serve", members=[arguments.member])
+            platform.request("serve", members=[arguments.member])

@@ -24,7 +24,7 @@ from quorate.runtime.process import pdeathsig
 
 GRACE_SECONDS: Final = 5.0
 """For a command that is told to end because its lock is lost. The store keeps a lost lock closed for longer."""
-_TOLD_AFTER_SECONDS: Final = 1.0
+_NOTIFY_AFTER_SECONDS: Final = 1.0
 _SIGNALLED: Final = 128
 _HELD: Final = {"CONSUL_LOCK_HELD": "true"}
 """In the command's environment, as scripts for `consul lock` know it."""
@@ -85,14 +85,14 @@ class _Run:
         self._waiting = asyncio.create_task(client.lock(name, limit=self._limit, ttl=ttl, wait=wait))
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             if signal.getsignal(number) is not signal.SIG_IGN:
-                loop.add_signal_handler(number, self._told, number)
-        telling = asyncio.create_task(_tell(client, name))
+                loop.add_signal_handler(number, self._on_signal, number)
+        reporter = asyncio.create_task(_report_holders(client, name))
         try:
             lock = await self._waiting
         except asyncio.CancelledError:
             return _SIGNALLED + self._signal
         finally:
-            telling.cancel()
+            reporter.cancel()
         try:
             if self._signal:
                 return _SIGNALLED + self._signal
@@ -103,12 +103,12 @@ class _Run:
             except RegistryError as error:
                 sys.stderr.write(f"quorate: lock {name} stays closed until its session ends: {error}\n")
 
-    def _told(self, number: signal.Signals) -> None:
+    def _on_signal(self, number: signal.Signals) -> None:
         self._signal = number
         if self._child is None:
             assert self._waiting is not None
             self._waiting.cancel()
-        elif number != signal.SIGINT or not _in_front():
+        elif number != signal.SIGINT or not _in_foreground():
             self._child.send_signal(number)
 
     async def _run(self, lock: Lock) -> int:
@@ -129,23 +129,23 @@ class _Run:
 
     def _start(self, token: int) -> subprocess.Popen[bytes]:
         # without this program nobody would notice that the lock is lost
-        dying = pdeathsig.none_left(signal.SIGTERM)
-        told = {_TOKEN: str(token)} if token else {}
-        return subprocess.Popen(self._words, env={**os.environ, **_HELD, **told}, preexec_fn=dying)
+        dying = pdeathsig.die_with_parent(signal.SIGTERM)
+        token_variable = {_TOKEN: str(token)} if token else {}
+        return subprocess.Popen(self._words, env={**os.environ, **_HELD, **token_variable}, preexec_fn=dying)
 
 
-async def _tell(client: Client, name: str) -> None:
+async def _report_holders(client: Client, name: str) -> None:
     """Tell a person who has the lock, if it is not free at once."""
     if not sys.stderr.isatty():
         return
-    await asyncio.sleep(_TOLD_AFTER_SECONDS)
+    await asyncio.sleep(_NOTIFY_AFTER_SECONDS)
     with contextlib.suppress(QuorateError):
         holders = await client.holders(name)
         if holders:
             sys.stderr.write(f"quorate: waiting for lock {name}, held by {', '.join(holders)}\n")
 
 
-def _in_front() -> bool:
+def _in_foreground() -> bool:
     """Whether Ctrl-C on the terminal reaches the command without us."""
     try:
         terminal = os.open("/dev/tty", os.O_RDONLY | os.O_CLOEXEC)

@@ -8,7 +8,7 @@ again by the same command: what is done stays as it is, and the rest is gone on 
 import argparse
 import sys
 
-from quorate.cluster.admin_client import Cluster, sockets
+from quorate.cluster.admin_client import AdminClient, sockets
 from quorate.common.address import is_host_port
 from quorate.common.text_table import table
 from quorate.errors import UsageError
@@ -71,7 +71,7 @@ def run(arguments: argparse.Namespace) -> int:
         raise UsageError(
             f"--timeout: expected more than 0 and at most {_DAY_SECONDS} seconds, found {arguments.timeout:g}"
         )
-    cluster = Cluster(sockets(arguments.file or arguments.data_dir), arguments.timeout)
+    cluster = AdminClient(sockets(arguments.file or arguments.data_dir), arguments.timeout)
     query = f"?timeout_ms={int(arguments.timeout * 1000)}"
     if arguments.action == "list":
         _list(cluster)
@@ -92,7 +92,7 @@ def run(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def _list(cluster: Cluster) -> None:
+def _list(cluster: AdminClient) -> None:
     rows = [("group", "member", "role", "peer", "client", "http")]
     status = cluster.status()
     for group in status["groups"]:

@@ -18,7 +18,7 @@ from quorate.errors import QuorateError, UsageError
 from quorate.registry.client import aio
 from quorate.registry.client.records import ServiceInstance
 from quorate.registry.client.sync import Client
-from quorate.runtime.disk.secret_files import hide_arguments, unusable
+from quorate.runtime.disk.secret_files import describe_access_error, hide_arguments
 
 ENVIRONMENT, TOKEN = "QUORATE_HTTP", "CONSUL_HTTP_TOKEN"
 TOKEN_FILE = "CONSUL_HTTP_TOKEN_FILE"
@@ -54,7 +54,7 @@ def token_of(arguments: argparse.Namespace) -> str:
             with open(path, encoding="ascii", errors="replace") as file:
                 token = file.read().strip() or token
         except OSError as error:
-            raise UsageError(f"the token file {path} cannot be read: {unusable(path, error)}") from None
+            raise UsageError(f"the token file {path} cannot be read: {describe_access_error(path, error)}") from None
     if not (token.isascii() and token.isprintable()):
         raise UsageError(f"invalid token in {path or f'--token or ${TOKEN}'}, expected one line of ASCII characters")
     return token

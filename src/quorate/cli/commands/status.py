@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from quorate.cli import tls
 from quorate.cluster.data_dir import recorded_ports
 from quorate.cluster.services import HOST, SERVICES, Service
-from quorate.cluster.status import Asker
+from quorate.cluster.status import Prober
 from quorate.common.text_table import table
 from quorate.errors import UsageError
 from quorate.zookeeper.config.parser import parse_address
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _DEFAULT_PORT = 2181
 _PAUSE = 0.1
 """Seconds between questions to members that do not serve yet."""
-_GUESS = 0.3
+_FIRST_TIMEOUT = 0.3
 """Seconds that a member has for the likely questions before it is asked all others. Servers log what they do not understand."""
 
 
@@ -55,7 +55,7 @@ def run(arguments: argparse.Namespace) -> int:
     if not 0 < arguments.timeout <= 3600:
         raise UsageError("the timeout must be a positive number of seconds")
     until = time.monotonic() + arguments.wait
-    told = False
+    notified = False
     given = _given(arguments.members)
     # the members of `quorate up` have none
     context = tls.context(arguments) if given else None
@@ -68,12 +68,12 @@ def run(arguments: argparse.Namespace) -> int:
                 raise
             time.sleep(_PAUSE)
             continue
-        _ask(members, arguments.timeout, context)
+        _probe_all(members, arguments.timeout, context)
         all_serve = all(member.role for member in members)
         if all_serve or time.monotonic() >= until:
             break
-        if not told and sys.stderr.isatty():
-            told = True
+        if not notified and sys.stderr.isatty():
+            notified = True
             missing = ", ".join(member.shown for member in members if not member.role)
             sys.stderr.write(f"quorate: waiting up to {arguments.wait:g} s for {missing}\n")
         time.sleep(_PAUSE)
@@ -81,7 +81,7 @@ def run(arguments: argparse.Namespace) -> int:
     for service in SERVICES.values():
         rows = [(member.shown, *member.row()) for member in members if member.service is service]
         if rows:
-            tables.append(table([("member", "role", *service.heads), *rows]))
+            tables.append(table([("member", "role", *service.columns), *rows]))
     sys.stdout.write("\n".join(tables))
     return 0 if all_serve and not any(member.failing for member in members) else 1
 
@@ -94,7 +94,7 @@ def _given(addresses: list[str]) -> "list[_Member]":
 
 def _recorded(data_dir: str) -> "list[_Member]":
     return [
-        _Member(HOST, ports[next(iter(service.offers.values()))], (service,))
+        _Member(HOST, ports[next(iter(service.endpoints.values()))], (service,))
         for name, service in SERVICES.items()
         for ports in recorded_ports(data_dir)[name]
     ]
@@ -108,33 +108,33 @@ class _Member:
         self.port = port
         self.shown = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         self.kinds = kinds
-        self.questions = [(service, index) for service in kinds for index in range(len(service.questions))]
-        usual = [kind.questions[index].usual_port for kind, index in self.questions]
+        self.probes = [(service, index) for service in kinds for index in range(len(service.probes))]
+        usual = [kind.probes[index].default_port for kind, index in self.probes]
         expected = port if port in usual else usual[0]
-        self.likely = [asked for asked, at in zip(self.questions, usual, strict=True) if at == expected]
+        self.likely = [pair for pair, at in zip(self.probes, usual, strict=True) if at == expected]
         """The questions that it probably understands: those for its port at first, then those that it has answered."""
         self.forget()
 
     def forget(self) -> None:
         """Before it is asked again."""
         self.service = self.likely[0][0]
-        self.answers = {service.name: [b""] * len(service.questions) for service in self.kinds}
+        self.responses = {service.name: [b""] * len(service.probes) for service in self.kinds}
         self.reason = ""
         self.found: tuple[str, ...] = ()
 
-    def answered(self, service: Service, index: int, answer: bytes, reason: str) -> None:
-        self.answers[service.name][index] = answer
+    def on_response(self, service: Service, index: int, response: bytes, reason: str) -> None:
+        self.responses[service.name][index] = response
         if service is self.likely[0][0]:
             self.reason = reason or self.reason
-        found = service.status(self.answers[service.name])
+        found = service.status(self.responses[service.name])
         if found is not None:
             self.service, self.found = service, found
 
     def learn(self) -> None:
         """Ask only what it has understood from now on."""
         if self.found:
-            answers = self.answers[self.service.name]
-            self.likely = [(self.service, index) for index, answer in enumerate(answers) if answer]
+            responses = self.responses[self.service.name]
+            self.likely = [(self.service, index) for index, response in enumerate(responses) if response]
 
     @property
     def role(self) -> str:
@@ -142,13 +142,13 @@ class _Member:
 
     @property
     def failing(self) -> str:
-        return self.service.failing(self.answers[self.service.name])
+        return self.service.failing(self.responses[self.service.name])
 
     def row(self) -> tuple[str, ...]:
         if self.role:
             return (f"{self.role} ({self.failing})", *self.found[1:]) if self.failing else self.found
         what = "not serving" if self.found else f"unreachable ({self.reason})"
-        return (what, *["-"] * len(self.service.heads))
+        return (what, *["-"] * len(self.service.columns))
 
 
 def _address(text: str) -> tuple[str, int]:
@@ -164,34 +164,34 @@ def _address(text: str) -> tuple[str, int]:
     return host, port
 
 
-def _ask(members: list[_Member], timeout: float, context: "ssl.SSLContext | None") -> None:
+def _probe_all(members: list[_Member], timeout: float, context: "ssl.SSLContext | None") -> None:
     """Until every member has answered in a way that its service understands, or nothing more can come."""
     for member in members:
         member.forget()
-    _put([(member, member.likely) for member in members], min(timeout, _GUESS), context)
-    _put([(member, member.questions) for member in members if not member.found], timeout, context)
+    _send_probes([(member, member.likely) for member in members], min(timeout, _FIRST_TIMEOUT), context)
+    _send_probes([(member, member.probes) for member in members if not member.found], timeout, context)
     for member in members:
         member.learn()
 
 
-def _put(
-    asked: list[tuple[_Member, list[tuple[Service, int]]]], timeout: float, context: "ssl.SSLContext | None"
+def _send_probes(
+    pair: list[tuple[_Member, list[tuple[Service, int]]]], timeout: float, context: "ssl.SSLContext | None"
 ) -> None:
     """Put these questions to these members, all at once."""
     with selectors.DefaultSelector() as selector:
-        asker = _asker(selector, context)
-        for member, questions in asked:
-            for service, index in questions:
-                answered = partial(member.answered, service, index)
-                asker.ask(member.host, member.port, service.questions[index], timeout, answered)
-        while asker.pending:
-            asker.turn()
-        asker.close()
+        prober = _prober(selector, context)
+        for member, probes in pair:
+            for service, index in probes:
+                on_response = partial(member.on_response, service, index)
+                prober.probe(member.host, member.port, service.probes[index], timeout, on_response)
+        while prober.pending:
+            prober.turn()
+        prober.close()
 
 
-def _asker(selector: selectors.BaseSelector, context: "ssl.SSLContext | None") -> Asker:
+def _prober(selector: selectors.BaseSelector, context: "ssl.SSLContext | None") -> Prober:
     if context is None:
-        return Asker(selector)
-    from quorate.cluster.status_tls import TlsAsker
+        return Prober(selector)
+    from quorate.cluster.status_tls import TlsProber
 
-    return TlsAsker(selector, context)
+    return TlsProber(selector, context)

@@ -139,8 +139,8 @@ def _resolve(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
         if arguments.json:
             _print_json(txn_format.acknowledged_json(record))
         else:
-            told = ", ".join(f"{name} {what}" for name, what in sorted(record.heuristic.items()))
-            sys.stdout.write(f"transaction {gtid} is closed: {told}; acknowledged by {operator.by}\n")
+            outcomes = ", ".join(f"{name} {what}" for name, what in sorted(record.heuristic.items()))
+            sys.stdout.write(f"transaction {gtid} is closed: {outcomes}; acknowledged by {operator.by}\n")
         return 0
     carried = coordinator.shell.run(operator.commit(gtid) if arguments.commit else operator.abort(gtid, reason))
     if arguments.json:
@@ -156,10 +156,10 @@ def _sweep(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
         _print_json(txn_format.report_json(report))
     else:
         sys.stdout.write(txn_format.report_text(report))
-    return 1 if needs_somebody(report, time.time()) else 0
+    return 1 if needs_operator(report, time.time()) else 0
 
 
-def needs_somebody(report: SweepReport, now: float) -> bool:
+def needs_operator(report: SweepReport, now: float) -> bool:
     """Whether anything is left that will not end by itself in its time."""
     late = False
     for text, _, _ in report.in_doubt:

@@ -10,12 +10,12 @@ import sys
 
 from quorate import __version__
 from quorate.cli import logs
-from quorate.cluster.child import Asked, Child
+from quorate.cluster.child import Child, RoleProbe
 from quorate.cluster.data_dir import CONTROL, PORTS_SPANNED, USUAL_BASE, DataFolder
 from quorate.cluster.services import HOST, SERVICES, Service
 from quorate.cluster.supervisor import Supervisor
 from quorate.errors import UsageError
-from quorate.runtime.disk.secret_files import keep_private
+from quorate.runtime.disk.secret_files import restrict_umask
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -53,13 +53,13 @@ def run(arguments: argparse.Namespace) -> int:
     wanted = list(dict.fromkeys(arguments.services.split(",")))
     for name in wanted:
         if name not in SERVICES:
-            by = [service.name for service in SERVICES.values() if name in service.offers]
+            by = [service.name for service in SERVICES.values() if name in service.endpoints]
             hint = f"; {name} comes with {by[0]}" if by else ""
             raise UsageError(f"there is no service {name!r}; the services are: {', '.join(SERVICES)}{hint}")
     base = arguments.port_base
     if base is not None and not 1 <= base <= 65536 - PORTS_SPANNED:
         raise UsageError(f"--port-base must be from 1 to {65536 - PORTS_SPANNED}, as {PORTS_SPANNED} ports follow it")
-    keep_private()
+    restrict_umask()
     folder = DataFolder(arguments.data_dir)
     for change in folder.choose_ports(arguments.nodes, base, None if arguments.with_parent else USUAL_BASE):
         sys.stderr.write(f"{change}\n")
@@ -82,7 +82,8 @@ def run(arguments: argparse.Namespace) -> int:
             children.append(_child(folder, service, number, arguments.log_level, program, first))
             first = first or children[-1]
         lines += [
-            f"{name} {','.join(f'{HOST}:{member[port]}' for member in ports)}" for name, port in service.offers.items()
+            f"{name} {','.join(f'{HOST}:{member[port]}' for member in ports)}"
+            for name, port in service.endpoints.items()
         ]
 
     def ready() -> None:
@@ -111,15 +112,17 @@ def _child(
     where = folder.member(service.name, number)
     file, log = os.path.join(where, service.file), os.path.join(where, "log")
     ports = folder.ports[service.name][number - 1]
-    port = ports[next(iter(service.offers.values()))]
+    port = ports[next(iter(service.endpoints.values()))]
     name, address, page = f"{service.name}/{number}", f"{HOST}:{port}", service.page(ports)
     if not program:
         command = [sys.executable, *service.command, file, "--log-level", log_level]
-        return Child(name, address, page, command, log, ports=ports, timeless=service.timeless)
+        return Child(
+            name, address, page, command, log, ports=ports, no_clock_advance_reason=service.no_clock_advance_reason
+        )
 
-    def role(answer: bytes) -> str:
-        return (service.status([answer]) or ("",))[0]
+    def role(response: bytes) -> str:
+        return (service.status([response]) or ("",))[0]
 
-    asked = Asked(HOST, port, service.questions[0], role, service.pause)
+    role_probe = RoleProbe(HOST, port, service.probes[0], role, service.pause)
     # others may look for the first one when they start, and not again for a while
-    return Child(name, address, page, [program, file], log, asked, first, ports, service.timeless)
+    return Child(name, address, page, [program, file], log, role_probe, first, ports, service.no_clock_advance_reason)

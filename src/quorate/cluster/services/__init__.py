@@ -5,11 +5,11 @@ for the time that a platform needs to start counts.
 """
 
 from quorate.cluster.services import kafka, kv, redis, sentinel, zookeeper
-from quorate.cluster.services.table import HOST, Place, Question, Service
+from quorate.cluster.services.table import HOST, MemberLayout, Service, StatusProbe
 
 SERVICES: dict[str, Service] = {
     row.name: row for row in (zookeeper.SERVICE, kv.SERVICE, sentinel.SERVICE, redis.SERVICE, kafka.SERVICE)
 }
 """By name, in the order in which they are started and shown."""
 
-__all__ = ["HOST", "SERVICES", "Place", "Question", "Service"]
+__all__ = ["HOST", "SERVICES", "MemberLayout", "Service", "StatusProbe"]

@@ -4,7 +4,7 @@ import struct
 from collections.abc import Mapping, Sequence
 from struct import Struct
 
-from quorate.cluster.services.table import HOST, Address, Measure, Place, Progress, Question, Service
+from quorate.cluster.services.table import HOST, Address, LagMeasure, MemberLayout, Progress, Service, StatusProbe
 from quorate.common.properties import escape
 
 _FILE = "server.properties"
@@ -17,18 +17,18 @@ _VERSIONS = b"\0\0\0\x1d\0\x12\0\3\0\0\0\1\xff\xff\0\x0fquorate-status\x021\0"
 _I16, _I32 = Struct(">h"), Struct(">i")
 
 
-def _files(place: Place) -> dict[str, str]:
-    ports, count = place.ports, len(place.members)
+def _files(layout: MemberLayout) -> dict[str, str]:
+    ports, count = layout.ports, len(layout.members)
     copies = min(count, 3)
-    voters = ",".join(f"{number}@{HOST}:{member['controller']}" for number, member in enumerate(place.members, 1))
+    voters = ",".join(f"{number}@{HOST}:{member['controller']}" for number, member in enumerate(layout.members, 1))
     lines = [
         "# Written by `quorate up` at every start; changes made here are lost.",
         "process.roles=broker,controller",
-        f"node.id={place.number}",
+        f"node.id={layout.number}",
         f"listeners=PLAINTEXT://{HOST}:{ports['client']},CONTROLLER://{HOST}:{ports['controller']}",
         "controller.listener.names=CONTROLLER",
         f"controller.quorum.voters={voters}",
-        f"log.dirs={escape(place.folder)}/data",
+        f"log.dirs={escape(layout.folder)}/data",
         f"default.replication.factor={copies}",
         f"min.insync.replicas={copies // 2 + 1}",
         f"offsets.topic.replication.factor={copies}",
@@ -42,8 +42,8 @@ def _page(ports: Mapping[str, int]) -> str:
     return f"http://{HOST}:{ports['metrics']}/metrics"
 
 
-def _whole(answer: bytes) -> bool:
-    return len(answer) >= _I32.size and len(answer) >= _I32.size + _I32.unpack_from(answer)[0]
+def _is_complete(response: bytes) -> bool:
+    return len(response) >= _I32.size and len(response) >= _I32.size + _I32.unpack_from(response)[0]
 
 
 class _Reader:
@@ -67,11 +67,11 @@ class _Reader:
         self._at += count
 
 
-def _status(answers: Sequence[bytes]) -> tuple[str, ...] | None:
-    answer = answers[0]
-    if not _whole(answer):
+def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
+    response = responses[0]
+    if not _is_complete(response):
         return None
-    read = _Reader(answer, 2 * _I32.size)
+    read = _Reader(response, 2 * _I32.size)
     partitions = leaderless = 0
     try:
         brokers = read.number(_I32)
@@ -99,18 +99,18 @@ def _status(answers: Sequence[bytes]) -> tuple[str, ...] | None:
     return role, str(controller), str(brokers), str(topics), str(partitions), str(leaderless)
 
 
-def _internal_errors(answers: Sequence[bytes]) -> int:
+def _internal_errors(responses: Sequence[bytes]) -> int:
     """The feature's name is followed by its minimum version, 0, and the count as its maximum version."""
-    return int.from_bytes(answers[-1].partition(b"quorate_internal_errors\0\0")[2][:2])
+    return int.from_bytes(responses[-1].partition(b"quorate_internal_errors\0\0")[2][:2])
 
 
-def _progress(address: Address, answers: Sequence[bytes]) -> Progress:
+def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
     # a node loads Kafka's protocol only when its page shows brokers
     from quorate.kafka.protocol.apis import Api
     from quorate.kafka.protocol.messages import decode_response
 
-    brokers = decode_response(Api.METADATA, 1, answers[0][4:])[1]["brokers"]
-    quorum = decode_response(Api.DESCRIBE_QUORUM, 0, answers[2][4:])[1]["topics"][0]["partitions"][0]
+    brokers = decode_response(Api.METADATA, 1, responses[0][4:])[1]["brokers"]
+    quorum = decode_response(Api.DESCRIBE_QUORUM, 0, responses[2][4:])[1]["topics"][0]["partitions"][0]
     if quorum["error_code"]:
         return Progress()
     own = [broker["node_id"] for broker in brokers if (broker["host"], broker["port"]) == address]
@@ -125,11 +125,11 @@ SERVICE = Service(
     file=_FILE,
     files=_files,
     ports={"client": 100, "controller": 110, "metrics": 70},
-    offers={"kafka": "client"},
+    endpoints={"kafka": "client"},
     page=_page,
-    heads=("controller", "brokers", "topics", "partitions", "without leader"),
-    questions=(Question(_METADATA, _whole, 9092), Question(_VERSIONS, _whole, 9092)),
+    columns=("controller", "brokers", "topics", "partitions", "without leader"),
+    probes=(StatusProbe(_METADATA, _is_complete, 9092), StatusProbe(_VERSIONS, _is_complete, 9092)),
     status=_status,
     internal_errors=_internal_errors,
-    measure=Measure("metadata records", _progress, (Question(_QUORUM, _whole, 9092),)),
+    measure=LagMeasure("metadata records", _progress, (StatusProbe(_QUORUM, _is_complete, 9092),)),
 )

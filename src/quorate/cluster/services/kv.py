@@ -9,13 +9,13 @@ from struct import Struct
 from quorate.cluster.services.table import (
     HOST,
     Address,
-    Measure,
-    Place,
+    LagMeasure,
+    MemberLayout,
     Progress,
-    Question,
     Service,
+    StatusProbe,
     number_after,
-    until_the_end,
+    until_closed,
 )
 
 _FILE = "node.toml"
@@ -26,18 +26,18 @@ _STATUS = bytes((0, 0, 0, 5, 0, 0, 0, 1, 9))
 _HEAD = 9
 
 
-def _files(place: Place) -> dict[str, str]:
+def _files(layout: MemberLayout) -> dict[str, str]:
     lines = [
         "# Written by `quorate up` at every start; changes made here are lost.",
         "[node]",
-        f"id = {place.number}",
+        f"id = {layout.number}",
         'data_dir = "data"',
         "",
         "[kv]",
         'cluster = "up"',
-        f"cluster_key = {json.dumps(os.path.relpath(place.key, place.folder))}",
+        f"cluster_key = {json.dumps(os.path.relpath(layout.key, layout.folder))}",
     ]
-    for number, ports in enumerate(place.members, 1):
+    for number, ports in enumerate(layout.members, 1):
         lines += [
             "",
             "[[kv.members]]",
@@ -46,12 +46,12 @@ def _files(place: Place) -> dict[str, str]:
             f'client = "{HOST}:{ports["client"]}"',
             f'http = "{HOST}:{ports["http"]}"',
         ]
-    ensemble = place.platform.get("zookeeper")
+    ensemble = layout.platform.get("zookeeper")
     if ensemble:
         servers = ",".join(f"{HOST}:{ports['client']}" for ports in ensemble)
         lines += ["", "[registry]", f'ensemble = "{servers}"', "", "[page]"]
-        for name, members in place.platform.items():
-            if name not in place.started:
+        for name, members in layout.platform.items():
+            if name not in layout.started:
                 continue
             shown = ",".join(f"{HOST}:{next(iter(ports.values()))}" for ports in members)
             lines.append(f'{name} = "{shown}"')
@@ -62,19 +62,19 @@ def _page(ports: Mapping[str, int]) -> str:
     return f"http://{HOST}:{ports['http']}/"
 
 
-def _whole(answer: bytes) -> bool:
-    return len(answer) >= _HEAD and len(answer) >= _LENGTH.size + _LENGTH.unpack_from(answer)[0]
+def _is_complete(response: bytes) -> bool:
+    return len(response) >= _HEAD and len(response) >= _LENGTH.size + _LENGTH.unpack_from(response)[0]
 
 
-def _status_text(answers: Sequence[bytes]) -> bytes:
+def _status_text(responses: Sequence[bytes]) -> bytes:
     """The JSON that the store's own port tells, or Consul's."""
-    own, http = answers
-    return own[_HEAD:] if _whole(own) else http.partition(b"\r\n\r\n")[2]
+    own, http = responses
+    return own[_HEAD:] if _is_complete(own) else http.partition(b"\r\n\r\n")[2]
 
 
-def _status(answers: Sequence[bytes]) -> tuple[str, ...] | None:
+def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
     try:
-        found = json.loads(_status_text(answers))
+        found = json.loads(_status_text(responses))
         groups = found["shards"] if "shards" in found else found["groups"]
         leads = sum(bool(group["leading"]) for group in groups)
         role = "" if not all(group["leader"] for group in groups) else "leader" if leads else "follower"
@@ -83,10 +83,10 @@ def _status(answers: Sequence[bytes]) -> tuple[str, ...] | None:
         return None
 
 
-def _progress(address: Address, answers: Sequence[bytes]) -> Progress:
+def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
     from quorate.consensus.paxos.messages import round_of
 
-    found = json.loads(_status_text(answers))
+    found = json.loads(_status_text(responses))
     groups = found["shards"] if "shards" in found else found["groups"]
     ballots = found.get("ballots", ()) if "shards" in found else [group["ballot"] for group in groups]
     return Progress(list(map(round_of, ballots)), {str(group["group"]): int(group["applied"]) for group in groups})
@@ -98,14 +98,14 @@ SERVICE = Service(
     file=_FILE,
     files=_files,
     ports={"client": 40, "peer": 50, "http": 60},
-    offers={"kv": "client", "consul": "http", "eureka": "http"},
+    endpoints={"kv": "client", "consul": "http", "eureka": "http"},
     page=_page,
-    heads=("groups", "leads", "applied"),
-    questions=(
-        Question(_STATUS, _whole, 7002),
-        Question(f"GET {_PATH} HTTP/1.0\r\n\r\n".encode(), until_the_end, 8500),
+    columns=("groups", "leads", "applied"),
+    probes=(
+        StatusProbe(_STATUS, _is_complete, 7002),
+        StatusProbe(f"GET {_PATH} HTTP/1.0\r\n\r\n".encode(), until_closed, 8500),
     ),
     status=_status,
     internal_errors=partial(number_after, b'"internal_errors"'),
-    measure=Measure("entries", _progress),
+    measure=LagMeasure("entries", _progress),
 )

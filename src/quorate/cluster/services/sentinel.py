@@ -8,7 +8,16 @@ import re
 from collections.abc import Mapping, Sequence
 from functools import partial
 
-from quorate.cluster.services.table import HOST, Address, Measure, Place, Progress, Question, Service, number_after
+from quorate.cluster.services.table import (
+    HOST,
+    Address,
+    LagMeasure,
+    MemberLayout,
+    Progress,
+    Service,
+    StatusProbe,
+    number_after,
+)
 
 MASTER = "mymaster"
 """The name that Redis's own documentation uses."""
@@ -19,48 +28,50 @@ _MONITOR = re.compile(rf"^sentinel monitor {MASTER} {re.escape(HOST)} (\d+) ", r
 _EPOCH = re.compile(rf"^sentinel config-epoch {MASTER} (\d+)$", re.MULTILINE)
 _WATCHED = re.compile(r"master\d+:name=([^,]*),status=([^,]*),address=([^,]*),slaves=(\d+),sentinels=(\d+)")
 _NAMED_MOST = 2
-_MASTERS = Question(
-    b"SENTINEL MASTERS\r\nPING\r\n", lambda answer: answer.endswith(b"+PONG\r\n") or answer.startswith(b"-"), 26379
+_MASTERS = StatusProbe(
+    b"SENTINEL MASTERS\r\nPING\r\n",
+    lambda response: response.endswith(b"+PONG\r\n") or response.startswith(b"-"),
+    26379,
 )
 _FIELD = re.compile(r"\$\d+\r\n([^\r]*)\r\n\$\d+\r\n([^\r]*)\r\n")
 
 
-def _files(place: Place) -> dict[str, str]:
-    quorum = len(place.members) // 2 + 1
+def _files(layout: MemberLayout) -> dict[str, str]:
+    quorum = len(layout.members) // 2 + 1
     lines = [
         "# Written by `quorate up` at every start; changes made here are lost.",
-        f"port {place.ports['client']}",
+        f"port {layout.ports['client']}",
         f"bind {HOST}",
-        f'dir "{place.folder}"',
+        f'dir "{layout.folder}"',
         f"sentinel state-config-file {_STATE}",
-        f"sentinel monitor {MASTER} {HOST} {elected(place)} {quorum}",
+        f"sentinel monitor {MASTER} {HOST} {elected(layout)} {quorum}",
         f"sentinel down-after-milliseconds {MASTER} 1000",
         f"sentinel failover-timeout {MASTER} 10000",
     ]
     files = {_FILE: "\n".join(lines) + "\n"}
-    state = _state(place, place.number)
-    if state and place.moved:
-        files[_STATE] = _ADDRESS.sub(lambda port: str(place.moved.get(int(port[0]), port[0])), state)
+    state = _state(layout, layout.number)
+    if state and layout.moved:
+        files[_STATE] = _ADDRESS.sub(lambda port: str(layout.moved.get(int(port[0]), port[0])), state)
     return files
 
 
-def elected(place: Place) -> int:
+def elected(layout: MemberLayout) -> int:
     """The port of the server that is the master: as the sentinels last agreed, else the first one's."""
     found = []
-    for number in range(1, len(place.members) + 1):
-        state = _state(place, number)
+    for number in range(1, len(layout.members) + 1):
+        state = _state(layout, number)
         monitor, epoch = _MONITOR.search(state), _EPOCH.search(state)
         if monitor and epoch:
             port = int(monitor[1])
-            found.append((int(epoch[1]), place.moved.get(port, port)))
-    servers = [ports["server"] for ports in place.platform["redis"]]
+            found.append((int(epoch[1]), layout.moved.get(port, port)))
+    servers = [ports["server"] for ports in layout.platform["redis"]]
     known = [(epoch, port) for epoch, port in found if port in servers]
     return max(known)[1] if known else servers[0]
 
 
-def _state(place: Place, number: int) -> str:
+def _state(layout: MemberLayout, number: int) -> str:
     """What that sentinel last wrote; nothing if it never did."""
-    path = os.path.join(place.folder, "..", "..", SERVICE.name, str(number), _STATE)
+    path = os.path.join(layout.folder, "..", "..", SERVICE.name, str(number), _STATE)
     try:
         with open(path, encoding="utf-8", errors="surrogateescape") as file:
             return file.read()
@@ -68,14 +79,14 @@ def _state(place: Place, number: int) -> str:
         return ""
 
 
-def whole(answer: bytes) -> bool:
+def is_complete(response: bytes) -> bool:
     """Of a bulk string or an error."""
-    head, separator, rest = answer.partition(b"\r\n")
+    head, separator, rest = response.partition(b"\r\n")
     return bool(separator) and (not head[1:].isdigit() or len(rest) >= int(head[1:]) + 2)
 
 
-def _status(answers: Sequence[bytes]) -> tuple[str, ...] | None:
-    text = answers[0].decode("utf-8", "replace")
+def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
+    text = responses[0].decode("utf-8", "replace")
     if "sentinel_masters:" not in text:
         return None
     watched = _WATCHED.findall(text)
@@ -93,8 +104,10 @@ def _page(ports: Mapping[str, int]) -> str:
     return "-"
 
 
-def _progress(address: Address, answers: Sequence[bytes]) -> Progress:
-    masters = [dict(_FIELD.findall(text)) for text in re.split(r"\n\*\d+\r\n", answers[1].decode(errors="replace"))[1:]]
+def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
+    masters = [
+        dict(_FIELD.findall(text)) for text in re.split(r"\n\*\d+\r\n", responses[1].decode(errors="replace"))[1:]
+    ]
     epochs = {master["name"]: int(master["config-epoch"]) for master in masters}
     by_address = {f"{master['ip']}:{master['port']}": epochs[master["name"]] for master in masters}
     return Progress(list(epochs.values()), epochs, masters=by_address)
@@ -106,12 +119,12 @@ SERVICE = Service(
     file=_FILE,
     files=_files,
     ports={"client": 80},
-    offers={"sentinel": "client"},
+    endpoints={"sentinel": "client"},
     page=_page,
-    heads=("masters", "replicas", "sentinels"),
-    questions=(Question(b"INFO sentinel\r\n", whole, 26379),),
+    columns=("masters", "replicas", "sentinels"),
+    probes=(StatusProbe(b"INFO sentinel\r\n", is_complete, 26379),),
     status=_status,
     internal_errors=partial(number_after, b"\nquorate_internal_errors:"),
-    measure=Measure("epochs", _progress, (_MASTERS,)),
-    timeless="sentinels keep nothing for clients that would expire",
+    measure=LagMeasure("epochs", _progress, (_MASTERS,)),
+    no_clock_advance_reason="sentinels keep nothing for clients that would expire",
 )

@@ -9,7 +9,7 @@ HOST = "127.0.0.1"
 Address = tuple[str, int]
 
 
-class Place(NamedTuple):
+class MemberLayout(NamedTuple):
     """Of one member, what its configuration is written from."""
 
     number: int
@@ -32,13 +32,13 @@ class Place(NamedTuple):
         return self.members[self.number - 1]
 
 
-class Question(NamedTuple):
+class StatusProbe(NamedTuple):
     """How a member is asked how it does, at any of its ports that answers."""
 
-    sent: bytes
-    whole: Callable[[bytes], bool]
+    request: bytes
+    is_complete: Callable[[bytes], bool]
     """Whether this is all of the answer; the end of the connection always is."""
-    usual_port: int
+    default_port: int
     """Where servers that understand it listen if nothing else is said."""
 
 
@@ -58,14 +58,14 @@ class Progress(NamedTuple):
     """Of a sentinel: the epochs of its masters by their addresses."""
 
 
-class Measure(NamedTuple):
+class LagMeasure(NamedTuple):
     """How the first page finds the epoch and the lag of a member."""
 
     unit: str
     """Of the lag."""
     read: Callable[[Address, Sequence[bytes]], Progress]
-    """Gets the answers to the service's questions, and then those to ``questions``."""
-    questions: tuple[Question, ...] = ()
+    """Gets the answers to the service's questions, and then those to ``probes``."""
+    probes: tuple[StatusProbe, ...] = ()
 
 
 class Service(NamedTuple):
@@ -74,43 +74,43 @@ class Service(NamedTuple):
     command: tuple[str, ...]
     """What this Python is given to run a member in the foreground. The path of ``file`` and ``--log-level`` follow. Not used with ``program``."""
     file: str
-    files: Callable[[Place], Mapping[str, str]]
+    files: Callable[[MemberLayout], Mapping[str, str]]
     """The texts of a member's configuration files by name; ``file`` is one of them."""
     ports: Mapping[str, int]
     """Of a member, by name: how far behind ``--port-base`` that of the first member is. They are ten apart."""
-    offers: Mapping[str, str]
+    endpoints: Mapping[str, str]
     """The lines that ``quorate up`` prints: name, and which port is meant."""
     page: Callable[[Mapping[str, int]], str]
     """An address that tells a person more about the member with these ports."""
-    heads: tuple[str, ...]
+    columns: tuple[str, ...]
     """What ``quorate status`` shows of a member besides its address and role."""
-    questions: tuple[Question, ...]
+    probes: tuple[StatusProbe, ...]
     status: Callable[[Sequence[bytes]], tuple[str, ...] | None]
-    """By the answers to ``questions``: the role ("" if it does not serve), and a value for each of ``heads``. None if another service answered."""
-    measure: Measure = Measure("entries", lambda address, answers: Progress())
+    """By the answers to ``probes``: the role ("" if it does not serve), and a value for each of ``columns``. None if another service answered."""
+    measure: LagMeasure = LagMeasure("entries", lambda address, responses: Progress())
     """Without one, the page shows the epoch and the lag as unknown."""
     program: Callable[[str], str] | None = None
-    """Finds the program of a service that is not ours, by the first member's folder. It is given the path of ``file`` alone. Such a member cannot tell how it does, and is asked ``questions``.
+    """Finds the program of a service that is not ours, by the first member's folder. It is given the path of ``file`` alone. Such a member cannot tell how it does, and is asked ``probes``.
     Raises UsageError if there is none; the others are started then."""
-    timeless: str = ""
+    no_clock_advance_reason: str = ""
     """Why tests cannot let time pass for it, where that is so."""
     pause: float = 0.0
     """Seconds after which a member that died is started again."""
-    internal_errors: Callable[[Sequence[bytes]], int] = lambda answers: 0
-    """From the answers to ``questions``: the member's ``runtime.internalerrors.repeated()``."""
+    internal_errors: Callable[[Sequence[bytes]], int] = lambda responses: 0
+    """From the answers to ``probes``: the member's ``runtime.internalerrors.repeated()``."""
 
-    def failing(self, answers: Sequence[bytes]) -> str:
+    def failing(self, responses: Sequence[bytes]) -> str:
         """The suffix for the role of a member that has repeated internal errors; "" if it has none."""
-        errors = self.internal_errors(answers)
+        errors = self.internal_errors(responses)
         return f"failing: {errors} recent internal errors" if errors else ""
 
 
-def number_after(marker: bytes, answers: Sequence[bytes]) -> int:
+def number_after(marker: bytes, responses: Sequence[bytes]) -> int:
     """The decimal number that follows ``marker`` in one of the answers; 0 if none does."""
-    found = re.search(re.escape(marker) + rb"[ :]*(\d+)", b"".join(answers))
+    found = re.search(re.escape(marker) + rb"[ :]*(\d+)", b"".join(responses))
     return int(found[1]) if found else 0
 
 
-def until_the_end(_: bytes) -> bool:
+def until_closed(_: bytes) -> bool:
     """Of a Question whose answer ends with its connection."""
     return False

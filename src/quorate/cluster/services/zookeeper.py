@@ -6,13 +6,13 @@ from functools import partial
 from quorate.cluster.services.table import (
     HOST,
     Address,
-    Measure,
-    Place,
+    LagMeasure,
+    MemberLayout,
     Progress,
-    Question,
     Service,
+    StatusProbe,
     number_after,
-    until_the_end,
+    until_closed,
 )
 from quorate.common.properties import escape
 
@@ -20,11 +20,11 @@ _FILE = "zoo.cfg"
 _SESSION_COUNTS = ("zk_global_sessions", "zk_local_sessions")
 
 
-def _files(place: Place) -> dict[str, str]:
-    ports = place.ports
+def _files(layout: MemberLayout) -> dict[str, str]:
+    ports = layout.ports
     lines = [
         "# Written by `quorate up` at every start; changes made here are lost.",
-        f"dataDir={escape(place.folder)}",
+        f"dataDir={escape(layout.folder)}",
         f"clientPort={ports['client']}",
         f"clientPortAddress={HOST}",
         "tickTime=500",
@@ -38,12 +38,12 @@ def _files(place: Place) -> dict[str, str]:
         f"admin.serverAddress={HOST}",
         f"admin.serverPort={ports['admin']}",
     ]
-    if len(place.members) > 1:
+    if len(layout.members) > 1:
         lines += [
             f"server.{number}={HOST}:{peer['quorum']}:{peer['election']}:participant"
-            for number, peer in enumerate(place.members, 1)
+            for number, peer in enumerate(layout.members, 1)
         ]
-    return {"myid": f"{place.number}\n", _FILE: "\n".join(lines) + "\n"}
+    return {"myid": f"{layout.number}\n", _FILE: "\n".join(lines) + "\n"}
 
 
 def _page(ports: Mapping[str, int]) -> str:
@@ -60,12 +60,12 @@ def fields(text: str) -> dict[str, str]:
     return found
 
 
-def _status(answers: Sequence[bytes]) -> tuple[str, ...] | None:
+def _status(responses: Sequence[bytes]) -> tuple[str, ...] | None:
     """A server that allows ``srvr`` alone (Apache's default) shows what that one tells."""
-    mntr, srvr = (answer.decode("utf-8", "replace") for answer in answers)
+    mntr, srvr = (response.decode("utf-8", "replace") for response in responses)
     server = fields(srvr)
     if "Mode" not in server:
-        return ("", *["-"] * len(SERVICE.heads)) if srvr.startswith("This ZooKeeper instance") else None
+        return ("", *["-"] * len(SERVICE.columns)) if srvr.startswith("This ZooKeeper instance") else None
     monitor = fields(mntr)
     try:
         zxid = int(server.get("Zxid", ""), 16)
@@ -83,8 +83,8 @@ def _status(answers: Sequence[bytes]) -> tuple[str, ...] | None:
     )
 
 
-def _progress(address: Address, answers: Sequence[bytes]) -> Progress:
-    era, counter = divmod(int(fields(answers[1].decode(errors="replace"))["Zxid"], 16), 1 << 32)
+def _progress(address: Address, responses: Sequence[bytes]) -> Progress:
+    era, counter = divmod(int(fields(responses[1].decode(errors="replace"))["Zxid"], 16), 1 << 32)
     return Progress([era], {"": counter}, era=era)
 
 
@@ -94,11 +94,11 @@ SERVICE = Service(
     file=_FILE,
     files=_files,
     ports={"client": 0, "quorum": 10, "election": 20, "admin": 30},
-    offers={"zookeeper": "client"},
+    endpoints={"zookeeper": "client"},
     page=_page,
-    heads=("epoch", "zxid", "sessions", "watches", "latency ms (min/avg/max)"),
-    questions=(Question(b"mntr", until_the_end, 2181), Question(b"srvr", until_the_end, 2181)),
+    columns=("epoch", "zxid", "sessions", "watches", "latency ms (min/avg/max)"),
+    probes=(StatusProbe(b"mntr", until_closed, 2181), StatusProbe(b"srvr", until_closed, 2181)),
     status=_status,
     internal_errors=partial(number_after, b"\nInternal errors:"),
-    measure=Measure("transactions", _progress),
+    measure=LagMeasure("transactions", _progress),
 )

@@ -152,7 +152,7 @@ class Incoming:
         if index != self._index:
             if offset:
                 return  # of a request before
-            room = self._disk.room()
+            room = self._disk.free_bytes()
             if size > room:
                 # a disk that is full would stop this member
                 raise RemoteProtocolError(f"a snapshot of {size} bytes, and the disk has room for {room}")

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from quorate.common.environment import Connection
 from quorate.errors import RemoteProtocolError
-from quorate.security.digest_md5 import MAX_TOKEN, Acceptor, Caller, Service
+from quorate.security.digest_md5 import MAX_TOKEN, DigestClient, DigestServer, Service
 
 log = getLogger(__name__)
 
@@ -45,7 +45,7 @@ class IncomingLogin:
 
     def __init__(self, sasl: QuorumSasl, random: Random) -> None:
         self._sasl = sasl
-        self._acceptor = Acceptor(_SERVICE, sasl.users, random)
+        self._acceptor = DigestServer(_SERVICE, sasl.users, random)
         self._buffer = b""
         self._begun = False
 
@@ -59,7 +59,7 @@ class IncomingLogin:
         while (packet := _packet(self._buffer)) is not None:
             _, token, self._buffer = packet
             try:
-                answer = self._acceptor.answer(token)
+                answer = self._acceptor.evaluate(token)
             except PermissionError as error:
                 log.warning("refused a member that called from %s:%d: %s", *connection.peer, error)
                 connection.write(_HEAD.pack(_MAGIC, _ERROR, 0))
@@ -89,7 +89,7 @@ class OutgoingLogin:
     __slots__ = ("_buffer", "_caller")
 
     def __init__(self, login: tuple[str, str], random: Random, connection: Connection) -> None:
-        self._caller = Caller(_SERVICE, *login, random)
+        self._caller = DigestClient(_SERVICE, *login, random)
         self._buffer = b""
         connection.write(_HEAD.pack(_MAGIC, _IN_PROGRESS, 0))
 
@@ -101,7 +101,7 @@ class OutgoingLogin:
             if status not in (_IN_PROGRESS, _SUCCESS):
                 raise RemoteProtocolError("the member refused our login; see its log")
             try:
-                answer = self._caller.answer(token)
+                answer = self._caller.evaluate(token)
             except PermissionError as error:
                 raise RemoteProtocolError(f"login at another member: {error}") from None
             if self._caller.done != (status == _SUCCESS):

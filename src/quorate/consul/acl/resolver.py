@@ -180,7 +180,7 @@ def load(table: Table) -> Access:
     """Raises ConfigError, which names the file and the key."""
     allowed = table.one_of("default_policy", _POLICIES, "deny") == "allow"
     tokens = table.table("tokens")
-    table.nothing_else()
+    table.reject_unknown_keys()
     management = _secret(tokens, MANAGEMENT)
     found = {management: Rights(MANAGEMENT, management)}
     default = _secret(tokens, _DEFAULT) if tokens.has(_DEFAULT) else ""
@@ -196,7 +196,7 @@ def load(table: Table) -> Access:
             rules = parse(text)
         except ValueError as error:
             raise ConfigError(f"{token.key('rules')}: {error}", table.file) from None
-        token.nothing_else()
+        token.reject_unknown_keys()
         found[secret] = Rights(name, secret, Rules(rules, allowed), text)
     if default and default not in found:
         # the value is a secret

@@ -256,7 +256,7 @@ class _ServiceRead(CatalogueRead):
         if known:
             # to wait at all, it takes an index
             query.append(("index", "1"))
-        super().__init__(backend, request.asking(query), self._find)
+        super().__init__(backend, request.with_query(query), self._find)
         self._rights: Rights = request.rights
         self._id = id_
         self._host = backend.host_of(request)

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
-from quorate.net.limits import Shares
+from quorate.net.limits import AddressLimiter
 
 log = logging.getLogger(__name__)
 
@@ -23,7 +23,7 @@ class NameConnections:
         self.env = env
         self.answer = answer
         self.count = 0
-        self.shares = Shares()
+        self.shares = AddressLimiter()
 
     def accept(self) -> "_NameConnection":
         return _NameConnection(self)

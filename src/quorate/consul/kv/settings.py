@@ -50,5 +50,5 @@ def load(table: Table) -> ConsulSettings:
         table.number("kv_max_value_size", 1, commands.VALUE_MAX, SIZE_DEFAULT),
         table.number("txn_max_req_len", 1, commands.COMMAND_MAX, SIZE_DEFAULT),
     )
-    table.nothing_else()
+    table.reject_unknown_keys()
     return settings

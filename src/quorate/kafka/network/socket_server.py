@@ -22,7 +22,7 @@ from quorate.kafka.protocol import Api, ErrorCode, UnsupportedVersionError, read
 from quorate.kafka.protocol.frames import FrameReader
 from quorate.kafka.security.authorizer import Authorizer
 from quorate.kafka.security.principals import ANONYMOUS, SslPrincipalMapper
-from quorate.net.time_slicing import Arrivals
+from quorate.net.time_slicing import TimeSlicer
 
 log = getLogger(__name__)
 
@@ -325,7 +325,7 @@ class SocketServer:
     def __init__(self, env: Environment, config: ServerConfig, run: Callable[[Request], None]) -> None:
         self.env = env
         self.run = run
-        self.arrivals = Arrivals(env)
+        self.arrivals = TimeSlicer(env)
         self.serving = True
         """Whether requests are run. A broker that has just started lets them wait until it can answer them."""
         self.authorizer: Authorizer | None = None

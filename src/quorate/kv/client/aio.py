@@ -117,7 +117,7 @@ class Client:
             read_keys(os.fspath(key))
         self._router = Router(parse_addresses(addresses), tls, os.fspath(key))
         self._begin()
-        fork.tell_children(self)
+        fork.register(self)
 
     def _begin(self) -> None:
         self.metrics = Metrics()

@@ -17,7 +17,7 @@ from quorate.common.environment import MILLISECOND, Connection, Environment, Tim
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import wire
 from quorate.net.backlog import Backlog
-from quorate.net.time_slicing import Arrivals
+from quorate.net.time_slicing import TimeSlicer
 
 log = logging.getLogger(__name__)
 
@@ -40,7 +40,7 @@ class Connections:
     def __init__(self, env: Environment, backlog: Backlog | None = None) -> None:
         self.env = env
         self.backlog = backlog or Backlog(env)
-        self.arrivals = Arrivals(env)
+        self.arrivals = TimeSlicer(env)
         self._dirty: dict[ClientConnection, None] = {}
         self._connections: dict[ClientConnection, None] = {}
         self._scheduled = False

@@ -31,9 +31,9 @@ class HttpConnection:
         "_connection",
         "_counted",
         "_deadline",
+        "_deferred",
+        "_finished",
         "_host",
-        "_late",
-        "_over",
         "_parser",
         "_pending",
         "_running",
@@ -48,7 +48,7 @@ class HttpConnection:
     def __init__(self, server: ServerState) -> None:
         self._server = server
         self._connection: Connection | None = None
-        self._over = False
+        self._finished = False
         """Nothing is read any more."""
         self._parser: RequestParser | None = None
         """While there is something that needs it."""
@@ -64,7 +64,7 @@ class HttpConnection:
         """The client has sent more than could be handled yet, and is not read until that is done."""
         self._stalled = False
         """The client does not read: no further request is handled until it does."""
-        self._late: list[bytes] = []
+        self._deferred: list[bytes] = []
         """What has arrived while many others' requests did, or with too many of its own: it is handled in one of the next turns of the loop."""
         self._turn = False
         """The same of what the parser has."""
@@ -80,46 +80,46 @@ class HttpConnection:
         server = self._server
         self._connection = connection
         host = connection.peer[0]
-        if not server.shares.enter(host, server.max_connections - server.connections):
-            self._send_only(error_response(503, "too many connections"))
+        if not server.limiter.enter(host, server.max_connections - server.connections):
+            self._respond_and_close(error_response(503, "too many connections"))
             return
         server.connections += 1
         self._host = host
         self._await_client()
 
     def received(self, data: bytes) -> None:
-        if self._late:
-            self._late.append(data)
+        if self._deferred:
+            self._deferred.append(data)
             self._stop_reading()
             self._count()
-        elif self._server.arrivals.full():
+        elif self._server.slicer.full():
             self._postpone(data)
         else:
             self._take(data)
 
     def _postpone(self, data: bytes) -> None:
-        if self._over:
+        if self._finished:
             return
-        self._late.append(data)
-        self._server.arrivals.wait(self._handle_late)
+        self._deferred.append(data)
+        self._server.slicer.wait(self._handle_deferred)
         if len(data) > _UNCOUNTED_BYTES:
             self._count()
 
-    def _handle_late(self) -> None:
-        late, self._late = self._late, []
-        self._take(b"".join(late))
+    def _handle_deferred(self) -> None:
+        deferred, self._deferred = self._deferred, []
+        self._take(b"".join(deferred))
         if self._counted:
             self._count()
-        self._go_on_reading()
+        self._resume_reading()
 
     def _stop_reading(self) -> None:
         self._ahead = True
         if self._connection is not None:
             self._connection.pause_reading()
 
-    def _go_on_reading(self) -> None:
+    def _resume_reading(self) -> None:
         """Unless some of what has come can still be handled: what a client sends ahead stays in the network's buffers."""
-        if not self._ahead or self._stalled or self._late or self._turn:
+        if not self._ahead or self._stalled or self._deferred or self._turn:
             return
         if self._pending is None or self._parser is None or not self._parser.held:
             self._ahead = False
@@ -127,11 +127,11 @@ class HttpConnection:
                 self._connection.resume_reading()
 
     def _take(self, data: bytes) -> None:
-        if self._over:
+        if self._finished:
             return
         if self._parser is None:
             if self._pending is None and not self._stalled:
-                data = self._run_plain(data)
+                data = self._run_fast_path(data)
                 if not data:
                     return
             # imported with the first that needs it: it takes a tenth of the time a server has to start
@@ -162,14 +162,14 @@ class HttpConnection:
             return
         self._await_client()
         self._run()
-        self._go_on_reading()
+        self._resume_reading()
 
     def closed(self, reason: str) -> None:
-        self._over = True
+        self._finished = True
         self._forget_input()
         if self._host:
             self._server.connections -= 1
-            self._server.shares.leave(self._host)
+            self._server.limiter.leave(self._host)
             self._host = ""
         self._connection = None
         if self._stalled:
@@ -187,13 +187,13 @@ class HttpConnection:
     def drop(self, why: str) -> None:
         if self._connection is not None:
             log.warning("client %s:%d is dropped: %s", *self._connection.peer, why)
-            self._over = True
+            self._finished = True
             self._connection.abort()
 
     # ---- the budget
 
     def _count(self) -> None:
-        size = sum(map(len, self._late))
+        size = sum(map(len, self._deferred))
         if self._parser is not None:
             size += self._parser.held
         if self._counted or size > _UNCOUNTED_BYTES:
@@ -202,22 +202,22 @@ class HttpConnection:
 
     def _forget_input(self) -> None:
         self._parser = None
-        self._late.clear()
+        self._deferred.clear()
         if self._counted:
             self._count()
 
     def evict(self, budget: int) -> None:
         """For the server: give up all input that is not handled."""
         self._forget_input()
-        if self._over:
+        if self._finished:
             return
         why = f"too many unfinished requests at this server, expected at most {budget} bytes in all"
         if self._pending is not None or self._running:
             # the client would take a refusal for the answer to its earlier request, which may still succeed
             self.drop(why)
         else:
-            self._send_only(error_response(503, why), sending=True)
-            self._go_on_reading()
+            self._respond_and_close(error_response(503, why), sending=True)
+            self._resume_reading()
 
     # ---- time
 
@@ -243,17 +243,17 @@ class HttpConnection:
             # it reads, but slowly
             self._await_client()
             return
-        self._over = True
+        self._finished = True
         connection.abort()
 
     # ---- requests
 
-    def _run_plain(self, data: bytes) -> bytes:
+    def _run_fast_path(self, data: bytes) -> bytes:
         """Handle requests that need no parser; the rest of the data."""
         server = self._server
         self._running = True
         try:
-            while data and self._pending is None and not self._stalled and not self._over:
+            while data and self._pending is None and not self._stalled and not self._finished:
                 head = server.heads.read(data)
                 if head is None or head.body > server.max_body:
                     return data
@@ -265,70 +265,70 @@ class HttpConnection:
                 body = data[head.end : end] if head.body else b""
                 data = data[end:]
                 self._handle(Request(method, head.path, head.query, head.headers, body, connection.peer))
-                if data and server.arrivals.full():
+                if data and server.slicer.full():
                     self._postpone(data)
                     return b""
         finally:
             self._running = False
-        return b"" if self._over else data
+        return b"" if self._finished else data
 
     def _run(self) -> None:
         """Handle what has arrived, one request after the other."""
         parser, connection = self._parser, self._connection
         if self._running or parser is None or connection is None or self._turn:
             return
-        from quorate.net.http.parser import Pause, Refused
+        from quorate.net.http.parser import InvalidRequestError, Pause
 
         self._running = True
         try:
-            while not self._over and self._pending is None and not self._stalled and not self._turn:
+            while not self._finished and self._pending is None and not self._stalled and not self._turn:
                 found = parser.read()
                 self._without_body = parser.head_only
                 if found is Pause.MORE:
-                    if invitation := parser.invitation():
-                        connection.write(invitation)
+                    if continue_response := parser.continue_response():
+                        connection.write(continue_response)
                     break
                 if isinstance(found, Request):
                     self._handle(found)
-                self._give_way()
-        except Refused as refused:
+                self._yield_turn()
+        except InvalidRequestError as error:
             self._without_body = parser.head_only
-            self._send_only(refused.response, sending=refused.sending)
+            self._respond_and_close(error.response, sending=error.sending)
         finally:
             self._running = False
-        if self._over:
+        if self._finished:
             self._forget_input()
         elif parser.idle:
             self._parser = None
         self._count()
 
-    def _give_way(self) -> None:
+    def _yield_turn(self) -> None:
         """If the slice of time is over, the parser goes on in a later turn."""
-        if self._server.arrivals.full():
+        if self._server.slicer.full():
             self._turn = True
-            self._server.arrivals.wait(self._take_turn)
+            self._server.slicer.wait(self._take_turn)
 
     def _take_turn(self) -> None:
         self._turn = False
         self._run()
-        self._go_on_reading()
+        self._resume_reading()
 
     def _handle(self, request: Request) -> None:
         self._deadline = 0
         try:
-            answer = self._server.router(request)
+            result = self._server.router(request)
         except Exception as error:
             # our bug: the loop gets it in a turn of its own, for our caller may be applying a write or answering other clients
             self._server.environment.call_soon(partial(_raise, error))
-            self._send_only(error_response(500))
+            self._respond_and_close(error_response(500))
             return
-        if isinstance(answer, Response):
-            self._answer(answer)
+        if isinstance(result, Response):
+            self._respond(result)
             return
-        self._pending = answer
+        self._pending = result
         if request.argument("index") is None:
-            self._server.waiting[answer] = None
-        answer.attach(self._answer_later)
+            self._server.waiting[result] = None
+        result.attach(self._respond_later)
 
     def _end_pending(self) -> Pending | None:
         pending, self._pending = self._pending, None
@@ -336,21 +336,21 @@ class HttpConnection:
             self._server.waiting.pop(pending, None)
         return pending
 
-    def _answer_later(self, response: Response) -> None:
+    def _respond_later(self, response: Response) -> None:
         self._end_pending()
         connection = self._connection
-        if connection is None or self._over:
+        if connection is None or self._finished:
             return
-        self._answer(response)
+        self._respond(response)
         self._run()
-        self._go_on_reading()
+        self._resume_reading()
 
-    def _answer(self, response: Response) -> None:
+    def _respond(self, response: Response) -> None:
         """Send ``response`` and be ready for the next request, if there may be one."""
         self._write(response)
         # the next request may be refused before its method is read
         self._without_body = False
-        if self._parser is None or self._parser.go_on():
+        if self._parser is None or self._parser.start_next_cycle():
             self._await_client()
         else:
             self._close()
@@ -360,7 +360,7 @@ class HttpConnection:
         body = b"" if response.bodiless or self._without_body else response.body
         head = response.head(self._server.date())
         if self._parser is not None:
-            head += self._parser.answered(response, body)
+            head += self._parser.response_sent(response, body)
         connection = self._connection
         if connection is None:
             return
@@ -374,21 +374,21 @@ class HttpConnection:
             # all of it stays in memory until the last of it is taken
             self._server.backlog.unread(self, size)
 
-    def _send_only(self, response: Response, *, sending: bool = False) -> None:
+    def _respond_and_close(self, response: Response, *, sending: bool = False) -> None:
         """Answer, if an answer is still possible, and close; if the client still sends, once it has hung up."""
-        if self._parser is None or self._parser.may_answer:
+        if self._parser is None or self._parser.may_respond:
             response.headers = (*response.headers, ("Connection", "close"))
             self._write(response)
         if sending:
             # what comes from now on is dropped
-            self._over = True
+            self._finished = True
             self._await_client()
         else:
             self._close()
 
     def _close(self) -> None:
         """Hang up once everything is sent; a client that does not take it has the idle time to do so."""
-        self._over = True
+        self._finished = True
         if self._connection is not None:
             self._await_client()
             self._connection.close()

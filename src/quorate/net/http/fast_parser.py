@@ -19,7 +19,7 @@ _ELSEWHERE: Final = frozenset(("transfer-encoding", "expect", "upgrade"))
 """Headers that change how the rest is to be read."""
 
 
-class Head(NamedTuple):
+class RequestHead(NamedTuple):
     method: str
     path: str
     """Percent-decoded, without the query."""
@@ -41,15 +41,15 @@ def target(raw: bytes) -> tuple[str, list[tuple[str, str]]]:
     return path, parse_qsl(raw_query.decode("ascii"), keep_blank_values=True, errors="strict", max_num_fields=100)
 
 
-class Heads:
+class HeadCache:
     """Those of one server's clients."""
 
     __slots__ = ("_known",)
 
     def __init__(self) -> None:
-        self._known: dict[bytes, Head] = {}
+        self._known: dict[bytes, RequestHead] = {}
 
-    def read(self, data: bytes) -> Head | None:
+    def read(self, data: bytes) -> RequestHead | None:
         """The head at the beginning of ``data`` if its body is there, too; else None."""
         end = data.find(b"\r\n\r\n", 0, _SIZE_MAX) + 4
         if end < 4:
@@ -65,7 +65,7 @@ class Heads:
         return head
 
 
-def _read(raw: bytes) -> Head | None:
+def _read(raw: bytes) -> RequestHead | None:
     found = _HEAD.fullmatch(raw)
     if found is None:
         return None
@@ -83,4 +83,4 @@ def _read(raw: bytes) -> Head | None:
         path, query = target(found[2])
     except ValueError:
         return None
-    return Head(found[1].decode(), path, query, headers, len(raw), int(length))
+    return RequestHead(found[1].decode(), path, query, headers, len(raw), int(length))

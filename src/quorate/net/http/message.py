@@ -48,7 +48,7 @@ class Request:
         self.body = body
         self.peer = peer
 
-    def asking(self, query: list[tuple[str, str]]) -> "Request":
+    def with_query(self, query: list[tuple[str, str]]) -> "Request":
         """The same request with another query."""
         other = Request(self.method, self.path, query, self.headers, self.body, self.peer)
         other.rights = self.rights
@@ -97,41 +97,41 @@ class Response:
 class Pending:
     """An answer that comes later: ``respond`` once. ``cancelled`` is called instead if the client goes away first."""
 
-    __slots__ = ("_answer", "_early", "cancelled")
+    __slots__ = ("_callback", "_early", "cancelled")
 
     def __init__(self, cancelled: Callable[[], None] | None = None) -> None:
         self.cancelled = cancelled
-        self._answer: Callable[[Response], None] | None = None
+        self._callback: Callable[[Response], None] | None = None
         self._early: Response | None = None
 
     def respond(self, response: Response) -> None:
         """Send the answer. Nothing happens if the client is gone."""
-        answer = self._answer
-        self._answer = None
+        callback = self._callback
+        self._callback = None
         self.cancelled = None
-        if answer is None:
+        if callback is None:
             self._early = response
         else:
-            answer(response)
+            callback(response)
 
-    def attach(self, answer: Callable[[Response], None]) -> None:
+    def attach(self, callback: Callable[[Response], None]) -> None:
         """For the connection: where the answer goes."""
         if self._early is not None:
-            answer(self._early)
+            callback(self._early)
         else:
-            self._answer = answer
+            self._callback = callback
 
     def cancel(self) -> None:
         """For the connection: the client is gone."""
         cancelled = self.cancelled
-        self._answer = None
+        self._callback = None
         self.cancelled = None
         if cancelled is not None:
             cancelled()
 
 
 Router = Callable[[Request], Response | Pending]
-Larger = Callable[[Request, int], Response | None]
+OversizeHandler = Callable[[Request, int], Response | None]
 """Called with a request without its body, and the body's size so far. Gives the answer that refuses it, or None to accept it."""
 
 

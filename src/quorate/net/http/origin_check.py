@@ -28,15 +28,15 @@ _LOCAL: Final = "localhost"
 _OWN_SITE: Final = ("same-origin", "none")
 """``none``: the user has typed the address."""
 _KNOWN_MAX: Final = 1000
-_COMPLAINTS_MAX: Final = 10
+_WARNINGS_MAX: Final = 10
 
 
-def changes(request: Request) -> bool:
+def is_mutation(request: Request) -> bool:
     """Whether the request may change something, by its method."""
     return request.method != "GET"
 
 
-class Browsers:
+class OriginCheck:
     """``names``: under which clients reach this process, besides the machine's own. Addresses and ``localhost`` need no mention. ``*.example`` stands for a domain."""
 
     def __init__(self, names: Iterable[str] = (), setting: str = f"{HOSTS} in the server's environment") -> None:
@@ -47,43 +47,47 @@ class Browsers:
         self._setting = setting
         self._known: dict[str, bool] = {}
         """By Host header."""
-        self._complaints = 0
+        self._warnings = 0
 
-    def shield(self, router: Router, changes: Callable[[Request], bool] = changes, *, monitors: bool = False) -> Router:
+    def protect(
+        self, router: Router, is_mutation: Callable[[Request], bool] = is_mutation, *, monitors: bool = False
+    ) -> Router:
         """``router`` without the requests that a browser should not have sent. ``monitors``: other clients may read under any name."""
 
         def route(request: Request) -> Response | Pending:
-            changing = changes(request)
+            mutation = is_mutation(request)
             host = request.headers.get("host", "")
-            if not self._is_ours(host) and (changing or not monitors or _may_be_browser(request)):
+            if not self._is_ours(host) and (mutation or not monitors or _may_be_browser(request)):
                 return self._refuse(_name(host))
-            if changing and _is_foreign(request, host):
+            if mutation and _is_foreign(request, host):
                 return error_response(403, "a page of another site must not change anything here")
             return router(request)
 
         return route
 
-    def monitored(self, host: str, router: Router, changes: Callable[[Request], bool] = changes) -> Router:
-        """As ``shield``, for a port on ``host`` that monitoring reads."""
-        return self.shield(router, changes, monitors=not (self._listed or is_loopback(host)))
+    def protect_monitoring(
+        self, host: str, router: Router, is_mutation: Callable[[Request], bool] = is_mutation
+    ) -> Router:
+        """As ``protect``, for a port on ``host`` that monitoring reads."""
+        return self.protect(router, is_mutation, monitors=not (self._listed or is_loopback(host)))
 
     def _refuse(self, name: str) -> Response:
         why = f"unknown name {name[:255]!r} in the Host header, expected an address, localhost or a configured name: add it to {self._setting}"
-        if self._complaints < _COMPLAINTS_MAX:
-            self._complaints += 1
+        if self._warnings < _WARNINGS_MAX:
+            self._warnings += 1
             log.warning("a request is refused: %s", why)
         return error_response(403, why)
 
     def _is_ours(self, host: str) -> bool:
         known = self._known.get(host)
         if known is None:
-            known = self._look(_name(host))
+            known = self._is_trusted(_name(host))
             if len(self._known) >= _KNOWN_MAX:
                 self._known.clear()
             self._known[host] = known
         return known
 
-    def _look(self, name: str) -> bool:
+    def _is_trusted(self, name: str) -> bool:
         if not name or name in self._names or name.endswith(self._domains):
             # every browser names a host
             return True

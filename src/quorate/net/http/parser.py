@@ -5,7 +5,7 @@ from enum import Enum, auto
 import h11
 
 from quorate.net.http.fast_parser import target
-from quorate.net.http.message import Larger, Request, Response, error_response
+from quorate.net.http.message import OversizeHandler, Request, Response, error_response
 
 MAX_HEADER_BYTES = 16 << 10
 _CHUNKS = 64
@@ -21,7 +21,7 @@ class Pause(Enum):
     """Many chunks were read: others may need a turn."""
 
 
-class Refused(Exception):
+class InvalidRequestError(Exception):
     """The request gets this answer, and the connection is closed. ``sending``: its client still sends the body."""
 
     def __init__(self, response: Response, *, sending: bool = False) -> None:
@@ -35,7 +35,7 @@ class RequestParser:
 
     __slots__ = ("_body", "_chunks", "_h11", "_larger", "_max_body", "_peer", "_request")
 
-    def __init__(self, peer: tuple[str, int], max_body: int, larger: Larger | None) -> None:
+    def __init__(self, peer: tuple[str, int], max_body: int, larger: OversizeHandler | None) -> None:
         self._peer = peer
         self._max_body = max_body
         self._larger = larger
@@ -62,7 +62,7 @@ class RequestParser:
         return self._request is not None and self._request.method == b"HEAD"
 
     @property
-    def may_answer(self) -> bool:
+    def may_respond(self) -> bool:
         return self._h11.our_state in (h11.IDLE, h11.SEND_RESPONSE)
 
     def read(self) -> Request | Pause:
@@ -71,7 +71,7 @@ class RequestParser:
             try:
                 event = self._h11.next_event()
             except h11.RemoteProtocolError as error:
-                raise Refused(error_response(error.error_status_hint, str(error))) from None
+                raise InvalidRequestError(error_response(error.error_status_hint, str(error))) from None
             if isinstance(event, h11.Request):
                 self._request = event
                 self._chunks = 0
@@ -89,7 +89,7 @@ class RequestParser:
             else:
                 return Pause.MORE
 
-    def invitation(self) -> bytes:
+    def continue_response(self) -> bytes:
         """``100 Continue``, if the client waits for it."""
         if not self._h11.they_are_waiting_for_100_continue:
             return b""
@@ -98,7 +98,7 @@ class RequestParser:
     def _check(self, request: h11.Request) -> None:
         """Refuse another protocol version, and a body that is announced too long before any of it is sent."""
         if not request.http_version.startswith(b"1."):
-            raise Refused(error_response(505))
+            raise InvalidRequestError(error_response(505))
         for name, value in request.headers:
             if name == b"content-length":
                 # a number of that many digits is not worth converting
@@ -109,15 +109,15 @@ class RequestParser:
         if size <= self._max_body:
             return
         assert self._request is not None, "a body belongs to a request"
-        refusal: Response | None = error_response(
+        rejection: Response | None = error_response(
             413, f"request body too large: expected at most {self._max_body} bytes"
         )
         if self._larger is not None:
-            refusal = self._larger(_decode(self._request, b"", self._peer), size)
-        if refusal is not None:
-            raise Refused(refusal, sending=not self._h11.they_are_waiting_for_100_continue)
+            rejection = self._larger(_decode(self._request, b"", self._peer), size)
+        if rejection is not None:
+            raise InvalidRequestError(rejection, sending=not self._h11.they_are_waiting_for_100_continue)
 
-    def answered(self, response: Response, body: bytes) -> bytes:
+    def response_sent(self, response: Response, body: bytes) -> bytes:
         """The parser follows what is sent, and knows whether the connection ends with it: the header that says so."""
         if self._request is None:
             return b""
@@ -128,10 +128,10 @@ class RequestParser:
         if body:
             parser.send(h11.Data(data=body))
         parser.send(h11.EndOfMessage())
-        told = any(name.lower() == "connection" for name, _ in response.headers)
-        return b"Connection: close\r\n" if parser.our_state is h11.MUST_CLOSE and not told else b""
+        has_header = any(name.lower() == "connection" for name, _ in response.headers)
+        return b"Connection: close\r\n" if parser.our_state is h11.MUST_CLOSE and not has_header else b""
 
-    def go_on(self) -> bool:
+    def start_next_cycle(self) -> bool:
         """After an answer: whether another request may follow."""
         if self._h11.our_state is h11.MUST_CLOSE:
             return False
@@ -144,13 +144,13 @@ def _decode(request: h11.Request, body: bytes, peer: tuple[str, int]) -> Request
     """Raises Refused for a target that is not a path or not UTF-8."""
     method = request.method.decode("ascii")
     if not request.target.startswith(b"/"):
-        raise Refused(error_response(400, "invalid request target: expected a path that begins with /"))
+        raise InvalidRequestError(error_response(400, "invalid request target: expected a path that begins with /"))
     headers: dict[str, str] = {}
     try:
         path, query = target(request.target)
     except ValueError:
         expected = "percent-encoded UTF-8 with at most 100 parameters"
-        raise Refused(error_response(400, f"invalid request target: expected {expected}")) from None
+        raise InvalidRequestError(error_response(400, f"invalid request target: expected {expected}")) from None
     for name, value in request.headers:
         key, text = name.decode("ascii"), value.decode("latin-1")
         headers[key] = f"{headers[key]}, {text}" if key in headers else text

@@ -6,10 +6,10 @@ from typing import Protocol
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.common.internal_errors import Watchdog
 from quorate.net.backlog import Backlog
-from quorate.net.http.fast_parser import Heads
-from quorate.net.http.message import Larger, Pending, Router, error_response, http_date
-from quorate.net.limits import Shares
-from quorate.net.time_slicing import Arrivals
+from quorate.net.http.fast_parser import HeadCache
+from quorate.net.http.message import OversizeHandler, Pending, Router, error_response, http_date
+from quorate.net.limits import AddressLimiter
+from quorate.net.time_slicing import TimeSlicer
 
 MAX_BODY_BYTES = 1 << 20
 MAX_UNHANDLED_BYTES = 64 << 20
@@ -36,17 +36,17 @@ class ServerState:
         "_unhandled",
         "_unhandled_bytes",
         "_watchdog",
-        "arrivals",
         "backlog",
         "connections",
         "environment",
         "heads",
         "idle",
         "larger",
+        "limiter",
         "max_body",
         "max_connections",
         "router",
-        "shares",
+        "slicer",
         "waiting",
     )
 
@@ -56,7 +56,7 @@ class ServerState:
         router: Router,
         *,
         max_body: int = MAX_BODY_BYTES,
-        larger: Larger | None = None,
+        larger: OversizeHandler | None = None,
         idle_ms: int = IDLE_MS,
         max_connections: int = 256,
         backlog: Backlog | None = None,
@@ -71,10 +71,10 @@ class ServerState:
         self.idle = idle_ms * MILLISECOND
         self.max_connections = max_connections
         self.connections = 0
-        self.shares = Shares()
+        self.limiter = AddressLimiter()
         self.backlog = backlog or Backlog(environment)
-        self.arrivals = Arrivals(environment)
-        self.heads = Heads()
+        self.slicer = TimeSlicer(environment)
+        self.heads = HeadCache()
         self._unhandled: dict[_Evictable, int] = {}
         """Bytes by connection, the oldest first."""
         self._unhandled_bytes = 0

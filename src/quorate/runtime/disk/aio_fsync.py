@@ -20,10 +20,10 @@ _FSYNC: Final = 2
 _FDSYNC: Final = 3
 _FLAG_RESFD: Final = 1
 
-MOST: Final = 8
+MAX_IN_FLIGHT: Final = 8
 """Syncs that may be under way at once."""
 # arguments of syscall(2) are longs; a plain int would be passed as half of one
-_MOST: Final = ctypes.c_long(MOST)
+_MOST: Final = ctypes.c_long(MAX_IN_FLIGHT)
 _ONE: Final = ctypes.c_long(1)
 _NONE: Final = ctypes.c_long(0)
 
@@ -32,17 +32,17 @@ class KernelSync:
     """Syncs under way, each known by the ``tag`` it was submitted with. ``eventfd`` is readable when some have ended."""
 
     __slots__ = (
-        "_asked",
         "_context",
         "_destroy",
         "_events",
         "_getevents",
         "_iocb",
         "_iocbs",
+        "_prepared",
         "_submit",
         "_syscall",
         "eventfd",
-        "under_way",
+        "in_flight",
     )
 
     def __init__(self, calls: tuple[int, int, int, int], eventfd: int) -> None:
@@ -52,24 +52,24 @@ class KernelSync:
         self._context = ctypes.c_ulong(0)
         if self._syscall(setup, _MOST, ctypes.byref(self._context)) != 0:
             raise OSError(ctypes.get_errno(), "io_setup")
-        self._asked: tuple[int, int, bool] | None = None
+        self._prepared: tuple[int, int, bool] | None = None
         """What ``_iocb`` asks for: mostly the same file is synced again."""
         self._iocb = ctypes.create_string_buffer(_IOCB.size)
         self._iocbs = ctypes.pointer(ctypes.c_void_p(ctypes.addressof(self._iocb)))
-        self._events = ctypes.create_string_buffer(_EVENT.size * MOST)
+        self._events = ctypes.create_string_buffer(_EVENT.size * MAX_IN_FLIGHT)
         self.eventfd = eventfd
-        self.under_way = 0
+        self.in_flight = 0
 
     def submit(self, fd: int, tag: int, whole: bool) -> None:
         """Begin an fsync (``whole``) or fdatasync. Raises OSError."""
-        asked = fd, tag, whole
-        if asked != self._asked:
+        request = fd, tag, whole
+        if request != self._prepared:
             opcode = _FSYNC if whole else _FDSYNC
             _IOCB.pack_into(self._iocb, 0, tag, 0, 0, opcode, 0, fd, 0, 0, 0, 0, _FLAG_RESFD, self.eventfd)
-            self._asked = asked
+            self._prepared = request
         if self._syscall(self._submit, self._context, _ONE, self._iocbs) != 1:
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-        self.under_way += 1
+        self.in_flight += 1
 
     def ended(self, at_least: int = 0) -> list[tuple[int, int]]:
         """(tag, 0 or error number) of syncs that have ended; waits for ``at_least`` so many."""
@@ -77,7 +77,7 @@ class KernelSync:
         count = self._syscall(self._getevents, self._context, least, _MOST, self._events, None)
         if count < 0:
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-        self.under_way -= count
+        self.in_flight -= count
         found: list[tuple[int, int]] = []
         for index in range(count):
             tag, _, result, _ = _EVENT.unpack_from(self._events, index * _EVENT.size)

@@ -36,11 +36,11 @@ from typing import Final
 from quorate.common.disk import Allocate, Done, Operation, Piece, ReadDone, Sync, Write
 from quorate.common.mypyc import mypyc_attr
 from quorate.errors import StorageError, UnavailableError, UsageError
-from quorate.runtime.disk.aio_fsync import MOST, KernelSync, open_kernel_sync
-from quorate.runtime.disk.file_operations import FEW, FileOperations, failure, reason
-from quorate.runtime.disk.fsync import Flushes
+from quorate.runtime.disk.aio_fsync import MAX_IN_FLIGHT, KernelSync, open_kernel_sync
+from quorate.runtime.disk.file_operations import MAX_UNJOINED_PIECES, FileOperations, failure, reason
+from quorate.runtime.disk.fsync import BackgroundSyncer
 from quorate.runtime.disk.open_files import OpenFile, OpenFiles
-from quorate.runtime.disk.secret_files import unusable
+from quorate.runtime.disk.secret_files import describe_access_error
 from quorate.runtime.process import file_limits
 from quorate.runtime.process.worker import Worker
 
@@ -97,7 +97,7 @@ def _size_inline(operations: Sequence[Operation]) -> int:
         if kind is Write:
             assert isinstance(operation, Write)
             pieces = operation.data
-            if len(pieces) > FEW:
+            if len(pieces) > MAX_UNJOINED_PIECES:
                 operation.data = pieces = [b"".join(pieces)]
             for piece in pieces:
                 size += len(piece)
@@ -164,7 +164,7 @@ class FileDisk:
         self._batch: list[_Submission] = []
         """What is being carried out; [] while nothing is."""
         self._error: StorageError | None = None
-        file_limits.hold()
+        file_limits.reserve()
         self._files = FileOperations(self.root, self._sync_now)
         """Used by the thread that has the batch: the loop's or the worker."""
         self._asynchronous = asynchronous
@@ -177,7 +177,7 @@ class FileDisk:
         self._reader = Worker(loop, f"disk {root}, reads")
         self._to_read = OpenFiles(self.root, os.O_RDONLY)
         """The loop's own: to it a file is renamed or removed when the writer has told so."""
-        self._flushes = Flushes(loop, root, self._measured)
+        self._flushes = BackgroundSyncer(loop, root, self._measured)
         self._remover = Worker(loop, f"disk {root}, removals")
         self._discarded: list[tuple[str, bool]] = []
         """(path, whether it is a folder) that ``_files`` must forget when the current batch ends."""
@@ -186,7 +186,7 @@ class FileDisk:
 
     def list(self, folder: str) -> list[str]:
         try:
-            return sorted(file_limits.opening(lambda: os.listdir(self._files.full(folder))))
+            return sorted(file_limits.open_with_reserve(lambda: os.listdir(self._files.full(folder))))
         except FileNotFoundError:
             return []
         except OSError as error:
@@ -211,12 +211,12 @@ class FileDisk:
         # closed again: what recovery has read, other programs may remove
         full = self._files.full(path)
         try:
-            file = OpenFile(file_limits.opening(lambda: os.open(full, os.O_RDONLY | os.O_CLOEXEC)), False)
+            file = OpenFile(file_limits.open_with_reserve(lambda: os.open(full, os.O_RDONLY | os.O_CLOEXEC)), False)
             return file.read(offset, max(os.fstat(file.fd).st_size - offset, 0) if length < 0 else length)
         except OSError as error:
             raise failure(full, error) from None
         finally:
-            file_limits.hold()
+            file_limits.reserve()
 
     def file(self, path: str) -> "DiskFile":
         full = self._files.full(path)
@@ -227,7 +227,7 @@ class FileDisk:
         except OSError as error:
             raise failure(full, error) from None
 
-    def room(self) -> int:
+    def free_bytes(self) -> int:
         try:
             volume = os.statvfs(self.root)
         except OSError as error:
@@ -265,7 +265,9 @@ class FileDisk:
         except StorageError as error:
             raise UsageError(f"data folder {self.root} cannot be made: {error}") from None
         except OSError as error:
-            raise UsageError(f"data folder {self.root} cannot be used: {unusable(self.root, error)}") from None
+            raise UsageError(
+                f"data folder {self.root} cannot be used: {describe_access_error(self.root, error)}"
+            ) from None
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
@@ -300,7 +302,7 @@ class FileDisk:
         if self._error is not None:
             self._loop.call_soon(self._finished, self._error)
         elif self._asynchronous and sum([submission.size for submission in batch]) <= _INLINE_BYTES and self._ready():
-            error = self._carry_out(batch, self._begin_sync)
+            error = self._execute(batch, self._begin_sync)
             if not self._started:
                 self._loop.call_soon(self._finished, error)
             elif error is not None:
@@ -316,7 +318,7 @@ class FileDisk:
             self._to_read.forget(*self._files.stale.pop())
         while self._discarded:
             self._files.forget(*self._discarded.pop())
-        _tell(self._batch, self._error)
+        _complete(self._batch, self._error)
         self._batch = []
         if self._waiting:
             self._next_batch()
@@ -340,7 +342,7 @@ class FileDisk:
         kernel = self._kernel
         if kernel is None:
             return
-        if len(self._started) < MOST:
+        if len(self._started) < MAX_IN_FLIGHT:
             now = time.perf_counter_ns()
             try:
                 kernel.submit(file.fd, file.fd, file.folder)
@@ -447,7 +449,7 @@ class FileDisk:
             self._loop.remove_reader(kernel.eventfd)
             if self._started:
                 self._take_ended(kernel, len(self._started))
-                self._loop.call_soon(_tell, self._batch, self._error)
+                self._loop.call_soon(_complete, self._batch, self._error)
                 self._batch = []
             kernel.close()
             self._kernel = None
@@ -456,8 +458,8 @@ class FileDisk:
         self._fail(self._writer_error)
         if self._waiting:
             if self._error is None:
-                self._fail(self._carry_out(self._waiting, self._sync_now))
-            self._loop.call_soon(_tell, self._waiting, self._error)
+                self._fail(self._execute(self._waiting, self._sync_now))
+            self._loop.call_soon(_complete, self._waiting, self._error)
             self._waiting = []
         self._files.close()
         self._to_read.close()
@@ -467,13 +469,13 @@ class FileDisk:
 
     # ---- by whoever has the batch -----------------------------------------------------------------------------------
 
-    def _carry_out(self, batch: Sequence[_Submission], sync: Callable[[str, OpenFile], None]) -> StorageError | None:
+    def _execute(self, batch: Sequence[_Submission], sync: Callable[[str, OpenFile], None]) -> StorageError | None:
         """Carry out the batch's operations and sync by ``sync``; the first error."""
         try:
-            carry_out = self._files.carry_out
+            execute = self._files.execute
             for submission in batch:
                 for operation in submission.operations:
-                    carry_out(operation)
+                    execute(operation)
             self._files.flush(sync)
         except StorageError as error:
             return error
@@ -504,13 +506,13 @@ class FileDisk:
 
     def _hand_over(self, batch: Sequence[_Submission]) -> None:
         def work() -> StorageError | None:
-            error = self._writer_error = self._carry_out(batch, self._sync_now)
+            error = self._writer_error = self._execute(batch, self._sync_now)
             return error
 
         self._writer.do(work, self._finished)
 
 
-def _tell(batch: Sequence[_Submission], error: StorageError | None) -> None:
+def _complete(batch: Sequence[_Submission], error: StorageError | None) -> None:
     for submission in batch:
         try:
             submission.done(error)
@@ -519,9 +521,9 @@ def _tell(batch: Sequence[_Submission], error: StorageError | None) -> None:
 
 
 def _sync_folder(full: str) -> None:
-    fd = file_limits.opening(lambda: os.open(full, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC))
+    fd = file_limits.open_with_reserve(lambda: os.open(full, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC))
     try:
         os.fsync(fd)
     finally:
         os.close(fd)
-        file_limits.hold()
+        file_limits.reserve()

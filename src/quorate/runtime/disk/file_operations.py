@@ -13,7 +13,7 @@ from quorate.common.disk import Allocate, MakeFolder, Operation, Piece, Remove, 
 from quorate.errors import StorageError
 from quorate.runtime.disk.open_files import OpenFile, OpenFiles
 
-FEW: Final = 4
+MAX_UNJOINED_PIECES: Final = 4
 """A write of more pieces than so many is joined: the system takes longer for many pieces than a copy of them does."""
 _MOST_PIECES: Final = 1024
 """IOV_MAX of Linux."""
@@ -38,13 +38,13 @@ class FileOperations:
     def full(self, path: str) -> str:
         return f"{self._root}/{path}" if path else self._root
 
-    def carry_out(self, operation: Operation) -> None:
+    def execute(self, operation: Operation) -> None:
         """Do it, but for writes and syncs, which may wait for :meth:`flush`. Raises StorageError."""
         kind = type(operation)
         if kind is Write:
             assert isinstance(operation, Write)
             pieces = operation.data
-            if not 0 < len(pieces) <= FEW:
+            if not 0 < len(pieces) <= MAX_UNJOINED_PIECES:
                 pieces = [b"".join(pieces)]  # a write of no pieces still creates the file
             if operation.offset != self._run_end or operation.path != self._run_path or not self._run:
                 self.write_run()
@@ -57,9 +57,9 @@ class FileOperations:
             assert isinstance(operation, Sync)
             self._to_sync[operation.path] = None
         else:
-            self._carry_out_rare(operation)
+            self._execute_rare(operation)
 
-    def _carry_out_rare(self, operation: Operation) -> None:
+    def _execute_rare(self, operation: Operation) -> None:
         if isinstance(operation, Rename | Remove):
             # what was to be synced before must not come after
             self.flush(self._sync)

@@ -9,7 +9,7 @@ import os
 import time
 from collections.abc import Callable
 
-from quorate.runtime.disk.aio_fsync import MOST, KernelSync, open_kernel_sync
+from quorate.runtime.disk.aio_fsync import MAX_IN_FLIGHT, KernelSync, open_kernel_sync
 from quorate.runtime.disk.open_files import OpenFile
 from quorate.runtime.process.worker import Worker
 
@@ -26,10 +26,10 @@ class _Flush:
         self.began = 0
 
 
-class Flushes:
+class BackgroundSyncer:
     """``measured(path, began)`` is called, on the loop, when a sync has ended that began at that time (``perf_counter_ns``)."""
 
-    __slots__ = ("_kernel", "_loop", "_measured", "_next", "_ready", "_under_way", "_waiting", "_worker")
+    __slots__ = ("_in_flight", "_kernel", "_loop", "_measured", "_next", "_ready", "_waiting", "_worker")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, name: str, measured: Callable[[str, int], None]) -> None:
         self._loop = loop
@@ -38,7 +38,7 @@ class Flushes:
         self._ready = False
         self._worker = Worker(loop, f"disk {name}, flushes")
         self._waiting: dict[OpenFile, _Flush] = {}
-        self._under_way: dict[int, _Flush] = {}
+        self._in_flight: dict[int, _Flush] = {}
         self._next = 0
 
     def flush(self, path: str, file: OpenFile, done: Flushed) -> None:
@@ -51,10 +51,10 @@ class Flushes:
         if flush is None:
             flush = self._waiting[file] = _Flush(path, file)
         flush.done.append(done)
-        self._go_on()
+        self._start_waiting()
 
-    def _go_on(self) -> None:
-        while self._waiting and len(self._under_way) < MOST:
+    def _start_waiting(self) -> None:
+        while self._waiting and len(self._in_flight) < MAX_IN_FLIGHT:
             flush = self._waiting.pop(next(iter(self._waiting)))
             flush.began = time.perf_counter_ns()
             self._next += 1
@@ -64,17 +64,17 @@ class Flushes:
                 except OSError:  # not for this file, or not in this sandbox
                     pass
                 else:
-                    self._under_way[self._next] = flush
+                    self._in_flight[self._next] = flush
                     continue
-            self._worker.do(_sync(flush.file), self._told(flush))
+            self._worker.do(_sync(flush.file), self._completion(flush))
 
-    def _told(self, flush: _Flush) -> Flushed:
-        def told(error: OSError | None) -> None:
+    def _completion(self, flush: _Flush) -> Flushed:
+        def complete(error: OSError | None) -> None:
             self._measured(flush.path, flush.began)
             for done in flush.done:
                 done(error)
 
-        return told
+        return complete
 
     def _ended(self) -> None:
         kernel = self._kernel
@@ -82,20 +82,20 @@ class Flushes:
             return
         with contextlib.suppress(BlockingIOError):
             os.eventfd_read(kernel.eventfd)
-        ended = [(self._under_way.pop(tag), code) for tag, code in kernel.ended()]
-        self._go_on()
+        ended = [(self._in_flight.pop(tag), code) for tag, code in kernel.ended()]
+        self._start_waiting()
         for flush, code in ended:
-            self._told(flush)(_error(code))
+            self._completion(flush)(_error(code))
 
     def close(self) -> None:
         """Waits for all that was asked for. Completions still come, on the loop."""
         kernel = self._kernel
         if kernel is not None:
             self._loop.remove_reader(kernel.eventfd)
-            while self._under_way:
+            while self._in_flight:
                 for tag, code in kernel.ended(1):
-                    self._loop.call_soon(self._told(self._under_way.pop(tag)), _error(code))
-                self._go_on()
+                    self._loop.call_soon(self._completion(self._in_flight.pop(tag)), _error(code))
+                self._start_waiting()
             kernel.close()
             self._kernel = None
         self._worker.close()

@@ -68,11 +68,11 @@ class OpenFiles:
         full = f"{self._root}/{path}"
         folder = os.path.isdir(full)
         flags = os.O_RDONLY if folder else self._flags | os.O_CREAT if create else self._flags
-        fd = file_limits.opening(lambda: os.open(full, flags | os.O_CLOEXEC, 0o644), self._close_oldest)
+        fd = file_limits.open_with_reserve(lambda: os.open(full, flags | os.O_CLOEXEC, 0o644), self._close_oldest)
         if len(self._open) >= self._most:
             self._close_oldest()
         file = self._open[path] = OpenFile(fd, folder)
-        file_limits.hold()
+        file_limits.reserve()
         return file
 
     def get_file(self, path: str, create: bool = False) -> OpenFile:
@@ -91,7 +91,7 @@ class OpenFiles:
     def forget(self, path: str, folder: bool = False) -> None:
         """The path names another file from now on, or none. For a ``folder``, so does every path below it."""
         if self._open.pop(path, None) is not None:
-            file_limits.hold()
+            file_limits.reserve()
         if folder:
             prefix = f"{path}/"
             for below in [below for below in self._open if below.startswith(prefix)]:

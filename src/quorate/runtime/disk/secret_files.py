@@ -25,7 +25,7 @@ _SECRET = re.compile(
 """A line that gives a password, in the configuration files of any service."""
 
 
-def exposed(status: os.stat_result) -> bool:
+def is_exposed(status: os.stat_result) -> bool:
     """Whether others than the owner may read or change the file. A group may read what belongs to root and not to this process: so it is given
     secrets by Kubernetes and by Debian's packages."""
     mode = stat.S_IMODE(status.st_mode)
@@ -33,7 +33,7 @@ def exposed(status: os.stat_result) -> bool:
     return bool(mode & (0o037 if given else 0o077))
 
 
-def unusable(path: str, error: OSError) -> str:
+def describe_access_error(path: str, error: OSError) -> str:
     """Why a folder of ours cannot be used: the system's reason, and whose it is if that is why."""
     reason = (error.strerror or str(error)).lower()
     path = os.path.abspath(path)
@@ -71,10 +71,10 @@ class KeyFile:
 
     def __init__(self, path: str) -> None:
         self._path = path
-        self._seen = self._look()
+        self._seen = self._fingerprint()
         self._keys = read_keys(path)
 
-    def _look(self) -> tuple[int, ...]:
+    def _fingerprint(self) -> tuple[int, ...]:
         """Changes when the file does."""
         try:
             status = os.stat(self._path)
@@ -83,7 +83,7 @@ class KeyFile:
         return status.st_mtime_ns, status.st_ctime_ns, status.st_ino
 
     def __call__(self) -> Sequence[bytes]:
-        seen = self._look()
+        seen = self._fingerprint()
         if seen != self._seen:
             self._seen = seen
             try:
@@ -107,7 +107,7 @@ def read_keys(path: str) -> Sequence[bytes]:
         ) from None
     except OSError as error:
         raise UsageError(f"{path} cannot be read: {(error.strerror or str(error)).lower()}") from None
-    if exposed(status):
+    if is_exposed(status):
         mode = stat.S_IMODE(status.st_mode)
         raise UsageError(
             f"{path}: others than its owner may read or change the cluster's key (mode {mode:o}): chmod 600 {path}"
@@ -139,7 +139,7 @@ def make_key(path: str, keys: Sequence[bytes] = ()) -> None:
         raise UsageError(f"{path} cannot be written: {(error.strerror or str(error)).lower()}") from None
 
 
-def keep_private() -> None:
+def restrict_umask() -> None:
     """Of all that this process and its children make from now on, only the owner may read."""
     os.umask(os.umask(0o077) | 0o077)
 
@@ -160,7 +160,7 @@ def hide_arguments(values: Iterable[str]) -> None:
                 os.pwrite(memory.fileno(), b"*" * len(value), at - 1 - len(value))
 
 
-def act_for_owner(folder: str) -> None:
+def switch_to_owner(folder: str) -> None:
     """Root gives up its rights for those of the folder's owner, or of that of the one it is to be made in: or else the owner's server could not open what is made there."""
     if os.geteuid() != 0:
         return
@@ -173,8 +173,8 @@ def act_for_owner(folder: str) -> None:
 
 
 def serve_privately(file: str) -> None:
-    """For a server, before it writes anything: as ``keep_private`` and ``warn_of_passwords``."""
-    keep_private()
+    """For a server, before it writes anything: as ``restrict_umask`` and ``warn_of_passwords``."""
+    restrict_umask()
     warn_of_passwords(file)
 
 
@@ -183,7 +183,7 @@ def warn_of_passwords(file: str) -> None:
     try:
         with open(file, "rb") as opened:
             status = os.fstat(opened.fileno())
-            if exposed(status) and status.st_mode & 0o044 and _SECRET.search(opened.read(1 << 20)):
+            if is_exposed(status) and status.st_mode & 0o044 and _SECRET.search(opened.read(1 << 20)):
                 log.warning("%s has passwords in it, and others than its owner may read it: chmod 600 %s", file, file)
     except OSError:
         """Whoever needs the file tells what is wrong with it."""

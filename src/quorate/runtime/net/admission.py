@@ -9,39 +9,39 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.common.environment import MILLISECOND
-from quorate.net.limits import Shares
+from quorate.net.limits import AddressLimiter
 from quorate.runtime.process import file_limits
 
 _log = logging.getLogger(__name__)
 
-_TOLD_EVERY: Final = 10_000 * MILLISECOND
+_LOG_INTERVAL: Final = 10_000 * MILLISECOND
 """Refused connections are logged at most so often."""
 
 
 class Admission:
     """One for all ports of one kind in a process: those for clients, or those for members."""
 
-    __slots__ = ("_limit", "_now", "_refused", "_shares", "_told_at")
+    __slots__ = ("_limit", "_limiter", "_logged_at", "_now", "_refused")
 
     def __init__(self, now: Callable[[], int], limit: int) -> None:
         """``limit``: descriptors from this number on are not for them."""
         self._now = now
         self._limit = limit
-        self._shares = Shares()
+        self._limiter = AddressLimiter()
         self._refused = 0
         """Since it was logged last."""
-        self._told_at = -_TOLD_EVERY
+        self._logged_at = -_LOG_INTERVAL
 
     def enter(self, descriptor: int, host: str) -> bool:
         """Whether the connection may stay. If so, ``leave`` is called when it is gone.
 
         The system gives each connection the lowest free number, so that the number tells how many are left.
         """
-        if self._shares.enter(host, max(self._limit - descriptor, 0)):
+        if self._limiter.enter(host, max(self._limit - descriptor, 0)):
             return True
         self._refused += 1
         now = self._now()
-        if now - self._told_at >= _TOLD_EVERY:
+        if now - self._logged_at >= _LOG_INTERVAL:
             _log.warning(
                 "refused %d connections, the last one from %s: this process may have %d files and connections (ulimit -n),"
                 " and keeps the last ones for its files, the other members and other addresses",
@@ -49,11 +49,11 @@ class Admission:
                 host,
                 resource.getrlimit(resource.RLIMIT_NOFILE)[0],
             )
-            self._refused, self._told_at = 0, now
+            self._refused, self._logged_at = 0, now
         return False
 
     def leave(self, host: str) -> None:
-        self._shares.leave(host)
+        self._limiter.leave(host)
 
 
 def for_clients(now: Callable[[], int]) -> Admission:

@@ -1,6 +1,6 @@
 """The real world behind :class:`quorate.common.environment.Environment`: an asyncio loop, TCP, the system's clocks.
 
-A connection is a ``stream.Stream``, or with TLS a ``runtime.net.tls_stream.SecureStream``.
+A connection is a ``stream.Stream``, or with TLS a ``runtime.net.tls_stream.TlsStream``.
 """
 
 import asyncio
@@ -17,8 +17,8 @@ from random import Random
 from quorate.common.environment import MILLISECOND, Handler
 from quorate.errors import UnavailableError, UsageError
 from quorate.runtime.net import admission, resolver, unix_socket
-from quorate.runtime.net.stream import Stream, address_of, explain
-from quorate.runtime.net.tls_stream import SecureStream
+from quorate.runtime.net.stream import Stream, address_of, describe_error
+from quorate.runtime.net.tls_stream import TlsStream
 from quorate.runtime.process.sd_notify import ServiceManager
 
 _log = logging.getLogger(__name__)
@@ -110,14 +110,14 @@ class AsyncioEnvironment:
         self._plain_too = False
 
     def secured(
-        self, accepting: ssl.SSLContext | None, connecting: ssl.SSLContext | None, plain_too: bool = False
+        self, accepting: ssl.SSLContext | None, connecting: ssl.SSLContext | None, allow_plaintext: bool = False
     ) -> "AsyncioEnvironment":
         """The same, but for connections: those that it accepts and opens have TLS with these contexts.
 
-        ``plain_too``: its ports also take clients without TLS.
+        ``allow_plaintext``: its ports also take clients without TLS.
         """
         other = copy.copy(self)
-        other._accepting, other._connecting, other._plain_too = accepting, connecting, plain_too
+        other._accepting, other._connecting, other._plain_too = accepting, connecting, allow_plaintext
         return other
 
     now = staticmethod(time.monotonic_ns)
@@ -138,7 +138,7 @@ class AsyncioEnvironment:
             raise RuntimeError("this environment is not run by quorate.runtime.loop")
         self.ended(status)
 
-    def tell_role(self, role: str) -> None:
+    def report_role(self, role: str) -> None:
         """Tell the program that started this process in which role it serves; ``runtime.process.sd_notify.ELECTING`` if it does not."""
         if self.manager is not None:
             self.manager.role(role)
@@ -154,7 +154,7 @@ class AsyncioEnvironment:
         def make() -> Stream:
             if self._accepting is None:
                 return Stream(accept, admission)
-            return SecureStream(accept, self._accepting, admission=admission, plain_too=self._plain_too)
+            return TlsStream(accept, self._accepting, admission=admission, allow_plaintext=self._plain_too)
 
         self._start(listener.serve(self.loop, make, backlog))
         return listener
@@ -170,7 +170,7 @@ class AsyncioEnvironment:
 
     async def _connect(self, host: str, port: int, handler: Handler, timeout_ms: int) -> None:
         tls = self._connecting
-        stream = Stream(lambda: handler) if tls is None else SecureStream(lambda: handler, tls, server=host)
+        stream = Stream(lambda: handler) if tls is None else TlsStream(lambda: handler, tls, server=host)
         try:
             async with asyncio.timeout(timeout_ms / 1000):
                 await resolver.connect(host, lambda ip: self.loop.create_connection(lambda: stream, ip, port))
@@ -179,7 +179,7 @@ class AsyncioEnvironment:
         except TimeoutError:
             reason = f"no connection within {timeout_ms} ms"
         except (OSError, ValueError, UnicodeError) as error:
-            reason = explain(error)
+            reason = describe_error(error)
         except asyncio.CancelledError:
             stream.abort()
             raise
@@ -206,7 +206,7 @@ def cannot_listen(shown: str, error: Exception) -> UsageError:
     """What to raise. While a machine starts, its names and addresses may not be there yet."""
     passes = isinstance(error, OSError) and error.errno in (errno.EADDRINUSE, errno.EADDRNOTAVAIL)
     kind = UnavailableError if passes or isinstance(error, socket.gaierror) else UsageError
-    return kind(f"cannot listen on {shown}: {explain(error)}")
+    return kind(f"cannot listen on {shown}: {describe_error(error)}")
 
 
 def _bind(host: str, port: int, backlog: int) -> list[socket.socket]:

@@ -48,14 +48,14 @@ class Faults:
         """Cut off from its clients."""
         self.delay = 0.0
         """Seconds that everything takes that comes in, and everything that goes to clients."""
-        self.gates: dict[_Gate, None] = {}
+        self.gates: dict[_Proxy, None] = {}
         self._line = line
         self._unacknowledged = b""
         line.setblocking(False)
-        loop.add_reader(line, self._hear)
-        self._hear()
+        loop.add_reader(line, self._receive)
+        self._receive()
 
-    def _hear(self) -> None:
+    def _receive(self) -> None:
         while True:
             try:
                 message = self._line.recv(_MESSAGE_MAX)
@@ -98,12 +98,12 @@ class Faults:
         return self.clients if port == _CLIENT else port in self.ports
 
 
-class _Way:
+class _Direction:
     """One direction of a connection: what happens there, in order, as soon as it may."""
 
     __slots__ = ("_gate", "_timer", "_waiting", "size")
 
-    def __init__(self, gate: "_Gate") -> None:
+    def __init__(self, gate: "_Proxy") -> None:
         self._gate = gate
         self._waiting: deque[tuple[float, Callable[[], None], int]] = deque()
         self._timer: asyncio.TimerHandle | None = None
@@ -116,9 +116,9 @@ class _Way:
             return
         self._waiting.append((self._gate.faults.loop.time() + delay, action, size))
         self.size += size
-        self.go_on()
+        self.resume()
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         loop = self._gate.faults.loop
         if self._timer is not None:
             self._timer.cancel()
@@ -126,14 +126,14 @@ class _Way:
         while self._waiting and not self._gate.cut:
             due, action, size = self._waiting[0]
             if due > loop.time():
-                self._timer = loop.call_at(due, self.go_on)
+                self._timer = loop.call_at(due, self.resume)
                 return
             self._waiting.popleft()
             self.size -= size
             action()
 
 
-class _Gate:
+class _Proxy:
     """Stands between a connection and its handler, and is either to the other."""
 
     __slots__ = ("_connection", "_handler", "_in", "_out", "_port", "_reading", "cut", "faults")
@@ -146,8 +146,8 @@ class _Gate:
         self._connection: Stream | None = None
         self._reading = True
         """The handler wants to read."""
-        self._in = _Way(self)
-        self._out = _Way(self)
+        self._in = _Direction(self)
+        self._out = _Direction(self)
 
     def changed(self) -> None:
         self.cut = self.faults.cut(self._port)
@@ -158,8 +158,8 @@ class _Gate:
             return
         if self._reading:
             self._connection.resume_reading()
-        self._out.go_on()
-        self._in.go_on()
+        self._out.resume()
+        self._in.resume()
         if self._handler is None and self._connection is not None:
             self._connection.abort()
 
@@ -218,23 +218,23 @@ class _Gate:
     def certificate(self) -> bytes:
         return b"" if self._connection is None else self._connection.certificate
 
-    def _say(self, action: Callable[[Stream], None], size: int = 0) -> None:
+    def _send(self, action: Callable[[Stream], None], size: int = 0) -> None:
         """Members hear late what we say, because they have a delay of their own; clients have none."""
 
-        def say() -> None:
+        def send() -> None:
             if self._connection is not None:
                 action(self._connection)
 
-        self._out.put(self.faults.delay if self._port == _CLIENT else 0.0, say, size)
+        self._out.put(self.faults.delay if self._port == _CLIENT else 0.0, send, size)
 
     def write(self, data: bytes) -> None:
-        self._say(lambda connection: connection.write(data), len(data))
+        self._send(lambda connection: connection.write(data), len(data))
 
     def send_file(self, file: File, offset: int, length: int) -> None:
-        self._say(lambda connection: connection.send_file(file, offset, length), length)
+        self._send(lambda connection: connection.send_file(file, offset, length), length)
 
     def close(self) -> None:
-        self._say(lambda connection: connection.close())
+        self._send(lambda connection: connection.close())
 
     def abort(self) -> None:
         """The other end hears of it when the cut has healed."""
@@ -274,7 +274,7 @@ class FaultyEnvironment(AsyncioEnvironment):
         self, host: str, port: int, accept: Callable[[], Handler], backlog: int = 0, *, members: bool = False
     ) -> _Listener:
         def gated() -> Handler:
-            return _Gate(self.faults, accept(), _CLIENT)
+            return _Proxy(self.faults, accept(), _CLIENT)
 
         return super().listen(host, port, accept if members else gated, backlog, members=members)
 
@@ -283,4 +283,4 @@ class FaultyEnvironment(AsyncioEnvironment):
             late = f"no connection within {timeout_ms} ms"
             self.loop.call_later(timeout_ms / 1000, handler.closed, late)
         else:
-            super().connect(host, port, _Gate(self.faults, handler, port), timeout_ms)
+            super().connect(host, port, _Proxy(self.faults, handler, port), timeout_ms)

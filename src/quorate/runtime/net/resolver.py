@@ -69,7 +69,9 @@ class _Names:
         try:
             if full:
                 raise RuntimeError(f"{THREADS_MAX} other names are being looked up")
-            threading.Thread(target=lambda: self._finish(host, _ask_system(host)), name="resolver", daemon=True).start()
+            threading.Thread(
+                target=lambda: self._finish(host, _getaddrinfo(host)), name="resolver", daemon=True
+            ).start()
         except RuntimeError as error:
             self._finish(host, Resolved([], socket.gaierror(socket.EAI_AGAIN, str(error))))
         return lookup
@@ -90,7 +92,7 @@ _names: Final = _Names()
 os.register_at_fork(after_in_child=_names.reset)
 
 
-def _ask_system(host: str) -> Resolved:
+def _getaddrinfo(host: str) -> Resolved:
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except OSError as error:

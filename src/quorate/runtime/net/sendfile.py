@@ -31,7 +31,7 @@ class _Part:
         self.end = end
 
 
-class Sending:
+class FileSender:
     """``moved()`` is called when some of it was sent or added, ``failed(why)`` when a file does not have what is to be sent.
 
     The transport must call for a pause whenever it keeps anything back, and its owner must set ``blocked`` then."""
@@ -70,13 +70,13 @@ class Sending:
     def send(self, file: File, offset: int, length: int) -> None:
         self._items.append(_Part(file, offset, offset + length))
         self.size += length
-        self.go_on()
+        self.resume()
 
     def stop(self) -> None:
         self._items.clear()
         self.size = 0
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         items = self._items
         while items and not (self.blocked or self._reading):
             item = items[0]
@@ -118,4 +118,4 @@ class Sending:
             part.offset += len(data)
             self.size -= len(data)
             self._write(data)
-            self.go_on()
+            self.resume()

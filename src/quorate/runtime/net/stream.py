@@ -17,8 +17,8 @@ from quorate.common.disk import File
 from quorate.common.environment import Handler
 from quorate.errors import RemoteProtocolError
 from quorate.runtime.net.admission import Admission
-from quorate.runtime.net.sendfile import Sending
-from quorate.runtime.tls.context import phrase
+from quorate.runtime.net.sendfile import FileSender
+from quorate.runtime.tls.context import describe_ssl_error
 
 _log = logging.getLogger(__name__)
 
@@ -80,7 +80,7 @@ class Stream(asyncio.BaseProtocol):
         self._early = b""
         """Bytes that came although reading was paused: uvloop ignores a pause made within ``connection_made``."""
         self._timer: asyncio.TimerHandle | None = None
-        self._sending: Sending | None = None
+        self._sending: FileSender | None = None
         """What waits for a file to be sent, and that file; ``write`` adds to it."""
         self.peer = _NOWHERE
         self.local = _NOWHERE
@@ -157,7 +157,7 @@ class Stream(asyncio.BaseProtocol):
     def resume_writing(self) -> None:
         if self._sending is not None:
             self._sending.blocked = False
-            self._sending.go_on()
+            self._sending.resume()
         else:
             self._pause(False)
 
@@ -181,7 +181,7 @@ class Stream(asyncio.BaseProtocol):
         if handler is None:
             return
         if not self.reason:
-            self.reason = "closed by the peer" if exc is None else explain(exc)
+            self.reason = "closed by the peer" if exc is None else describe_error(exc)
         try:
             handler.closed(self.reason)
         except Exception:
@@ -283,7 +283,7 @@ class Stream(asyncio.BaseProtocol):
         if self._closed or transport is None:
             return
         if self._sending is None:
-            self._sending = Sending(transport, self._send, self.encrypted, self._moved, self._cannot_send)
+            self._sending = FileSender(transport, self._send, self.encrypted, self._moved, self._cannot_send)
             self._sending.blocked = self._paused
             self.write = self._sending.write
             transport.set_write_buffer_limits(high=1, low=0)
@@ -334,12 +334,12 @@ def address_of(name: object) -> tuple[str, int]:
     return host, int(name[1])
 
 
-def explain(error: Exception) -> str:
+def describe_error(error: Exception) -> str:
     """One phrase for the log. asyncio prefixes and joins messages; the system's own is what people know."""
     if isinstance(error, socket.gaierror):
         return str(error.strerror or error).lower()
     if isinstance(error, ssl.SSLError):
-        return phrase(error)
+        return describe_ssl_error(error)
     if isinstance(error, OSError) and error.errno is not None:
         return os.strerror(error.errno).lower()
     return str(error).lower() or type(error).__name__

@@ -12,7 +12,7 @@ from typing import Final
 
 from quorate.common.environment import Handler
 from quorate.runtime.net.admission import Admission
-from quorate.runtime.net.stream import Stream, explain
+from quorate.runtime.net.stream import Stream, describe_error
 
 HANDSHAKE_SECONDS = 10.0
 """A client whose handshake takes longer is dropped."""
@@ -24,7 +24,7 @@ _PIECE: Final = 8 * _RECORD
 """So much is encrypted at once. A connection's buffer in OpenSSL stays as large as its largest piece."""
 
 
-class SecureStream(Stream):
+class TlsStream(Stream):
     """The handler gets it after the handshake."""
 
     __slots__ = (
@@ -45,13 +45,13 @@ class SecureStream(Stream):
         *,
         server: str | None = None,
         admission: Admission | None = None,
-        plain_too: bool = False,
+        allow_plaintext: bool = False,
     ) -> None:
-        """``server``: the host that we connect to; None if we accept. ``plain_too``: the client may do without TLS."""
+        """``server``: the host that we connect to; None if we accept. ``allow_plaintext``: the client may do without TLS."""
         super().__init__(accept, admission)
         self._context = context
         self._server = server
-        self._plain_too = plain_too
+        self._plain_too = allow_plaintext
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls: ssl.SSLObject | None = None
         """None before the first byte, and with a client that does without TLS."""
@@ -70,14 +70,14 @@ class SecureStream(Stream):
         if self._server is None:
             self._timer = self._loop.call_later(HANDSHAKE_SECONDS, self.abort)
         else:
-            self._shake_hands(b"")
+            self._handshake(b"")
 
     async def ready(self) -> None:
         await self._settled.wait()
         if not self.made:
             raise ConnectionError(self.reason or "closed during the handshake")
 
-    def _shake_hands(self, data: bytes) -> None:
+    def _handshake(self, data: bytes) -> None:
         assert self._transport is not None
         if self._tls is None and self._plain_too and not data.startswith(_HANDSHAKE):
             self._settle()
@@ -111,7 +111,7 @@ class SecureStream(Stream):
         tls, incoming = self._tls, self._incoming
         if not self.made:
             if not self._closed:
-                self._shake_hands(data)
+                self._handshake(data)
             return
         if tls is None:
             Stream.data_received(self, incoming.read() + data)
@@ -142,7 +142,7 @@ class SecureStream(Stream):
         """The handler gets the good records before ``error``, as if they had come in an earlier read. It cannot answer them."""
         # the alert and the reason come first, because the handler may close the connection
         self._flush()
-        self.reason = self.reason or explain(error)
+        self.reason = self.reason or describe_error(error)
         self._stop_sending()
         if text:
             Stream.data_received(self, text)
@@ -215,7 +215,7 @@ class SecureStream(Stream):
     def _broken(self, error: Exception) -> None:
         """The peer gets OpenSSL's alert, which tells it what was wrong."""
         self._flush()
-        self._hang_up(explain(error))
+        self._hang_up(describe_error(error))
 
     def _hang_up(self, reason: str) -> None:
         assert self._transport is not None

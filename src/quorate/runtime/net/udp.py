@@ -10,7 +10,7 @@ from quorate.runtime.net.asyncio_environment import cannot_listen
 
 log = logging.getLogger(__name__)
 
-Answer = Callable[[bytes, str], bytes | None]
+Responder = Callable[[bytes, str], bytes | None]
 """Gets a datagram and its sender's address."""
 SIZE_MAX = 65_535
 _AT_ONCE = 64
@@ -20,9 +20,9 @@ _AT_ONCE = 64
 class DatagramListener:
     """Raises UsageError if it cannot listen."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, host: str, port: int, answer: Answer) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, host: str, port: int, responder: Responder) -> None:
         self._loop = loop
-        self._answer = answer
+        self._responder = responder
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         self._socket = socket.socket(family, socket.SOCK_DGRAM)
         try:
@@ -44,15 +44,15 @@ class DatagramListener:
                 # nothing more; or a sender that could not be reached
                 return
             try:
-                answer = self._answer(data, str(sender[0]))
+                response = self._responder(data, str(sender[0]))
             except Exception:
                 # a bug of ours costs this answer, and nothing else
                 log.exception("a datagram could not be answered")
                 continue
-            if answer is not None:
+            if response is not None:
                 # one that the network does not take now is lost, as any datagram may be
                 with contextlib.suppress(OSError):
-                    self._socket.sendto(answer, sender)
+                    self._socket.sendto(response, sender)
 
     def close(self) -> None:
         self._loop.remove_reader(self._socket)

@@ -11,13 +11,13 @@ from quorate.runtime.process.worker import Worker
 
 _log = logging.getLogger(__name__)
 
-_PATIENCE_S = 10.0
+_TIMEOUT_S = 10.0
 _SIZE_MAX = 1 << 20
 _PAUSE = 10_000 * MILLISECOND
 """Between two times that somebody asks for it, and after a failure."""
 
 
-class Fetched:
+class UrlCache:
     """``data``: as it was read last. Raises UsageError if it cannot be read at first, which is waited for."""
 
     def __init__(self, env: AsyncioEnvironment, url: str, interval_ms: int) -> None:
@@ -63,8 +63,8 @@ class Fetched:
 
 def _read(url: str) -> bytes:
     """Raises OSError, HTTPException, ValueError."""
-    with urlopen(url, timeout=_PATIENCE_S) as answer:
-        data: bytes = answer.read(_SIZE_MAX + 1)
+    with urlopen(url, timeout=_TIMEOUT_S) as response:
+        data: bytes = response.read(_SIZE_MAX + 1)
     if len(data) > _SIZE_MAX:
         raise ValueError(f"more than {_SIZE_MAX} bytes")
     return data

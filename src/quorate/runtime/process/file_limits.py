@@ -45,17 +45,17 @@ def for_files() -> int:
     return 1 << 16 if limit == resource.RLIM_INFINITY else max(limit // 16, 4)
 
 
-def hold() -> None:
+def reserve() -> None:
     """Hold some open for files, or those again that were given up."""
     with contextlib.suppress(OSError):
         while len(_held) < _HELD:
             _held.append(os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC))
 
 
-def opening(open_file: Callable[[], Value], give_up: Callable[[], bool] = lambda: False) -> Value:
+def open_with_reserve(open_file: Callable[[], Value], give_up: Callable[[], bool] = lambda: False) -> Value:
     """What ``open_file`` returns. Where no descriptor is left it gets one that ``give_up`` closes, or one that was held.
 
-    ``give_up`` returns whether it closed any. Call ``hold`` when a file was closed.
+    ``give_up`` returns whether it closed any. Call ``reserve`` when a file was closed.
     """
     while True:
         try:

@@ -5,7 +5,7 @@ the child wrote there would arrive in the middle of the parent's data. gunicorn 
 ``multiprocessing`` fork programs that have already made their clients, and expect these clients to work in the
 children.
 
-An object that holds threads, sockets or locks registers with ``tell_children``. Each child then calls the object's
+An object that holds threads, sockets or locks registers with ``register``. Each child then calls the object's
 method ``forked`` before any other code runs. That method gives up what belongs to the parent (``leave_to_parent``), and
 the object opens its own when it is used.
 """
@@ -20,13 +20,13 @@ class Inherited(Protocol):
         """Called in the child, which has one thread and no event loop that runs. Must not wait, nor start anything."""
 
 
-_told: "weakref.WeakSet[Inherited]" = weakref.WeakSet()
+_registered: "weakref.WeakSet[Inherited]" = weakref.WeakSet()
 _left: list[object] = []
 """The parent's objects. They stay, for what they do when they are thrown away would reach the parent's servers and event loops."""
 
 
-def tell_children(holder: Inherited) -> None:
-    _told.add(holder)
+def register(holder: Inherited) -> None:
+    _registered.add(holder)
 
 
 def leave_to_parent(owner: object, descriptor: int = -1) -> None:
@@ -39,7 +39,7 @@ def leave_to_parent(owner: object, descriptor: int = -1) -> None:
 
 
 def _in_the_child() -> None:
-    for holder in list(_told):
+    for holder in list(_registered):
         holder.forked()
 
 

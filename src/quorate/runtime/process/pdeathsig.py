@@ -8,7 +8,7 @@ from collections.abc import Callable
 from quorate.runtime.process import syscalls
 
 
-def none_left(number: signal.Signals = signal.SIGKILL) -> Callable[[], None] | None:
+def die_with_parent(number: signal.Signals = signal.SIGKILL) -> Callable[[], None] | None:
     """For ``preexec_fn``: the child gets the signal ``number`` when the thread that started it ends. None where the system cannot do that."""
     if sys.platform != "linux":
         return None

@@ -11,17 +11,22 @@ from quorate.common.environment import MILLISECOND
 
 NOT_RUN = -1
 """The exit status of a program that could not be started. Its output is the reason."""
-Told = Callable[[int | None, bytes, int], None]
+ExitCallback = Callable[[int | None, bytes, int], None]
 """Gets the exit status (None: its time was up), the end of the output, and how many bytes there were."""
 
 
 class Script(asyncio.SubprocessProtocol):
-    """Started by its construction. ``output_max``: bytes that are kept of what it writes to standard output and error. ``told`` is called once, unless it is cancelled."""
+    """Started by its construction. ``output_max``: bytes that are kept of what it writes to standard output and error. ``callback`` is called once, unless it is cancelled."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, args: Sequence[str], timeout_ms: int, output_max: int, told: Told
+        self,
+        loop: asyncio.AbstractEventLoop,
+        args: Sequence[str],
+        timeout_ms: int,
+        output_max: int,
+        callback: ExitCallback,
     ) -> None:
-        self._told: Told | None = told
+        self._callback: ExitCallback | None = callback
         self._output_max = output_max
         self._output = b""
         self._size = 0
@@ -45,14 +50,14 @@ class Script(asyncio.SubprocessProtocol):
 
     def cancel(self) -> None:
         """End it without a word."""
-        self._told = None
+        self._callback = None
         self._kill()
 
     def _end(self, status: int | None, output: bytes = b"") -> None:
-        told, self._told = self._told, None
+        callback, self._callback = self._callback, None
         self._kill()
-        if told is not None:
-            told(status, output or self._output, len(output) or self._size)
+        if callback is not None:
+            callback(status, output or self._output, len(output) or self._size)
 
     def _kill(self) -> None:
         self._timer.cancel()
@@ -67,7 +72,7 @@ class Script(asyncio.SubprocessProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.SubprocessTransport, transport)
-        if self._told is None:
+        if self._callback is None:
             self._kill()
 
     def pipe_data_received(self, fd: int, data: bytes) -> None:

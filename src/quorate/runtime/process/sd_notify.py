@@ -40,14 +40,14 @@ class ServiceManager:
 
     def role(self, role: str) -> None:
         """The process serves in this role from now on; with ELECTING it does not."""
-        self._tell(f"STATUS={role}" if role == ELECTING else f"READY=1\nSTATUS={role}")
+        self._notify(f"STATUS={role}" if role == ELECTING else f"READY=1\nSTATUS={role}")
 
     def _beat(self) -> None:
         """That the loop turns. A process that hangs does not."""
-        self._tell("WATCHDOG=1")
+        self._notify("WATCHDOG=1")
         self._timer = self._env.call_at(self._env.now() + self._pause, self._beat)
 
-    def _tell(self, text: str) -> None:
+    def _notify(self, text: str) -> None:
         if self._socket is None:
             return
         try:
@@ -59,6 +59,6 @@ class ServiceManager:
         if self._timer is not None:
             self._timer.cancel()
         if self._socket is not None:
-            self._tell("STOPPING=1")
+            self._notify("STOPPING=1")
             self._socket.close()
             self._socket = None

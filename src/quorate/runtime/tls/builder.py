@@ -52,9 +52,9 @@ def _source(settings: TlsSettings) -> Source:
     if isinstance(settings.keys, PemFiles):
         return PemSource(settings.keys)
     # Imported on demand, to keep start-up fast for servers without Java key stores.
-    from quorate.runtime.tls.keystore import Stores
+    from quorate.runtime.tls.keystore import KeyStoreSource
 
-    return Stores(settings.keys, settings.trusted)
+    return KeyStoreSource(settings.keys, settings.trusted)
 
 
 def restricted(context: ssl.SSLContext, protocols: Sequence[str], suites: Sequence[str]) -> ssl.SSLContext:

@@ -17,7 +17,7 @@ from quorate.security.tls_settings import NONE, OPTIONAL, REQUIRED, PemFiles
 
 _log = logging.getLogger(__name__)
 
-_LOOK = 1000 * MILLISECOND
+_POLL_INTERVAL = 1000 * MILLISECOND
 _HOSTS = ("DNS", "IP Address")
 """Names in a certificate that are hosts'."""
 _MODES = {NONE: ssl.CERT_NONE, OPTIONAL: ssl.CERT_OPTIONAL, REQUIRED: ssl.CERT_REQUIRED}
@@ -56,7 +56,7 @@ class PemSource:
             if path:
                 context.load_cert_chain(self._path(path), self._path(files.key), lambda: files.password)
         except OSError as error:
-            raise mistake(error, path) from None
+            raise load_error(error, path) from None
 
 
 class Tls:
@@ -65,7 +65,7 @@ class Tls:
     def __init__(self, source: Source, refused: Callable[[], None] = lambda: None) -> None:
         """``refused`` is called for each connection that is refused during its handshake."""
         self._source = source
-        self._seen = self._look()
+        self._seen = self._fingerprint()
         self._contexts: list[_Context] = []
         self._timer: Timer | None = None
         self._refused = refused
@@ -91,7 +91,7 @@ class Tls:
         _log.warning("a connection is refused during the TLS handshake: %s", reason)
         self._refused()
 
-    def _look(self) -> list[tuple[int, int]]:
+    def _fingerprint(self) -> list[tuple[int, int]]:
         """Changes when a file does, or its permissions."""
         found = []
         for path in self._source.paths:
@@ -104,7 +104,7 @@ class Tls:
 
     def follow(self, env: Environment) -> None:
         """Take up the files when they change, for the connections from then on."""
-        seen = self._look()
+        seen = self._fingerprint()
         if seen != self._seen:
             self._seen = seen
             try:
@@ -115,7 +115,7 @@ class Tls:
                 for context, current in zip(self._contexts, renewed, strict=True):
                     context.current = current
                 _log.info("new certificates are in use")
-        self._timer = env.call_at(env.now() + _LOOK, lambda: self.follow(env))
+        self._timer = env.call_at(env.now() + _POLL_INTERVAL, lambda: self.follow(env))
 
     def close(self) -> None:
         if self._timer is not None:
@@ -150,7 +150,7 @@ class _Accepted(ssl.SSLObject):
         except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
             raise
         except ssl.SSLError as error:
-            self.port.refused(phrase(error))
+            self.port.refused(describe_ssl_error(error))
             raise
         certificate = self.getpeercert()
         if not self.clients or not certificate:
@@ -159,9 +159,9 @@ class _Accepted(ssl.SSLObject):
         if not any(_same_host(host.lower(), name) for host in self.clients for name in names):
             reason = f"the certificate is for {', '.join(names) or 'no host'}, expected one of {', '.join(sorted(self.clients))}"
             self.port.refused(reason)
-            refusal = ssl.SSLError(reason)
-            refusal.reason = reason
-            raise refusal
+            rejection = ssl.SSLError(reason)
+            rejection.reason = reason
+            raise rejection
 
 
 def _hosts_of(certificate: dict[str, Any]) -> list[str]:
@@ -220,7 +220,7 @@ def client_context(authority: str = "", certificate: str = "", key: str = "") ->
             path = certificate
             context.load_cert_chain(certificate, key or None, _no_password)
     except OSError as error:
-        raise mistake(error, path) from None
+        raise load_error(error, path) from None
     return context
 
 
@@ -229,13 +229,13 @@ def _no_password() -> str:
     return ""
 
 
-def mistake(error: OSError, path: str) -> UsageError:
+def load_error(error: OSError, path: str) -> UsageError:
     if not isinstance(error, ssl.SSLError):
         return UsageError(f"{path} or its key: {(error.strerror or str(error)).lower()}")
-    return UsageError(f"{path}: {phrase(error) or 'holds no PEM that OpenSSL can read'}")
+    return UsageError(f"{path}: {describe_ssl_error(error) or 'holds no PEM that OpenSSL can read'}")
 
 
-def phrase(error: ssl.SSLError) -> str:
+def describe_ssl_error(error: ssl.SSLError) -> str:
     """OpenSSL's word for it."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"the certificate is not accepted: {error.verify_message.lower()}"

@@ -14,7 +14,7 @@ from hashlib import sha1
 from typing import NamedTuple
 
 from quorate.errors import UsageError
-from quorate.runtime.tls.context import mistake
+from quorate.runtime.tls.context import load_error
 from quorate.security.der import elements
 from quorate.security.tls_settings import PEM, StoreFile
 
@@ -30,7 +30,7 @@ class _Content(NamedTuple):
     """DER: the certificates that the owner of the file believes, one after the other."""
 
 
-class Stores:
+class KeyStoreSource:
     """A key store and a trust store. A :class:`quorate.runtime.tls.context.Source`."""
 
     def __init__(self, keys: StoreFile, trusted: StoreFile | None) -> None:
@@ -52,7 +52,7 @@ class Stores:
             try:
                 context.load_verify_locations(cadata=trusted)
             except ssl.SSLError as error:
-                raise mistake(error, self._trusted.path) from None
+                raise load_error(error, self._trusted.path) from None
 
 
 def _load_key(context: ssl.SSLContext, pem: bytes, password: str, path: str) -> None:
@@ -63,7 +63,7 @@ def _load_key(context: ssl.SSLContext, pem: bytes, password: str, path: str) -> 
         with syscalls.memory_file(pem) as chain, syscalls.memory_file(pem) as key:
             context.load_cert_chain(chain, key, lambda: password)
     except OSError as error:
-        raise mistake(error, path) from None
+        raise load_error(error, path) from None
     except ValueError:
         raise UsageError(f"{path}: the password is too long for OpenSSL") from None
 

@@ -11,7 +11,7 @@ from logging import getLogger
 
 from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
 from quorate.common.internal_errors import Watchdog
-from quorate.net.time_slicing import Arrivals
+from quorate.net.time_slicing import TimeSlicer
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.monitor import Monitor
 from quorate.sentinel.protocol.requests import Requests
@@ -379,7 +379,7 @@ class Clients:
         self.dispatch = dispatch
         self.users = Users(config)
         self.traffic = Traffic(env.now())
-        self.arrivals = Arrivals(env)
+        self.arrivals = TimeSlicer(env)
         self._watchdog = Watchdog(env, lambda: filter(None, [client.failure() for client in self.connected.values()]))
         self.started = env.now()
         self.connected: dict[int, Client] = {}

@@ -29,7 +29,7 @@ class Kazoo:
         client.add_listener(self._state_changed)
         if client.connected:
             self._connected.set()
-        fork.tell_children(self)
+        fork.register(self)
 
     def forked(self) -> None:
         self._inherited = True

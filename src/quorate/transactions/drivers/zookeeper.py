@@ -70,7 +70,7 @@ class Address:
         self._inherited = False
         """It is the parent's, and was not used in this child of a fork yet."""
         self._begin()
-        fork.tell_children(self)
+        fork.register(self)
 
     def _begin(self) -> None:
         self._connected = threading.Event()

@@ -77,7 +77,7 @@ class LocalLog:
             raise StorageError(f"{self.path}: {error.strerror or error}") from error
         with self._turn():
             self._catch_up()
-        fork.tell_children(self)
+        fork.register(self)
 
     def _open(self, flags: int = 0) -> int:
         self._file += 1

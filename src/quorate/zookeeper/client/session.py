@@ -17,7 +17,7 @@ from typing import Final
 from quorate.common.environment import MILLISECOND
 from quorate.common.jute import BOOL, INT, Reader, pack_buffer, pack_string
 from quorate.errors import QuorateError, RemoteProtocolError
-from quorate.security.digest_md5 import Caller
+from quorate.security.digest_md5 import DigestClient
 from quorate.zookeeper.client.requests import HEADER, Reply, Request, WatchedEvent, read_event
 from quorate.zookeeper.client.watches import Watches
 from quorate.zookeeper.protocol.constants import (
@@ -84,7 +84,7 @@ class Session:
         self._credentials = [(scheme, secret) for scheme, secret in credentials if scheme != _SASL]
         self._users = [secret.decode().partition(":")[::2] for scheme, secret in credentials if scheme == _SASL]
         self._random = random
-        self._logins: list[Caller] = []
+        self._logins: list[DigestClient] = []
         """Those by SASL that are not over on this connection. Until they are, nothing else is sent."""
         self._max_buffer = max_buffer
         self._wanted_timeout_ms = timeout_ms
@@ -229,7 +229,7 @@ class Session:
             raise RemoteProtocolError(f"session {session:#x} in the reply to a client that has session {self.id:#x}")
         self.id, self.timeout_ms = session, timeout_ms
         self.password = Reader(frame, _WELCOME.size).buffer() or b""
-        self._logins = [Caller(SASL_SERVICE, *user, self._random) for user in self._users]
+        self._logins = [DigestClient(SASL_SERVICE, *user, self._random) for user in self._users]
         self._begin(now)
 
     def _challenged(self, frame: bytes, now: int) -> None:
@@ -241,7 +241,7 @@ class Session:
             token = None if code else Reader(frame, HEADER.size).buffer()
             if token is None:
                 raise PermissionError
-            answer = login.answer(token)
+            answer = login.evaluate(token)
         except PermissionError:
             self.over = True
             self._tell(WatchedEvent(Event.NONE, KeeperState.AUTH_FAILED))

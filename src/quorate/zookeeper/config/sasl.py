@@ -107,7 +107,7 @@ class _Reading:
             self._fail(key, f"{key} is {value!r}, expected true or false")
         return value.lower() == "true"
 
-    def _modules(self, section: str, asking: str) -> list[jaas.Module]:
+    def _modules(self, section: str, asking: str) -> list[jaas.LoginModule]:
         """Those of a section. ``asking``: the key that needs it."""
         if not self._file:
             self._fail(

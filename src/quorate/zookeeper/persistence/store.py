@@ -366,7 +366,7 @@ class Store:
             self._end_later(done, self._error)
             return
         self._reset_due()
-        size, room = size_of(tree), self._data_disk.room()
+        size, room = size_of(tree), self._data_disk.free_bytes()
         if room < 2 * size:
             problem = (
                 f"no snapshot is written: it takes {size} bytes, and the disk has {room} left, expected {2 * size}"

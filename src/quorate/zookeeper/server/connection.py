@@ -21,8 +21,8 @@ from quorate.common.fast_bytes import BytesWriter, read_i32_be, write_i32_be, wr
 from quorate.common.jute import INT
 from quorate.common.mypyc import mypyc_attr
 from quorate.errors import RemoteProtocolError
-from quorate.net.time_slicing import Arrivals
-from quorate.security.digest_md5 import Acceptor
+from quorate.net.time_slicing import TimeSlicer
+from quorate.security.digest_md5 import DigestServer
 from quorate.zookeeper.config.request_settings import RequestSettings
 from quorate.zookeeper.protocol.acl import Id
 from quorate.zookeeper.protocol.constants import FOUR_LETTER_WORDS, Code, Op
@@ -125,7 +125,7 @@ class ConnectionServer(ABC):
     """
 
     answer_word: Callable[[bytes, bytes, bool], bytes | None]
-    arrivals: Arrivals
+    arrivals: TimeSlicer
     batch_time: int
     env: Environment
     max_buffer: int
@@ -251,7 +251,7 @@ class ClientConnection:
         self.pending: list[Pending] = []
         self.read_only_aware: bool | None = None
         """Whether the client's handshake had the readOnly byte (and what it said); its answer has it too."""
-        self.acceptor: Acceptor | None = None
+        self.acceptor: DigestServer | None = None
         """Of the client's login by SASL."""
         self.skip_acl = server.settings.skip_acl
         self.stats = ConnectionStats()

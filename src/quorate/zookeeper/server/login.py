@@ -11,7 +11,7 @@ from typing import Final, Protocol
 from quorate.common.environment import Environment
 from quorate.common.jute import INT, Reader, pack_buffer
 from quorate.errors import RemoteProtocolError
-from quorate.security.digest_md5 import Acceptor
+from quorate.security.digest_md5 import DigestServer
 from quorate.zookeeper.config.request_settings import RequestSettings
 from quorate.zookeeper.protocol.acl import Id
 from quorate.zookeeper.protocol.constants import Code, Op
@@ -39,7 +39,7 @@ class LoginServer(Protocol):
 class LoginClient(Protocol):
     """The parts of a client connection that authentication uses."""
 
-    acceptor: Acceptor | None
+    acceptor: DigestServer | None
     address: tuple[str, int]
     identities: tuple[Id, ...]
     identity_bytes: int
@@ -99,9 +99,9 @@ def _by_sasl(client: LoginClient, xid: int, body: bytes) -> None:
         client.answer(xid, 0, 0, _NOTHING)
         return
     if client.acceptor is None:
-        client.acceptor = Acceptor(SASL_SERVICE, logins.clients.users, client.server.env.random)
+        client.acceptor = DigestServer(SASL_SERVICE, logins.clients.users, client.server.env.random)
     try:
-        answer = client.acceptor.answer(token)
+        answer = client.acceptor.evaluate(token)
     except PermissionError as error:
         _failed(client, f"SASL: {error}")
         if logins.clients.keep_failed and "sasl" not in logins.required:

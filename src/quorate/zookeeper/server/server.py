@@ -21,7 +21,7 @@ from quorate.common.fast_bytes import BytesWriter, read_i32_be, read_i64_be, wri
 from quorate.common.jute import BOOL, INT, LONG
 from quorate.consensus.zab.messages import REQUEST, REVALIDATE, SYNC, Service, ZabEntry
 from quorate.errors import RemoteProtocolError
-from quorate.net.time_slicing import Arrivals
+from quorate.net.time_slicing import TimeSlicer
 from quorate.zookeeper.config.request_settings import RequestSettings
 from quorate.zookeeper.protocol.acl import Id
 from quorate.zookeeper.protocol.constants import Op
@@ -125,7 +125,7 @@ class Server(ConnectionServer):
         self._address_limit = connections_per_address
         self._outstanding_limit = outstanding_limit
         self._throttled: list[ClientConnection] = []
-        self.arrivals = Arrivals(env)
+        self.arrivals = TimeSlicer(env)
         self._syncs: deque[tuple[int, int]] = deque()
         """(session, xid) of the syncs forwarded to the leader, which answers them in order."""
         self._revalidating: dict[int, ClientConnection] = {}

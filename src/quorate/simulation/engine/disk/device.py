@@ -195,8 +195,8 @@ class VirtualDisk:
         if incarnation == self._incarnation:
             self._post(partial(done, self.files.read_error(path) or file.read(offset, length)))
 
-    def room(self) -> int:
-        return self.files.room()
+    def free_bytes(self) -> int:
+        return self.files.free_bytes()
 
     def make_folder(self, folder: str) -> None:
         self.files.make_folder(folder)

@@ -281,7 +281,7 @@ class VirtualFiles:
                 rest.append(entry)
         self._journal = rest
 
-    def room(self) -> int:
+    def free_bytes(self) -> int:
         """Plenty: that the disk is full is found out by writing."""
         return _FREE_SPACE
 
@@ -414,7 +414,7 @@ class DurableView:
             content = self._read[path] = file.durable()
         return content
 
-    def room(self) -> int:
+    def free_bytes(self) -> int:
         return _FREE_SPACE
 
     def make_folder(self, folder: str) -> None:
