@@ -32,9 +32,3 @@ def is_address(host: str) -> bool:
     except ValueError:
         return False
     return True
-
-
-def split_address(address: str) -> tuple[str, int]:
-    """Return the host and the port of a "host:port" or "[host]:port" that has been validated."""
-    host, _, port = address.rpartition(":")
-    return host.strip("[]"), int(port)

@@ -57,7 +57,7 @@ from typing import Final, NamedTuple
 
 from quorate.cluster.services import SERVICES
 from quorate.common import toml
-from quorate.common.address import is_host_port, split_address
+from quorate.common.address import is_host_port, split_host_port
 from quorate.common.toml import Table
 from quorate.consensus.paxos.members import Members, PaxosMember
 from quorate.consul.acl.resolver import OPEN, Access
@@ -117,7 +117,7 @@ class KvConfig(NamedTuple):
 
     def address(self, name: str) -> tuple[str, int]:
         """Return the bind address of the port ``name``: "peer", "client" or "http"."""
-        return split_address(self.listen.get(name) or self.myself.addresses[name])
+        return split_host_port(self.listen.get(name) or self.myself.addresses[name])
 
 
 class RegistryConfig(NamedTuple):
@@ -323,4 +323,4 @@ def _address_list(table: Table, key: str) -> Sequence[tuple[str, int]]:
     addresses = [address.strip() for address in text.split(",")]
     if not all(is_host_port(address) for address in addresses):
         raise ConfigError(f'{table.key(key)}: expected "host:port,host:port", found {text!r}', table.file)
-    return [split_address(address) for address in addresses]
+    return [split_host_port(address) for address in addresses]

@@ -5,7 +5,7 @@ import os
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from quorate.common.address import split_address
+from quorate.common.address import split_host_port
 from quorate.common.environment import MILLISECOND, Environment, Listener
 from quorate.consensus.paxos.group import Limits
 from quorate.consensus.paxos.handshake import Keys, no_key
@@ -76,7 +76,7 @@ class KvProcess:
         self._registry: RegistryPart | None = None
         self._registry_config = registry
         self._access = access
-        self._hosts = [*hosts, *[split_address(member.addresses["http"])[0] for member in config.members]]
+        self._hosts = [*hosts, *[split_host_port(member.addresses["http"])[0] for member in config.members]]
         self._session_checks: SessionChecks | None = None
         self._session_queries: SessionQueries | None = None
         if registry is not None:

@@ -4,7 +4,7 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
-from quorate.common.address import split_address
+from quorate.common.address import split_host_port
 from quorate.common.environment import Listener
 from quorate.consul.acl.resolver import OPEN, Access, Rights
 from quorate.consul.acl_api import managed_endpoints
@@ -74,7 +74,7 @@ class RegistryPart:
         self._lease = access.guarded(self._eureka)
         self._hear = access.guarded(self.registry.health.witnesses.route, lambda rights: not rights.limited)
         self._names = (
-            DnsListener(env, backend, queries, access.anonymous, *split_address(config.dns)) if config.dns else None
+            DnsListener(env, backend, queries, access.anonymous, *split_host_port(config.dns)) if config.dns else None
         )
         # so that the router lets its bodies pass; ``route`` answers before
         self.endpoints[EUREKA] = Endpoint("GET,POST,PUT,DELETE", lambda request, rest: self._lease(request), BODY_MAX)
@@ -104,7 +104,7 @@ def open_http(
     if tls is None or tls.client_certificates != REQUIRED:
         yield OpenPort(*address, "use the HTTP API", 'a table [acl], or client_certificates = "required" in [tls]')
     if registry is not None and registry.dns:
-        yield OpenPort(*split_address(registry.dns), "ask for services over DNS", "a table [acl]")
+        yield OpenPort(*split_host_port(registry.dns), "ask for services over DNS", "a table [acl]")
 
 
 def _sees_all(rights: Rights) -> bool:
@@ -135,13 +135,13 @@ class RegistryProcess:
         def route(request: Request) -> Response | Pending:
             return consul(request) if request.path.startswith("/v1/") else part.route(request)
 
-        http = create_http_server(env, route, consul, [*hosts, split_address(config.address)[0]], backlog)
+        http = create_http_server(env, route, consul, [*hosts, split_host_port(config.address)[0]], backlog)
         try:
-            self._listener: Listener = self._tls.clients.listen(*split_address(config.listen), http.accept)
+            self._listener: Listener = self._tls.clients.listen(*split_host_port(config.listen), http.accept)
         except UsageError:
             self._tls.close()
             raise
-        open_ports.warn(open_http(split_address(config.listen), tls, access, config))
+        open_ports.warn(open_http(split_host_port(config.listen), tls, access, config))
         env.report_role(_ROLE)
 
     def stop(self, stopped: Callable[[], None]) -> None:

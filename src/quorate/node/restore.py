@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
-from quorate.common.address import split_address
+from quorate.common.address import split_host_port
 from quorate.consensus import watermark
 from quorate.consensus.paxos import journal, offline, snapshots
 from quorate.consensus.paxos.members import PEER
@@ -109,7 +109,7 @@ def _kv(file: str, backup: str, times: int) -> str:
     if config is None:
         raise UsageError(f"{file}: there is no table kv, whose data could be restored")
     _empty(config.data_dir)
-    _stopped([split_address(member.addresses[PEER]) for member in config.members])
+    _stopped([split_host_port(member.addresses[PEER]) for member in config.members])
     found: list[tuple[int, int, Machine]] = []
     with opened(backup) as disk:
         groups = [str(number) for number in range(1, len(config.shards) + 1)]

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from quorate.cli import logs, txn_format
-from quorate.common.address import is_host_port, split_address
+from quorate.common.address import is_host_port, split_host_port
 from quorate.errors import ConfigError, QuorateError, UsageError
 from quorate.kv.protocol.decisions import GRACE_SECONDS
 from quorate.runtime.disk.secret_files import warn_of_passwords
@@ -176,7 +176,7 @@ def _serve(config: Config, arguments: argparse.Namespace) -> int:
     # imported here, so that a mistake is told without loading a server
     from quorate.node import transactions
 
-    return transactions.run(config, None if arguments.http is None else split_address(arguments.http))
+    return transactions.run(config, None if arguments.http is None else split_host_port(arguments.http))
 
 
 def _print_json(value: dict[str, Any]) -> None:

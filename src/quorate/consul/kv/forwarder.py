@@ -10,7 +10,7 @@ import json
 from collections.abc import Callable
 from typing import Any
 
-from quorate.common.address import split_address
+from quorate.common.address import split_host_port
 from quorate.common.callbacks import recursive
 from quorate.common.environment import MILLISECOND, Connection, Environment
 from quorate.consensus.paxos.handshake import Keys, no_key
@@ -105,7 +105,7 @@ class Forwarder:
         channel = self._channels.get(address)
         if channel is None or channel.is_closed:
             channel = self._channels[address] = _Channel(self._env, self._keys)
-            self._env.connect(*split_address(address), channel, _CONNECT_MS)
+            self._env.connect(*split_host_port(address), channel, _CONNECT_MS)
         channel.request(op, body, callback, lambda: service.leader == leader)
 
     def close(self) -> None:
