@@ -35,14 +35,14 @@ from typing import Any
 from quorate.errors import UsageError
 from quorate.transactions import (
     Branch,
-    ConnectionBroken,
+    ConnectionBrokenError,
     Outcome,
     Participant,
     ParticipantError,
     Prepared,
-    UnknownBranch,
+    UnknownBranchError,
     Vote,
-    VotedNo,
+    VotedNoError,
 )
 from quorate.transactions.gtid import check_name, parse
 
@@ -146,14 +146,14 @@ class Folder(Participant):
                 with self._turn():
                     pass
             except OSError as error:
-                raise ConnectionBroken(f"it is committed, and not carried out yet: {error}") from error
+                raise ConnectionBrokenError(f"it is committed, and not carried out yet: {error}") from error
         self._clear(branch)
 
     def _work(self, branch: Branch) -> Files:
         with self._guard:
             work = self._works.get(_name(branch))
         if work is None:
-            raise VotedNo("nobody works for this branch here")
+            raise VotedNoError("nobody works for this branch here")
         return work
 
     def _publish(self, branch: Branch, work: Files, state: str) -> None:
@@ -161,7 +161,7 @@ class Folder(Participant):
         for path, name in work.changes.items():
             target = self.path / path
             if target.is_dir() or any(folder.is_file() for folder in target.parents):
-                raise VotedNo(f"{path} cannot be a file: it is a folder, or a file is in its way")
+                raise VotedNoError(f"{path} cannot be a file: it is a folder, or a file is in its way")
             if name is not None:
                 _sync(work.staged / name)
         changes = [[name, path] for path, name in work.changes.items()]
@@ -169,7 +169,7 @@ class Folder(Participant):
         _sync(work.staged)
         _sync(self.staged)
         if not self._link(work.staged / "state", branch):
-            raise VotedNo("somebody has fenced the branch off")
+            raise VotedNoError("somebody has fenced the branch off")
         if state == PREPARED:
             _sync(self.states)
 
@@ -179,7 +179,7 @@ class Folder(Participant):
         with self._turn():
             found = self._read(_name(branch))
             if found is None or found[0] == ABORTED:
-                raise UnknownBranch("there is no such branch")
+                raise UnknownBranchError("there is no such branch")
             if found[0] == PREPARED:
                 self._replace(_name(branch), COMMITTING, found[1])
                 self._carry_out(_name(branch), found[1])
@@ -190,7 +190,7 @@ class Folder(Participant):
         with self._turn():
             found = self._read(_name(branch))
             if found is not None and found[0] == COMMITTED:
-                raise UnknownBranch("the branch is committed")
+                raise UnknownBranchError("the branch is committed")
             if found is not None and found[0] == PREPARED:
                 self._replace(_name(branch), ABORTED, [])
         self._clear(branch)

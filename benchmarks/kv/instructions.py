@@ -23,7 +23,7 @@ from quorate.consensus.paxos.members import PEER, PaxosMember
 from quorate.consensus.state_machine import LogReplica
 from quorate.kv.protocol import commands, wire
 from quorate.kv.protocol.commands import PUT, Write
-from quorate.kv.server.server import Front
+from quorate.kv.server.server import KvServer
 from quorate.kv.server.service import KvService
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -196,10 +196,10 @@ def put(count: int, clients: int) -> None:
     """Runs under valgrind: has it count ``count`` puts, and prints how many they were."""
     world = World()
     members = [PaxosMember(sid, {PEER: f"127.0.0.1:{sid}"}) for sid in (1, 2, 3)]
-    fronts: dict[int, Front] = {}
+    fronts: dict[int, KvServer] = {}
     hosts: dict[int, Host] = {}
     for sid in (1, 2, 3):
-        front = fronts[sid] = Front(world, dict)
+        front = fronts[sid] = KvServer(world, dict)
 
         def service(env: Environment, replica: LogReplica, flush: Callable[[], None] = front.flush) -> KvService:
             return KvService(env, replica, b"", b"", 0, flush)

@@ -10,7 +10,7 @@ import time
 import uvloop
 
 from quorate.kv.client.aio import Client
-from quorate.kv.client.transaction import Transaction
+from quorate.kv.client.transaction import AsyncTransaction
 
 
 class Tally:
@@ -69,7 +69,7 @@ class Load:
         arguments, value = self.arguments, self.value
         now = time.perf_counter
 
-        async def swap(transaction: Transaction) -> None:
+        async def swap(transaction: AsyncTransaction) -> None:
             await transaction.get(key)
             await transaction.put(key, value)
 

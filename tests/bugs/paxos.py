@@ -36,10 +36,10 @@ from quorate.errors import StorageError
 from quorate.kv.protocol.commands import Put
 from quorate.kv.protocol.commands import Write as StoreWrite
 from quorate.kv.server import service as services
-from quorate.kv.server.expiry import Expiry
+from quorate.kv.server.expiry import ExpiryTracker
 from quorate.kv.server.service import KvService
 from quorate.kv.store.snapshot import snapshot
-from quorate.kv.store.state_machine import LEASE, Machine
+from quorate.kv.store.state_machine import LEASE, KvStateMachine
 from quorate.simulation.engine.scheduler import MILLISECOND
 from quorate.simulation.paxos.run import SIMULATION
 
@@ -55,7 +55,7 @@ _pack = Journal._pack
 _maybe_snapshot = Group._maybe_snapshot
 _quorums = PaxosSettings.quorums
 _choose = Leader._choose
-_once = Machine._once
+_once = KvStateMachine._once
 _confirm = Leader._confirm
 
 
@@ -174,7 +174,7 @@ def _trim_early(self: Group, asked: bool = False) -> None:
         self._trim(self.applied)
 
 
-def _forgetful_snapshot(machine: Machine) -> Iterator[bytes]:
+def _forgetful_snapshot(machine: KvStateMachine) -> Iterator[bytes]:
     kept = [(session, session.replies) for session in machine.sessions.values()]
     for session, _ in kept:
         session.replies = {}
@@ -184,11 +184,11 @@ def _forgetful_snapshot(machine: Machine) -> Iterator[bytes]:
     return iter(pieces)
 
 
-def _twice(self: Machine, kind: int, body: bytes | Put, id_: int, seq: int, acked: int) -> bytes:
-    return self._carry_out(kind, body)
+def _twice(self: KvStateMachine, kind: int, body: bytes | Put, id_: int, seq: int, acked: int) -> bytes:
+    return self._execute(kind, body)
 
 
-def _only_the_last_answer(self: Machine, kind: int, body: bytes | Put, id_: int, seq: int, acked: int) -> bytes:
+def _only_the_last_answer(self: KvStateMachine, kind: int, body: bytes | Put, id_: int, seq: int, acked: int) -> bytes:
     reply = _once(self, kind, body, id_, seq, acked)
     session = self.sessions.get(id_)
     if session is not None and seq in session.replies:
@@ -231,22 +231,22 @@ def _lesser_waits(self: Links, sid: int) -> None:
         _redial(self, sid)
 
 
-_begin = Expiry.begin
+_begin = ExpiryTracker.begin
 
 
-def _end_at_election(self: Expiry, now: int) -> None:
+def _end_at_election(self: ExpiryTracker, now: int) -> None:
     _begin(self, now)
     for item in self._deadlines:
         if item[0] == LEASE:
             self._set(item, now)
 
 
-def _forget_at_election(self: Expiry, now: int) -> None:
+def _forget_at_election(self: ExpiryTracker, now: int) -> None:
     self.end()
     self._leading = True
 
 
-def _free_at_once(self: Machine, write: StoreWrite, holder: int) -> bool:
+def _free_at_once(self: KvStateMachine, write: StoreWrite, holder: int) -> bool:
     return holder in (0, write.lease)
 
 
@@ -289,17 +289,17 @@ BUGS: Final = Catalogue(
     _bug("snapshot-not-synced", "a snapshot gets its name before it is on disk", Patch(snapshots, "Sync", _sync_folder), faults=("power",), options={"snapshot_entries": 5, "kept_entries": 0}),
     _bug("trimmed-early", "the log is trimmed before its snapshot is on disk", Patch(Group, "_maybe_snapshot", _trim_early), faults=("crash", "power"), options={"snapshot_entries": 5, "kept_entries": 0}),
     _bug("answers-not-in-snapshot", "the answers that are kept for repeated commands are not in snapshots", Patch(services, "snapshot", _forgetful_snapshot), faults=("crash", "power"), options={"snapshot_entries": 5, "kept_entries": 0}),
-    _bug("done-twice", "a repeated command is done again", Patch(Machine, "_once", _twice), faults=("crash",)),
-    _bug("last-answer-kept", "of a session's commands only the last one's answer is kept", Patch(Machine, "_once", _only_the_last_answer), faults=("crash",), options={"sharing": 3, "clients": 6}),
+    _bug("done-twice", "a repeated command is done again", Patch(KvStateMachine, "_once", _twice), faults=("crash",)),
+    _bug("last-answer-kept", "of a session's commands only the last one's answer is kept", Patch(KvStateMachine, "_once", _only_the_last_answer), faults=("crash",), options={"sharing": 3, "clients": 6}),
     _bug("ballots-shared", "two members may use one ballot", Patch(peers, "ballot_of", _anonymous_ballot), faults=("partition",)),
     _bug("not-settled", "a member speaks before what it recovered is durable", Patch(Journal, "settle", _settled_at_once), faults=("word_lost", "crash")),
     _bug("members-of-own-log", "a new leader counts its quorum by the members its own log names", Patch(Leader, "_members_with", _own_members), faults=("members", "partition", "crash")),
     _bug("lease-kept-when-handed-over", "a leader that hands over goes on answering reads alone", Patch(Leader, "_hand_over", _hand_over_keeping_the_lease), faults=("hand_over", "oneway"), options=_LEASED),
     _bug("learned-in-any-ballot", "a follower takes its own entries for decided that the leader's log does not have", Patch(Peer, "_heartbeat", _learn_in_any_ballot), faults=("partition", "oneway")),
-    _bug("leases-end-at-election", "a new leader ends the leases of which it does not know when they were renewed", Patch(Expiry, "begin", _end_at_election), faults=("crash",), options=_HELD),
-    _bug("leases-forgotten-at-election", "a new leader ends only the leases that were granted since", Patch(Expiry, "begin", _forget_at_election), options=_HELD),
+    _bug("leases-end-at-election", "a new leader ends the leases of which it does not know when they were renewed", Patch(ExpiryTracker, "begin", _end_at_election), faults=("crash",), options=_HELD),
+    _bug("leases-forgotten-at-election", "a new leader ends only the leases that were granted since", Patch(ExpiryTracker, "begin", _forget_at_election), options=_HELD),
     _bug("renewed-without-asking", "a leader renews leases without asking whether it still leads", Patch(KvService, "keep_alive", _renew_at_once), faults=("stranded",), options={**_HELD, **_THREE}),
-    _bug("lock-delay-ignored", "a lock that was lost with its lease can be taken at once", Patch(Machine, "_free", _free_at_once), options=_HELD),
+    _bug("lock-delay-ignored", "a lock that was lost with its lease can be taken at once", Patch(KvStateMachine, "_free", _free_at_once), options=_HELD),
     _bug("unreadable-is-empty", "a segment of the journal that cannot be read is taken for a new one", Patch(journals._Reader, "__init__", _unreadable_is_empty), faults=("failing_read",)),
     _bug("lesser-waits", "of two members the lesser waits until the greater dials, who may know nothing of it", Patch(Links, "_redial", _lesser_waits), faults=("members", "hand_over"), options=_THREE),
     _bug("numbers-believed", "a member believes whatever numbers another one sends", Patch(validation, "check", _believe), faults=("liar",), options=_THREE),

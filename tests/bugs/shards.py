@@ -12,29 +12,29 @@ from quorate.kv.protocol.results import Locker
 from quorate.kv.server import service as services
 from quorate.kv.store.intents import Intent, Locks, Outcomes
 from quorate.kv.store.snapshot import snapshot
-from quorate.kv.store.state_machine import Machine
+from quorate.kv.store.state_machine import KvStateMachine
 from quorate.simulation.engine.scheduler import MILLISECOND
 from quorate.simulation.shards.run import SIMULATION
 from quorate.transactions.participants.kv import Kv
-from quorate.transactions.protocol.flow import Failed, Flow, side_by_side
+from quorate.transactions.protocol.flow import Failed, Flow, gather
 from quorate.transactions.protocol.participant import Branch, Vote
 
 _intent = Intent.__init__
-_finish = Machine._finish
-_prepare = Machine._prepare
-_commit_one = Machine._commit_one
-_finished = Machine._finished
+_finish = KvStateMachine._finish
+_prepare = KvStateMachine._prepare
+_commit_one = KvStateMachine._commit_one
+_finished = KvStateMachine._finished
 _against = Locks.against
 
 
-def _without_intents(machine: Machine) -> Iterator[bytes]:
+def _without_intents(machine: KvStateMachine) -> Iterator[bytes]:
     locks, machine.locks = machine.locks, Locks()
     pieces = list(snapshot(machine))
     machine.locks = locks
     return iter(pieces)
 
 
-def _without_outcomes(machine: Machine) -> Iterator[bytes]:
+def _without_outcomes(machine: KvStateMachine) -> Iterator[bytes]:
     outcomes, machine.outcomes = machine.outcomes, Outcomes()
     pieces = list(snapshot(machine))
     machine.outcomes = outcomes
@@ -55,7 +55,7 @@ def _lock_only_reads(self: Locks, start: bytes, end: bytes | None) -> list[Inten
     return []
 
 
-def _finish_twice(self: Machine, body: bytes) -> bytes:
+def _finish_twice(self: KvStateMachine, body: bytes) -> bytes:
     id_, commit, until_ms = commands.finish_of(body)
     kept: dict[bytes, Intent] = self.__dict__.setdefault("_kept", {})
     intent = self.locks.intents.get(id_) or kept.get(id_)
@@ -67,7 +67,7 @@ def _finish_twice(self: Machine, body: bytes) -> bytes:
     return result
 
 
-def _prepare_whatever_was(self: Machine, body: bytes) -> bytes:
+def _prepare_whatever_was(self: KvStateMachine, body: bytes) -> bytes:
     outcome = self.outcomes.of.get(commands.prepare_of(body)[0])
     if outcome is not None and outcome.kind == commands.ABORTED:
         outcomes, self.outcomes = self.outcomes, Outcomes()
@@ -77,20 +77,20 @@ def _prepare_whatever_was(self: Machine, body: bytes) -> bytes:
     return _prepare(self, body)
 
 
-def _prepare_on_no_conditions(self: Machine, body: bytes) -> bytes:
+def _prepare_on_no_conditions(self: KvStateMachine, body: bytes) -> bytes:
     id_, decision, deadline_ms, at_once, commit = commands.prepare_of(body)
     _, writes, _ = commands.commit_of(commit)
     return _prepare(self, commands.prepare_body(id_, decision, deadline_ms, commands.commit_body([], writes), at_once))
 
 
-def _quickly(self: Machine, put: commands.Put) -> bytes:
+def _quickly(self: KvStateMachine, put: commands.Put) -> bytes:
     locks, self.locks = self.locks, Locks()
     result = _commit_one(self, put)
     self.locks = locks
     return result
 
 
-def _not_remembered(self: Machine, id_: bytes, writes: Any, until_ms: int) -> bytes:
+def _not_remembered(self: KvStateMachine, id_: bytes, writes: Any, until_ms: int) -> bytes:
     result = _finished(self, id_, writes, until_ms)
     del self.outcomes.of[id_]
     for ids in self.outcomes._by_minute.values():
@@ -98,16 +98,16 @@ def _not_remembered(self: Machine, id_: bytes, writes: Any, until_ms: int) -> by
     return result
 
 
-def _abort_alone(place: decisions.Place, deadline: float, by: str) -> Work[bool | None]:
-    record = yield from intent_resolver._look(place.key)
+def _abort_alone(place: decisions.DecisionKeys, deadline: float, by: str) -> Work[bool | None]:
+    record = yield from intent_resolver._get(place.key)
     if record is not None:
         return decisions.is_commit(record)
     time = yield from intent_resolver._clock()
     return False if time > deadline + decisions.GRACE_SECONDS else None
 
 
-def _prepared_is_committed(place: decisions.Place, deadline: float, by: str) -> Work[bool | None]:
-    record = yield from intent_resolver._look(place.key)
+def _prepared_is_committed(place: decisions.DecisionKeys, deadline: float, by: str) -> Work[bool | None]:
+    record = yield from intent_resolver._get(place.key)
     return record is None or decisions.is_commit(record)
 
 
@@ -115,9 +115,9 @@ def _readers_drop_out(self: Kv, branch: Branch) -> Flow[Vote]:
     """Where nothing is written, what was read is only looked at."""
     work = yield from self._of(branch)
     assert work.shards is not None
-    work.asked = True
+    work.prepare_sent = True
     writing = {group: parts for group, parts in work.shards.items() if parts[1]}
-    found = yield from side_by_side(
+    found = yield from gather(
         [
             self._prepare(branch, group, *parts, False) if group in writing else self._call("look", "commit", *parts)
             for group, parts in work.shards.items()
@@ -158,11 +158,11 @@ BUGS: Final = Catalogue(
     _bug("decided-is-not-in-force", "who meets an intent does not ask what was decided", Patch(intent_resolver, "settle_all", _settle_none), options={**_BUSY, "early": 1.0, "single": 0.5}),
     _bug("reads-not-locked", "what was read is not locked after the prepare", Patch(Intent, "__init__", _lock_only_writes), options=_BUSY),
     _bug("writes-not-locked", "what is written is not locked after the prepare", Patch(Locks, "changing", _lock_only_reads), options=_BUSY),
-    _bug("quick-way-unlocked", "the quick way of single puts sees no locks", Patch(Machine, "_commit_one", _quickly), options={**_BUSY, "single": 0.5}),
-    _bug("finished-twice", "what was finished is carried out again when it is asked for again", Patch(Machine, "_finish", _finish_twice), options={**_BUSY, "late_rate": 0.2}),
-    _bug("no-fence", "what was aborted can be prepared", Patch(Machine, "_prepare", _prepare_whatever_was), options=_LATE),
-    _bug("conditions-not-looked-at", "conditions are not looked at by the prepare", Patch(Machine, "_prepare", _prepare_on_no_conditions), options=_BUSY),
-    _bug("outcome-not-remembered", "what was committed is not remembered", Patch(Machine, "_finished", _not_remembered), options=_LATE),
+    _bug("quick-way-unlocked", "the quick way of single puts sees no locks", Patch(KvStateMachine, "_commit_one", _quickly), options={**_BUSY, "single": 0.5}),
+    _bug("finished-twice", "what was finished is carried out again when it is asked for again", Patch(KvStateMachine, "_finish", _finish_twice), options={**_BUSY, "late_rate": 0.2}),
+    _bug("no-fence", "what was aborted can be prepared", Patch(KvStateMachine, "_prepare", _prepare_whatever_was), options=_LATE),
+    _bug("conditions-not-looked-at", "conditions are not looked at by the prepare", Patch(KvStateMachine, "_prepare", _prepare_on_no_conditions), options=_BUSY),
+    _bug("outcome-not-remembered", "what was committed is not remembered", Patch(KvStateMachine, "_finished", _not_remembered), options=_LATE),
     _bug("aborted-without-decision", "who waits too long aborts without a decision", Patch(intent_resolver, "_decision", _abort_alone), options={**_BUSY, "timeout": 300 * MILLISECOND, "sleep_rate": 0.2, "skew": 2000 * MILLISECOND}),
     _bug("prepared-is-committed", "what is prepared and not decided is taken for committed", Patch(intent_resolver, "_decision", _prepared_is_committed), options=_BUSY),
     _bug("readers-drop-out", "a shard where nothing is written drops out at its vote", Patch(Kv, "prepare", _readers_drop_out), options=_BUSY),

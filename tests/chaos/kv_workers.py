@@ -14,9 +14,9 @@ from contextlib import suppress
 from typing import Any
 
 from quorate.kv.client.aio import Client
-from quorate.kv.client.errors import Conflict, DeadlineExceeded, KvError, OutcomeUnknown
+from quorate.kv.client.errors import ConflictError, DeadlineExceededError, KvError, OutcomeUnknownError
 from quorate.kv.client.records import Event, Item
-from quorate.kv.client.transaction import Transaction
+from quorate.kv.client.transaction import AsyncTransaction
 from quorate.verification.history import History, Operation
 
 PATIENCE = 4.0
@@ -104,7 +104,7 @@ class Load:
 
     def end_by(self, history: History, operation: Operation, error: KvError) -> None:
         """Record that it ended with ``error``."""
-        surely_not = isinstance(error, DeadlineExceeded) and not error.maybe_done
+        surely_not = isinstance(error, DeadlineExceededError) and not error.maybe_done
         history.end(operation, "fail" if surely_not else "unknown")
 
 
@@ -125,10 +125,10 @@ async def single_keys(load: Load, name: str, stream: random.Random) -> None:
             operation = history.invoke(name, kind, key, given)
             try:
                 result = await _single(client, kind, key, value, known)
-            except Conflict as error:
+            except ConflictError as error:
                 known[key] = error.conflicts[0].version
                 history.end(operation, "ok", False)
-            except (DeadlineExceeded, OutcomeUnknown) as error:
+            except (DeadlineExceededError, OutcomeUnknownError) as error:
                 load.end_by(history, operation, error)
             else:
                 history.end(operation, "ok", result)
@@ -165,7 +165,7 @@ async def transactions(load: Load, name: str, stream: random.Random) -> None:
             operation = history.invoke(name, "txn", None, steps)
             try:
                 result = await client.transact(_on_lists(steps))
-            except (DeadlineExceeded, OutcomeUnknown) as error:
+            except (DeadlineExceededError, OutcomeUnknownError) as error:
                 load.end_by(history, operation, error)
             else:
                 history.end(operation, "ok", result)
@@ -173,8 +173,8 @@ async def transactions(load: Load, name: str, stream: random.Random) -> None:
             await asyncio.sleep(PACE * stream.random())
 
 
-def _on_lists(steps: list[list[Any]]) -> Callable[[Transaction], Awaitable[list[list[Any]]]]:
-    async def function(transaction: Transaction) -> list[list[Any]]:
+def _on_lists(steps: list[list[Any]]) -> Callable[[AsyncTransaction], Awaitable[list[list[Any]]]]:
+    async def function(transaction: AsyncTransaction) -> list[list[Any]]:
         lists: dict[str, list[str]] = {}
         done: list[list[Any]] = []
         for name, key, value in steps:
@@ -224,14 +224,14 @@ async def incrementing(load: Load, name: str, stream: random.Random) -> None:
             key = stream.choice(Increments.KEYS)
             try:
                 await (client.transact(_increment, timeout=60) if key == Increments.KEYS[0] else _swap(client))
-            except (DeadlineExceeded, OutcomeUnknown):
+            except (DeadlineExceededError, OutcomeUnknownError):
                 increments.unknown[key] += 1
             else:
                 increments.counted[key] += 1
             await asyncio.sleep(PACE * stream.random())
 
 
-async def _increment(transaction: Transaction) -> None:
+async def _increment(transaction: AsyncTransaction) -> None:
     item = await transaction.get(Increments.KEYS[0])
     await transaction.put(Increments.KEYS[0], _plus_one(item))
 
@@ -240,7 +240,7 @@ async def _swap(client: Client) -> None:
     key = Increments.KEYS[1]
     while True:
         item = await client.get(key, timeout=60)
-        with suppress(Conflict):
+        with suppress(ConflictError):
             await client.put(key, _plus_one(item), version=0 if item is None else item.version, timeout=60)
             return
         await asyncio.sleep(PACE)

@@ -13,9 +13,9 @@ import time
 from typing import Any, TextIO
 
 from quorate.kv.client.aio import Client
-from quorate.kv.client.errors import DeadlineExceeded, KvError, OutcomeUnknown
-from quorate.kv.client.transaction import Transaction as OneShard
-from quorate.transactions import Aborted, Coordinator, InDoubt, NotYetApplied
+from quorate.kv.client.errors import DeadlineExceededError, KvError, OutcomeUnknownError
+from quorate.kv.client.transaction import AsyncTransaction as OneShard
+from quorate.transactions import AbortedError, Coordinator, InDoubtError, NotYetAppliedError
 
 SHARDS = ("a", "n", "quorate", "z")
 """What the keys of each shard begin with; the decisions are in the third."""
@@ -54,7 +54,7 @@ async def over_shards(coordinator: Coordinator, steps: Steps) -> Steps:
                 written = lists.step(kind, key, element)
                 if written is not None:
                     tx.kv.put(key, written)
-    except NotYetApplied:
+    except NotYetAppliedError:
         """Committed for good."""
     return lists.seen
 
@@ -107,11 +107,11 @@ async def work(task: dict[str, Any], number: int, coordinator: Coordinator, clie
             else:
                 seen = await lists_of(client, steps)
             _tell(file, "ok", name, seen)
-        except Aborted:
+        except AbortedError:
             _tell(file, "fail", name, None)
-        except (InDoubt, OutcomeUnknown):
+        except (InDoubtError, OutcomeUnknownError):
             _tell(file, "unknown", name, None)
-        except DeadlineExceeded as error:
+        except DeadlineExceededError as error:
             _tell(file, "unknown" if error.maybe_done else "fail", name, None)
         except KvError:
             # of a read before the commit

@@ -13,7 +13,7 @@ from tests.chaos.folder_worker import coordinator_of, write
 from tests.support.bank import until
 from tests.support.databases import Postgres, why_no_postgres
 
-from quorate.transactions import Aborted
+from quorate.transactions import AbortedError
 
 
 @pytest.fixture(scope="module")
@@ -77,7 +77,7 @@ def test_both_or_neither_wherever_the_coordinator_dies(task: dict[str, Any]) -> 
 def test_what_one_refuses_is_not_written(task: dict[str, Any]) -> None:
     (Path(task["folder"]) / "no" / "one").mkdir(parents=True)
     with coordinator_of(task) as coordinator:
-        with pytest.raises(Aborted, match="no/one cannot be a file"):
+        with pytest.raises(AbortedError, match="no/one cannot be a file"):
             write(coordinator, "no")
         write(coordinator, "yes")
     assert there(task, "yes") == {True}

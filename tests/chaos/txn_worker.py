@@ -19,7 +19,7 @@ import psycopg
 import pymysql
 
 from quorate import transactions
-from quorate.transactions.errors import Aborted, InDoubt, NotYetApplied, ParticipantError
+from quorate.transactions.errors import AbortedError, InDoubtError, NotYetAppliedError, ParticipantError
 from quorate.transactions.sync import Coordinator
 
 AMOUNT = 7
@@ -44,11 +44,11 @@ def move(coordinator: Coordinator, account: int, amount: int, early: bool = Fals
             pg.execute("update accounts set balance = balance - %s where id = %s", (amount, account))
             with tx.enlist("stock").cursor() as cursor:
                 cursor.execute("update accounts set balance = balance + %s where id = %s", (amount, account))
-    except Aborted:
+    except AbortedError:
         return "aborted"
-    except NotYetApplied:
+    except NotYetAppliedError:
         return "committed"
-    except InDoubt:
+    except InDoubtError:
         return "doubt"
     except (psycopg.Error, pymysql.Error, ParticipantError, OSError):
         return "aborted"

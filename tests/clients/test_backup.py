@@ -19,7 +19,7 @@ from tests.support.kvcluster import KvCluster
 from tests.support.processes import free_ports, wait_until
 
 from quorate.cli.main import main
-from quorate.kv.client.errors import Conflict
+from quorate.kv.client.errors import ConflictError
 
 PATIENCE = 60.0
 
@@ -175,7 +175,7 @@ def test_a_store(tmp_path: Path) -> None:
             assert len(items) >= before, "acknowledged before the backup began"
             assert store.get("held") is None, "its client may have let go of it since"
             assert store.put("load/000000", b"another second version") > seen
-            with pytest.raises(Conflict):
+            with pytest.raises(ConflictError):
                 store.put("load/000000", b"stale", version=2)
 
 

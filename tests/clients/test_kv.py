@@ -19,12 +19,12 @@ from tests.support.processes import ServerProcess, in_a_child, wait_until
 
 from quorate.errors import UsageError
 from quorate.kv.client import (
-    Compacted,
-    Conflict,
-    DeadlineExceeded,
+    CompactedError,
+    ConflictError,
+    DeadlineExceededError,
     Event,
-    LeaseExpired,
-    Refused,
+    LeaseExpiredError,
+    RequestRejectedError,
     absent,
     delete,
     delete_prefix,
@@ -36,7 +36,7 @@ from quorate.kv.client import (
 )
 from quorate.kv.client.aio import Client as AsyncClient
 from quorate.kv.client.sync import Client, Transaction
-from quorate.kv.client.transaction import Transaction as AsyncTransaction
+from quorate.kv.client.transaction import AsyncTransaction
 from quorate.kv.protocol.commands import DELETE_RANGE, Write
 
 
@@ -62,13 +62,13 @@ def test_versions_are_checked_and_told(kv: Client) -> None:
     assert item is not None
     assert (item.key, item.value, item.version, item.lease) == ("k", b"two", 2, 0)
     assert item.created < item.modified
-    with pytest.raises(Conflict, match=r"^conflict: k is at version 2$") as caught:
+    with pytest.raises(ConflictError, match=r"^conflict: k is at version 2$") as caught:
         kv.put("k", b"three", version=1)
     assert [(found.key, found.version, found.modified) for found in caught.value.conflicts] == [
         (b"k", 2, item.modified)
     ]
     assert kv.put("k", b"three", revision=item.modified) == 3
-    with pytest.raises(Conflict, match=r"^conflict: other does not exist$"):
+    with pytest.raises(ConflictError, match=r"^conflict: other does not exist$"):
         kv.delete("other", version=1)
     assert kv.delete("k", version=3)
     assert not kv.delete("k")
@@ -80,7 +80,7 @@ def test_a_commit_is_whole(kv: Client) -> None:
     kv.put("a", b"1")
     done = kv.commit([version_is("a", 1), absent("b")], [put("a", b"2"), put("b", b"2"), delete("c")])
     assert done.versions == [2, 1, 0]
-    with pytest.raises(Conflict) as caught:
+    with pytest.raises(ConflictError) as caught:
         kv.commit(
             [exists("a"), exists("c"), value_is("a", b"1"), modified_at("b", done.revision)],
             [put("a", b"3"), delete_prefix("b")],
@@ -106,7 +106,7 @@ def test_lists_and_the_past(kv: Client) -> None:
     past = kv.get("dir/07", revision=before)
     assert past is not None
     assert past.value == b"x" * 7
-    with pytest.raises(Refused, match=r"^the store is at revision"):
+    with pytest.raises(RequestRejectedError, match=r"^the store is at revision"):
         kv.get("dir/07", revision=before + 10**9)
 
 
@@ -116,9 +116,9 @@ def test_a_past_that_is_compacted_is_told(kv: Client) -> None:
     assert item is not None
     for _ in range(450):
         kv.put("other", b"")
-    with pytest.raises(Compacted, match=r"^revisions before"):
+    with pytest.raises(CompactedError, match=r"^revisions before"):
         kv.get("k", revision=item.modified)
-    with pytest.raises(Compacted):
+    with pytest.raises(CompactedError):
         next(kv.watch(after=item.modified))
 
 
@@ -130,9 +130,9 @@ def test_the_past_is_compacted_when_it_is_asked_for(cluster: KvCluster, kv: Clie
     assert kv.get("k", revision=item.modified - 1) is not None
     assert kv.compact(item.modified) == item.modified
     assert kv.get("k", revision=item.modified) is not None
-    with pytest.raises(Compacted):
+    with pytest.raises(CompactedError):
         kv.get("k", revision=item.modified - 1)
-    with pytest.raises(Refused, match="compact: the store has no such revision"):
+    with pytest.raises(RequestRejectedError, match="compact: the store has no such revision"):
         kv.compact(item.modified + 1000)
     with pytest.raises(UsageError, match="a compaction at revision -1"):
         kv.compact(-1)
@@ -183,7 +183,7 @@ def test_a_closed_client_says_so(cluster: KvCluster) -> None:
     client = Client(cluster.addresses)
     client.close()
     client.close()
-    with pytest.raises(Refused, match="closed"):
+    with pytest.raises(RequestRejectedError, match="closed"):
         client.get("k")
 
     async def closed() -> None:
@@ -191,7 +191,7 @@ def test_a_closed_client_says_so(cluster: KvCluster) -> None:
         await client.close()
         await client.get("k")
 
-    with pytest.raises(Refused, match="closed"):
+    with pytest.raises(RequestRejectedError, match="closed"):
         asyncio.run(closed())
 
 
@@ -251,7 +251,7 @@ def test_a_transaction_that_always_loses_ends_at_its_deadline(cluster: KvCluster
 
         # its time may also be up while a commit is under way, and what became of that one nobody has told it yet
         why = r"^transaction: not answered within 0\.3 s \((it lost \d+ times\)|no answer\); it may be done or not)$"
-        with pytest.raises(DeadlineExceeded, match=why):
+        with pytest.raises(DeadlineExceededError, match=why):
             kv.transact(hopeless, timeout=0.3)
     assert kv.get("never") is None
 
@@ -332,7 +332,7 @@ def test_a_lease_lives_as_long_as_its_client(cluster: KvCluster, kv: Client) -> 
     with kv.lease(10) as lease:
         kv.put("mine", b"", lease=lease)
     assert kv.get("mine") is None
-    with pytest.raises(LeaseExpired):
+    with pytest.raises(LeaseExpiredError):
         kv.put("mine", b"", lease=lease)
 
 
@@ -344,7 +344,7 @@ def test_mistakes_are_told_in_a_sentence(cluster: KvCluster, kv: Client) -> None
     with pytest.raises(UsageError, match=r"'nowhere' is no address of a member, expected host:port"):
         Client("nowhere")
     with (
-        pytest.raises(DeadlineExceeded, match=r"^no member can be reached"),
+        pytest.raises(DeadlineExceededError, match=r"^no member can be reached"),
         Client("127.0.0.1:1", timeout=0.2) as client,
     ):
         client.get("k")
@@ -357,17 +357,17 @@ def test_shards_are_found_and_commits_over_them_refused(tmp_path: Path) -> None:
         assert [item.key for item in kv.list()] == ["a", "f", "g", "k", "p", "z"]
         assert [item.key for item in kv.list(start="f", end="q", limit=3)] == ["f", "g", "k"]
         kv.commit([exists("a")], [put("b", b""), put("f", b"")])
-        with pytest.raises(Refused, match="in several shards"):
+        with pytest.raises(RequestRejectedError, match="in several shards"):
             kv.commit([exists("a")], [put("z", b"")])
         for prefix in ("f", "fz"):
             assert kv.commit([], [delete_prefix(prefix)]).versions == [1 if prefix == "f" else 0]
-        with pytest.raises(Refused, match="in several shards"):
+        with pytest.raises(RequestRejectedError, match="in several shards"):
             kv.commit([], [Write(DELETE_RANGE, b"a", b"h")])
-        with pytest.raises(Refused, match="in several shards"):
+        with pytest.raises(RequestRejectedError, match="in several shards"):
             kv.commit([], [Write(DELETE_RANGE, b"a", b"")])
         assert kv.commit([], [Write(DELETE_RANGE, b"p", b"")]).versions == [2]
         kv.commit([], [put("p", b""), put("z", b"")])
-        with pytest.raises(Refused, match="a watch is of one shard"):
+        with pytest.raises(RequestRejectedError, match="a watch is of one shard"):
             next(kv.watch(start="a", end="z"))
 
         def over(transaction: Transaction) -> None:
@@ -627,7 +627,7 @@ def test_a_forked_process_uses_the_client_as_its_parent_does(kv: Client) -> None
         item = kv.get("k")
         assert item is not None
         assert item.value == b"child 2"
-        with pytest.raises(Refused, match="begun by the process that this one was forked from"):
+        with pytest.raises(RequestRejectedError, match="begun by the process that this one was forked from"):
             next(changes)
         with lease:
             """It is the parent's, and stays."""

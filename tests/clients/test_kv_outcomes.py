@@ -8,7 +8,7 @@ from tests.support.cutting import Cutter
 from tests.support.kvcluster import PATIENCE, KvCluster
 from tests.support.processes import wait_until
 
-from quorate.kv.client import DeadlineExceeded
+from quorate.kv.client import DeadlineExceededError
 
 
 @pytest.fixture
@@ -29,7 +29,7 @@ def test_a_write_that_was_sent_once_may_be_done_though_nobody_could_be_asked_aga
     with cluster.client() as kv, cluster.client() as other:
         assert kv.put("k", b"before") == 1
         cutter.chance = 1.0
-        with pytest.raises(DeadlineExceeded, match="it may be done or not") as caught:
+        with pytest.raises(DeadlineExceededError, match="it may be done or not") as caught:
             kv.put("k", b"after", timeout=1.0)
         assert caught.value.maybe_done
         cutter.chance = 0.0
@@ -41,8 +41,8 @@ def test_a_write_that_could_never_be_sent_is_surely_not_done(cut: tuple[Cutter, 
     with cluster.client() as kv:
         assert kv.put("k", b"before") == 1
         cluster.kill(1)
-        with pytest.raises(DeadlineExceeded):
+        with pytest.raises(DeadlineExceededError):
             kv.get("k", timeout=1.0)
-        with pytest.raises(DeadlineExceeded) as caught:
+        with pytest.raises(DeadlineExceededError) as caught:
             kv.put("k", b"after", timeout=1.0)
         assert not caught.value.maybe_done

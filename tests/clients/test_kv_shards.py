@@ -22,10 +22,10 @@ from tests.support.shards import SHARDS, Steps
 from quorate.cli.main import main
 from quorate.errors import UsageError
 from quorate.kv.client import (
-    Conflict,
-    DeadlineExceeded,
-    Locked,
-    Refused,
+    ConflictError,
+    DeadlineExceededError,
+    LockedError,
+    RequestRejectedError,
     absent,
     delete,
     delete_prefix,
@@ -156,7 +156,7 @@ def test_readers_abort_what_nobody_decided_in_time(kv: Client, staleness: float)
     assert time.time() > steps.gtid.deadline + GRACE_SECONDS
     # whoever comes back late loses
     assert steps.decide().decision is Decision.ABORT
-    with pytest.raises(Refused, match="aborted before it was prepared"):
+    with pytest.raises(RequestRejectedError, match="aborted before it was prepared"):
         steps.prepare("n")
     assert values(kv) == [b"old"] * 3
 
@@ -195,11 +195,11 @@ def test_a_writer_waits_for_the_decision(kv: Client, cluster: KvCluster) -> None
     with cluster.client() as other:
         writer = threading.Thread(target=lambda: done.append(other.put("a", b"mine")))
         writer.start()
-        with pytest.raises(Locked, match=f"keys are locked by transaction {steps.gtid.text}") as caught:
+        with pytest.raises(LockedError, match=f"keys are locked by transaction {steps.gtid.text}") as caught:
             kv.put("n", b"impatient", timeout=3.0)
         assert caught.value.transactions == [steps.gtid.text]
         assert not caught.value.maybe_done
-        assert isinstance(caught.value, DeadlineExceeded)
+        assert isinstance(caught.value, DeadlineExceededError)
         assert not done
         steps.decide()
         writer.join()
@@ -239,7 +239,7 @@ def test_a_condition_on_what_is_about_to_change_is_decided_after_it(kv: Client) 
     steps = Steps(kv)
     steps.prepare(*KEYS)
     steps.decide()
-    with pytest.raises(Conflict):
+    with pytest.raises(ConflictError):
         kv.put("n", b"", version=1)
     steps = Steps(kv)
     steps.prepare(*KEYS, value=b"newer")
@@ -252,7 +252,7 @@ def test_where_the_decision_lies_elsewhere_readers_see_the_old_and_writers_name_
     steps = Steps(kv, timeout=0.001, decided_here=False)
     steps.prepare("n")
     assert kv.get("n").value == b"old"  # type: ignore[union-attr]  # it is there
-    with pytest.raises(Locked, match=rf"locked by transaction {steps.gtid.text}, whose decision lies elsewhere"):
+    with pytest.raises(LockedError, match=rf"locked by transaction {steps.gtid.text}, whose decision lies elsewhere"):
         kv.put("n", b"", timeout=GRACE_SECONDS + 3.0)
     (held,) = kv.held(kv.groups(["n"])[0])
     assert (held.id, held.decision, held.deadline) == (steps.id, "", steps.gtid.deadline)
@@ -279,7 +279,7 @@ def test_nobody_writes_a_decision_where_none_can_be(kv: Client) -> None:
     late = found[-1][1].gtid.deadline + GRACE_SECONDS
     wait_until(lambda: time.time() > late, 30.0, "their time is up")
     for key, steps in found:
-        with pytest.raises(Locked):
+        with pytest.raises(LockedError):
             kv.put(key, b"", timeout=2.0)
         assert kv.get(key) is None
         kv.finish(2, steps.id, False, steps.gtid.deadline)
@@ -298,7 +298,7 @@ def test_decisions_are_not_for_clients(kv: Client, cluster: KvCluster) -> None:
         lambda: kv.commit([version_is(key, 1)], [put("quorate/y", b"")]),
         lambda: kv.commit([], [Write(commands.DELETE_ALL, b"quorate/", b"quorate/z")]),
     ):
-        with pytest.raises(Refused, match="hold the decisions of transactions"):
+        with pytest.raises(RequestRejectedError, match="hold the decisions of transactions"):
             call()
     kv.put("quorate", b"before")
     kv.put("quorate/txo", b"behind")
@@ -436,7 +436,7 @@ def test_a_version_that_is_not_spoken_is_refused(cluster: KvCluster) -> None:
 
 
 def test_who_prepares_over_shards_or_what_is_not_allowed_is_refused(kv: Client) -> None:
-    with pytest.raises(Refused, match="the keys are in several shards"):
+    with pytest.raises(RequestRejectedError, match="the keys are in several shards"):
         kv.prepare(1, "x/y", "", 0.0, [], [put("a", b""), put("z", b"")])
 
 
@@ -498,7 +498,7 @@ def test_a_coordinator_proves_itself_again_when_its_key_is_mended(cluster: KvClu
     key.write_text("fedcba9876543210" * 4)
     with Client(cluster.addresses, key=key) as kv:
         steps = Steps(kv, timeout=60.0)
-        with pytest.raises(Refused, match="this is for coordinators"):
+        with pytest.raises(RequestRejectedError, match="this is for coordinators"):
             steps.prepare("n")
         key.write_text(KEY)
         steps.prepare("n")

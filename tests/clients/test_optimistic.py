@@ -19,7 +19,7 @@ from tests.support.databases import MariaDB, Postgres, why_no_mariadb, why_no_po
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.kvcluster import KvCluster
 
-from quorate.optimistic import GaveUp, Retry, retry
+from quorate.optimistic import RetriesExhaustedError, Retry, retry
 
 WORKERS = 6
 EACH = 25
@@ -236,7 +236,7 @@ def test_a_transaction_that_always_loses_gives_up(postgres: Postgres) -> None:
                 other.execute("update counters set value = value + 1 where name = 'lost'")
                 connection.execute("update counters set value = 100 where name = 'lost'")
 
-        with pytest.raises(GaveUp) as caught:
+        with pytest.raises(RetriesExhaustedError) as caught:
             increment()
         assert caught.value.attempts == 3
         assert isinstance(caught.value.__cause__, psycopg.errors.SerializationFailure)

@@ -22,7 +22,7 @@ from quorate.common.jute import Reader, pack_buffer, pack_string
 from quorate.registry.catalog.ensemble import Ensemble as Registry
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.transactions.drivers.ensemble import create
-from quorate.transactions.drivers.zookeeper import Address
+from quorate.transactions.drivers.zookeeper import OwnConnection
 from quorate.zookeeper.client import Client, Reply, WatchedEvent, requests
 from quorate.zookeeper.protocol.constants import AUTH_XID, PING_XID, Code, KeeperState, Op
 
@@ -153,9 +153,9 @@ def test_our_commands_and_libraries_log_in(tmp_path: Path) -> None:
         assert "jaas.conf holds passwords and can be read by everybody" in member.process.output()
         assert main(["backup", "zookeeper", str(member.config), str(tmp_path / "backup")]) == 0
         # where transactions keep their decisions
-        address = Address(f"zookeeper://bob:{quote(USERS['bob'], safe='')}@{member.address}")
+        address = OwnConnection(f"zookeeper://bob:{quote(USERS['bob'], safe='')}@{member.address}")
         try:
-            (reply,) = address.ask([create("/decisions", b"")], PATIENCE)
+            (reply,) = address.request([create("/decisions", b"")], PATIENCE)
             assert reply.code == 0
         finally:
             address.close()

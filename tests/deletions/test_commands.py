@@ -16,7 +16,7 @@ from tests.unit.transactions.test_local_log import NOW, fill, gtid
 from quorate.cluster.admin_client import sockets
 from quorate.transactions.logs import local
 from quorate.transactions.logs.local import LocalLog
-from quorate.transactions.protocol.records import Decision, Record
+from quorate.transactions.protocol.records import Decision, DecisionRecord
 
 TIMEOUT_S = 120.0
 
@@ -99,7 +99,7 @@ def test_a_sweep_rewrites_a_decision_log_of_forgotten_records(tmp_path: Path, mo
     monkeypatch.setattr(local, "_REWRITE_BYTES", 1 << 40)  # in this process alone
     with contextlib.closing(LocalLog(path)) as log:
         fill(log, 50, "x" * (limit // 50))
-        finished = Record(gtid(100), Decision.COMMIT, [], NOW, "the test", done=True)
+        finished = DecisionRecord(gtid(100), Decision.COMMIT, [], NOW, "the test", done=True)
         log.decide(finished)
         log.amend([finished])
     config = tmp_path / "transactions.toml"

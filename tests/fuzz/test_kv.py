@@ -25,7 +25,7 @@ from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands, validation, wire
 from quorate.kv.protocol.results import Result, unpack_result
 from quorate.kv.store.snapshot import Restorer, snapshot
-from quorate.kv.store.state_machine import Machine
+from quorate.kv.store.state_machine import KvStateMachine
 
 SEED = soaking.seed("QUORATE_FUZZ_SEED")
 BIG = random.Random(1).randbytes(500_000)
@@ -205,7 +205,7 @@ def test_whatever_the_store_takes_it_applies_alike_and_can_show() -> None:
     sys.stdout.write(f"QUORATE_FUZZ_SEED={SEED} repeats this\n")
     for seed in range(SEED, SEED + 20):
         generator = random.Random(seed)
-        one, other = Machine(), Machine()
+        one, other = KvStateMachine(), KvStateMachine()
         for number in range(300):
             data = command(generator)
             try:

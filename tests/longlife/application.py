@@ -13,8 +13,8 @@ from pathlib import Path
 
 from quorate.cli import logs
 from quorate.transactions import MariaDB, Postgres
-from quorate.transactions.errors import Aborted
-from quorate.transactions.protocol.flow import ask
+from quorate.transactions.errors import AbortedError
+from quorate.transactions.protocol.flow import call_method
 from quorate.transactions.sync import Coordinator
 
 KEEP = 1.0
@@ -42,7 +42,7 @@ def transact(coordinator: Coordinator, space: str, action: str, number: int) -> 
                     tx.kv.put(key, b"%d" % number)
             if action == "rollback":
                 raise InterruptedError
-    except (Aborted, InterruptedError):
+    except (AbortedError, InterruptedError):
         return "aborted"
     return "committed"
 
@@ -76,7 +76,7 @@ def main(postgres: str, mariadb: str, store: str, ensemble: str, file: str) -> N
             if action == "records":
                 result = " ".join(
                     record.gtid.text
-                    for record in coordinator.shell.run(ask("records", coordinator.engine.log, "records"))
+                    for record in coordinator.executor.run(call_method("records", coordinator.engine.log, "records"))
                 )
             else:
                 result = (crash if action.startswith("crash") else transact)(coordinator, space, action, int(number))

@@ -13,7 +13,7 @@ from tests.longlife.harness import TIMEOUT, Server, Workload
 from tests.support.kvcluster import KvCluster
 from tests.support.processes import wait_until
 
-from quorate.kv.client.errors import Compacted
+from quorate.kv.client.errors import CompactedError
 
 SETTINGS = """shards = ["", "m"]
 history = 50
@@ -169,7 +169,7 @@ class Store(Workload):
             items = [item for prefix in ("data/", "more/") for item in agent.kv.get(prefix, recurse=True)[1]]
             assert {item["Key"]: item["Value"] for item in items} == self.model
         if self.jobs["history compaction"] > 2:
-            with pytest.raises(Compacted):
+            with pytest.raises(CompactedError):
                 self.client.get("held", revision=1)
 
     def restart(self) -> None:

@@ -56,7 +56,7 @@ class Transactions(Workload):
         with (self.folder / "application.log").open("ab") as log:
             pipe = subprocess.PIPE
             self.application = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=log, text=True, cwd=ROOT)
-        self._ask("kv", "records")
+        self._execute("kv", "records")
 
     def _kill_application(self) -> None:
         self.application.kill()
@@ -66,7 +66,7 @@ class Transactions(Workload):
         coordinator = Server(self.application.pid, self.folder / "application.log")
         return {"coordinator": coordinator} | kv.servers_of(self.store) | zookeeper.servers_of(self.ensemble)
 
-    def _ask(self, space: str, action: str, number: int = 0) -> str:
+    def _execute(self, space: str, action: str, number: int = 0) -> str:
         assert self.application.stdout is not None
         print(space, action, number, file=self.application.stdin, flush=True)
         line = self.application.stdout.readline()
@@ -79,7 +79,7 @@ class Transactions(Workload):
         if number % 4 == 0:
             self._transact(_SPACES[number % 3], "crash-after" if number % 8 else "crash-before")
         for space in _SPACES:
-            job, records = f"decision expiry ({space})", self._ask(space, "records").split()
+            job, records = f"decision expiry ({space})", self._execute(space, "records").split()
             self.observe_expiry(job, records)
             for text in set(records).difference(self.pending(job)):
                 gtid = parse(text)
@@ -94,7 +94,7 @@ class Transactions(Workload):
 
     def _transact(self, space: str, action: str) -> None:
         self.count += 1
-        outcome = self._ask(space, action, self.count)
+        outcome = self._execute(space, action, self.count)
         if outcome == "committed" or (outcome, action) == ("crashed", "crash-after"):
             self.committed.add(self.count)
             if (space, action) == ("kv", "commit"):

@@ -32,10 +32,10 @@ from zope.interface.verify import verifyObject
 from zope.sqlalchemy import register
 
 from quorate.errors import UsageError
-from quorate.transactions import Aborted, Branch, Coordinator, InDoubt, Participant
+from quorate.transactions import AbortedError, Branch, Coordinator, InDoubtError, Participant
 from quorate.transactions import sync as blocking
 from quorate.transactions.gtid import parse
-from quorate.transactions.protocol.records import Decision, Record
+from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.zope import DataManager, join
 
 STEPS = ("tpc_begin", "commit", "tpc_vote", "tpc_finish")
@@ -388,7 +388,7 @@ def test_what_a_participant_refuses_is_voted_on_by_nobody(
     move(dm)
     with contextlib.suppress(psycopg.Error):
         dm.enlist("orders").execute("select 1 / 0")
-    with pytest.raises(Aborted, match="a statement failed"):
+    with pytest.raises(AbortedError, match="a statement failed"):
         transaction.commit()
     assert "tpc_vote" not in beside.told
     transaction.abort()
@@ -405,14 +405,16 @@ def test_a_decision_that_recovery_took_first_is_a_vote_against_it(
         if step == "tpc_vote":
             gtid = parse(dm.gtid)
             assert gtid is not None
-            coordinator.engine.log.decide(Record(gtid, Decision.ABORT, [], time.time(), "recovery", "its time is up"))
+            coordinator.engine.log.decide(
+                DecisionRecord(gtid, Decision.ABORT, [], time.time(), "recovery", "its time is up")
+            )
 
     beside = Beside(key)
     beside.at = recovery_is_faster
     transaction.get().join(beside)
     dm = join(coordinator)
     move(dm)
-    with pytest.raises(Aborted, match="aborted by recovery"):
+    with pytest.raises(AbortedError, match="aborted by recovery"):
         transaction.commit()
     assert "tpc_finish" not in beside.told
     transaction.abort()
@@ -446,7 +448,7 @@ def test_a_decision_whose_time_is_up_is_a_vote_against_it(
             clock.ahead = 60.0
 
     beside.at = at
-    with pytest.raises(Aborted, match="before it was decided"):
+    with pytest.raises(AbortedError, match="before it was decided"):
         transaction.commit()
     assert "tpc_finish" not in beside.told
     transaction.abort()
@@ -470,11 +472,11 @@ def test_in_doubt_nothing_is_told_to_any_branch(
     dm = join(coordinator, timeout=5.0)
     transaction.get().join(Beside(BEFORE))
     move(dm)
-    with pytest.raises(InDoubt):
+    with pytest.raises(InDoubtError):
         transaction.commit()
     transaction.abort()
     assert dm.state == "in doubt"
-    assert not dm.should_retry(Aborted(dm.gtid, "anything"))
+    assert not dm.should_retry(AbortedError(dm.gtid, "anything"))
     assert prepared(bank) == 2
     monkeypatch.setattr(coordinator.engine.log, "decide", genuine)
     recover(coordinator, bank)
@@ -840,7 +842,7 @@ def test_zope_sqlalchemy_splits_on_one_lost_answer_and_ours_does_not(
                 if times == 1:
                     raise OSError("the answer is lost")
 
-        monkeypatch.setattr(coordinator.shell, "watch", losing)
+        monkeypatch.setattr(coordinator.executor, "watch", losing)
         with transaction.manager:
             move(join(coordinator))
         assert times >= 1

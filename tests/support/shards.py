@@ -5,11 +5,11 @@ import time
 from quorate.kv.client.records import put
 from quorate.kv.client.sync import Client
 from quorate.transactions import gtid as gtids
-from quorate.transactions.executors.blocking import Shell
+from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.participants.kv import STORE
-from quorate.transactions.protocol.records import Decision, Record
+from quorate.transactions.protocol.records import Decision, DecisionRecord
 
 SPACE = "test"
 SHARDS = 'shards = ["", "m", "quorate/", "x"]'
@@ -34,11 +34,11 @@ class Steps:
             writes = [put(key, value) for key in found]
             self.kv.prepare(group, self.id, self.decision, self.gtid.deadline, [], writes)
 
-    def decide(self, decision: Decision = Decision.COMMIT) -> Record:
-        return Shell().run(self.log.decide(Record(self.gtid, decision, [], time.time(), "test")))
+    def decide(self, decision: Decision = Decision.COMMIT) -> DecisionRecord:
+        return BlockingExecutor().run(self.log.decide(DecisionRecord(self.gtid, decision, [], time.time(), "test")))
 
-    def read(self) -> Record | None:
-        return Shell().run(self.log.read(self.gtid))
+    def read(self) -> DecisionRecord | None:
+        return BlockingExecutor().run(self.log.read(self.gtid))
 
     def outcome(self, key: str) -> int:
         (group,) = self.kv.groups([key])

@@ -12,7 +12,7 @@ from quorate.consul.kv.backend import Backend
 from quorate.consul.kv.forwarder import Forwarder
 from quorate.consul.kv.settings import ConsulSettings
 from quorate.consul.store_endpoints import endpoints
-from quorate.kv.server.server import Front
+from quorate.kv.server.server import KvServer
 from quorate.kv.server.service import KvService
 from quorate.net.http.message import Pending, Request, Response
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
@@ -89,7 +89,7 @@ class VirtualConsul:
         env = life.env
         clients = {member: f"{self.world.machines[member].address}:{CLIENTS}" for member in MEMBERS}
         members = [{"id": member, "client": address} for member, address in clients.items()]
-        front = Front(env, lambda: {"id": sid, "members": members})
+        front = KvServer(env, lambda: {"id": sid, "members": members})
         shards: list[KvService] = []
         for group in self.world.groups:
             shard = self.world.service(sid, group)

@@ -5,11 +5,11 @@ from collections.abc import Mapping
 from typing import Any
 
 from quorate.common.text_table import table
-from quorate.transactions.admin.operator import Carried, Examined, Found
-from quorate.transactions.admin.survey import Foreign, Survey, TransactionStatus
+from quorate.transactions.admin.operator import BranchStatus, CompletionReport, TransactionReport
+from quorate.transactions.admin.survey import ForeignBranch, Survey, TransactionStatus
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol.participant import Blocking
-from quorate.transactions.protocol.records import Record
+from quorate.transactions.protocol.records import DecisionRecord
 from quorate.transactions.protocol.recovery import SweepReport
 
 NOTHING = "-"
@@ -95,7 +95,7 @@ def survey_json(survey: Survey, everything: bool) -> dict[str, Any]:
     }
 
 
-def _foreign(one: Foreign) -> dict[str, Any]:
+def _foreign(one: ForeignBranch) -> dict[str, Any]:
     return {
         "participant": one.participant,
         "name": one.name,
@@ -114,7 +114,7 @@ def _times(gtid: Gtid, time: float) -> dict[str, Any]:
     }
 
 
-def _decision(record: Record | None, unknown: bool = False) -> dict[str, Any]:
+def _decision(record: DecisionRecord | None, unknown: bool = False) -> dict[str, Any]:
     if record is None:
         return {"decision": "unknown" if unknown else "undecided"}
     resolved = record.resolved
@@ -132,7 +132,7 @@ def _decision(record: Record | None, unknown: bool = False) -> dict[str, Any]:
 # ---- show
 
 
-def examined_text(examined: Examined) -> str:
+def examined_text(examined: TransactionReport) -> str:
     gtid, record, time = examined.gtid, examined.record, examined.time
     left = gtid.deadline - time
     lines = [
@@ -170,7 +170,7 @@ def examined_text(examined: Examined) -> str:
     return "\n".join(parts)
 
 
-def _branch(found: Found) -> tuple[str, ...]:
+def _branch(found: BranchStatus) -> tuple[str, ...]:
     prepared = found.prepared
     outcome = f"cannot be asked: {found.error}" if found.error else found.outcome.value if found.outcome else NOTHING
     if prepared is not None and prepared.live:
@@ -180,7 +180,7 @@ def _branch(found: Found) -> tuple[str, ...]:
     return (found.participant, outcome, token or NOTHING, since, (prepared.owner if prepared else "") or NOTHING)
 
 
-def _blocking(found: Found) -> str:
+def _blocking(found: BranchStatus) -> str:
     if found.blocking is None:
         return f"what it locks at {found.participant} cannot be asked: {found.blocking_error}\n"
     blocking = found.blocking
@@ -201,7 +201,7 @@ def _blocking(found: Found) -> str:
     return text + table(rows)
 
 
-def examined_json(examined: Examined) -> dict[str, Any]:
+def examined_json(examined: TransactionReport) -> dict[str, Any]:
     return {
         **_times(examined.gtid, examined.time),
         "space": examined.gtid.space,
@@ -212,7 +212,7 @@ def examined_json(examined: Examined) -> dict[str, Any]:
     }
 
 
-def _branch_json(found: Found) -> dict[str, Any]:
+def _branch_json(found: BranchStatus) -> dict[str, Any]:
     prepared = found.prepared
     return {
         "participant": found.participant,
@@ -241,7 +241,7 @@ def _blocking_json(blocking: Blocking) -> dict[str, Any]:
 # ---- resolve
 
 
-def carried_text(carried: Carried) -> str:
+def carried_text(carried: CompletionReport) -> str:
     record = carried.record
     text = f"transaction {record.gtid} is decided: {record.decision.value}, by {record.by}\n"
     rows = [("participant", "its branch")]
@@ -252,7 +252,7 @@ def carried_text(carried: Carried) -> str:
     return text + table(rows)
 
 
-def carried_json(carried: Carried) -> dict[str, Any]:
+def carried_json(carried: CompletionReport) -> dict[str, Any]:
     return {
         "gtid": carried.record.gtid.text,
         **_decision(carried.record),
@@ -262,7 +262,7 @@ def carried_json(carried: Carried) -> dict[str, Any]:
     }
 
 
-def acknowledged_json(record: Record) -> dict[str, Any]:
+def acknowledged_json(record: DecisionRecord) -> dict[str, Any]:
     return {"gtid": record.gtid.text, **_decision(record)}
 
 

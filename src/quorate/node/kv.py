@@ -17,9 +17,9 @@ from quorate.consul.kv.backend import Backend
 from quorate.consul.kv.forwarder import Forwarder
 from quorate.consul.store_endpoints import endpoints
 from quorate.errors import UsageError
-from quorate.kv.server.admin import SOCKET, STATUS, Administration
+from quorate.kv.server.admin import SOCKET, STATUS, AdminApi
 from quorate.kv.server.metrics import PATH, Metrics
-from quorate.kv.server.server import Front
+from quorate.kv.server.server import KvServer
 from quorate.kv.server.service import KvService
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, not_found
@@ -70,7 +70,7 @@ class KvProcess:
         self._tls = NodeTls(env, config.tls)
         self._backlog = Backlog(env)
         self._keys: Keys = KeyFile(config.cluster_key) if config.cluster_key else no_key
-        self.front = Front(env, self._describe, self._backlog, self._keys, config.cluster_key)
+        self.front = KvServer(env, self._describe, self._backlog, self._keys, config.cluster_key)
         self.forwarder = Forwarder(self._tls.members, self._client_addresses, self._keys)
         self.host: Host | None = None
         self._registry: RegistryPart | None = None
@@ -111,7 +111,7 @@ class KvProcess:
         self.front.serve([self._service_of(group) for group in self.host.groups])
         self.host.start()
         env.advanced += [self._service_of(group).age for group in self.host.groups]
-        administration = Administration(self.host)
+        administration = AdminApi(self.host)
         metrics = Metrics(self.host, self.front, self._disks[0].syncs, usage)
         registry = self._registry
         agent = OWN_NODE if registry is not None else ""
@@ -138,7 +138,7 @@ class KvProcess:
         http_address = config.address("http")
         exposure.warn([*open_ports(config), *open_http(http_address, config.tls, self._access, self._registry_config)])
 
-    def _administer(self, administration: Administration) -> None:
+    def _administer(self, administration: AdminApi) -> None:
         path = os.path.join(self._config.data_dir, SOCKET)
         try:
             self._listeners.append(self._env.listen_locally(path, HttpServer(self._env, administration).accept))

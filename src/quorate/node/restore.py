@@ -15,7 +15,7 @@ from quorate.consensus.paxos.members import PEER
 from quorate.errors import StorageError, UsageError
 from quorate.kv.store.backup import renew
 from quorate.kv.store.snapshot import Restorer, snapshot
-from quorate.kv.store.state_machine import Machine
+from quorate.kv.store.state_machine import KvStateMachine
 from quorate.node import config as nodeconfig
 from quorate.node.backup import opened, sync, write
 from quorate.node.config import KvConfig
@@ -110,7 +110,7 @@ def _kv(file: str, backup: str, times: int) -> str:
         raise UsageError(f"{file}: there is no table kv, whose data could be restored")
     _empty(config.data_dir)
     _stopped([split_host_port(member.addresses[PEER]) for member in config.members])
-    found: list[tuple[int, int, Machine]] = []
+    found: list[tuple[int, int, KvStateMachine]] = []
     with opened(backup) as disk:
         groups = [str(number) for number in range(1, len(config.shards) + 1)]
         there = disk.list("groups")
@@ -142,7 +142,7 @@ def _kv(file: str, backup: str, times: int) -> str:
     return f"{config.data_dir}: {keys} keys; revisions go on after {max(machine.store.revision for _, _, machine in found)}"
 
 
-def _belongs(machine: Machine, config: KvConfig, number: int) -> None:
+def _belongs(machine: KvStateMachine, config: KvConfig, number: int) -> None:
     """Raises UsageError if the shard's keys are others than the configuration says."""
     start, end = config.shards[number - 1], (*config.shards, b"")[number]
     for key in machine.store.current:
@@ -152,7 +152,7 @@ def _belongs(machine: Machine, config: KvConfig, number: int) -> None:
             )
 
 
-async def _write(folder: str, config: KvConfig, found: list[tuple[int, int, Machine]]) -> None:
+async def _write(folder: str, config: KvConfig, found: list[tuple[int, int, KvStateMachine]]) -> None:
     loop = asyncio.get_running_loop()
     environment, disk = AsyncioEnvironment(loop), FileDisk(folder, loop)
     try:

@@ -14,6 +14,9 @@
 """
 
 from quorate.optimistic.conflicts import is_conflict
-from quorate.optimistic.retry import GaveUp, Metrics, Retry, retry
+from quorate.optimistic.retry import Metrics, RetriesExhaustedError, Retry, retry
 
-__all__ = ["GaveUp", "Metrics", "Retry", "is_conflict", "retry"]
+# Earlier names of the exceptions, kept for compatibility.
+GaveUp = RetriesExhaustedError
+
+__all__ = ["GaveUp", "Metrics", "RetriesExhaustedError", "Retry", "is_conflict", "retry"]

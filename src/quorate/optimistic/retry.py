@@ -27,7 +27,7 @@ ATTEMPTS_SHOWN = 32
 _DOUBLINGS = 30
 
 
-class GaveUp(QuorateError):
+class RetriesExhaustedError(QuorateError):
     """It lost until the deadline, or as often as was allowed; the last conflict is the ``__cause__``."""
 
     def __init__(self, what: str, attempts: int, elapsed: float) -> None:
@@ -162,7 +162,7 @@ class Retry:
         late = self._deadline is not None and elapsed >= self._deadline
         if late or (self._attempts is not None and attempt >= self._attempts):
             self.metrics.given_up += 1
-            raise GaveUp(_name(function), attempt, elapsed) from error
+            raise RetriesExhaustedError(_name(function), attempt, elapsed) from error
         pause = self._chance() * min(self._first_pause * (1 << min(attempt - 1, _DOUBLINGS)), self._longest_pause)
         if self._deadline is not None:
             pause = min(pause, self._deadline - elapsed)

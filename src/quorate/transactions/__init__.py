@@ -19,21 +19,55 @@
 from quorate.transactions.aio import Coordinator, Transaction
 from quorate.transactions.databases import MariaDB, Postgres
 from quorate.transactions.errors import (
-    Aborted,
+    AbortedError,
     ConfigurationError,
-    ConnectionBroken,
-    HeuristicOutcome,
-    InDoubt,
-    NotYetApplied,
+    ConnectionBrokenError,
+    HeuristicOutcomeError,
+    InDoubtError,
+    NotYetAppliedError,
     ParticipantError,
     TransactionError,
-    UnknownBranch,
-    VotedNo,
+    UnknownBranchError,
+    VotedNoError,
 )
 from quorate.transactions.participants.kv import Kv
 from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Prepared, Vote
 
+# Earlier names of the exceptions, kept for compatibility.
+Aborted = AbortedError
+ConnectionBroken = ConnectionBrokenError
+HeuristicOutcome = HeuristicOutcomeError
+InDoubt = InDoubtError
+NotYetApplied = NotYetAppliedError
+UnknownBranch = UnknownBranchError
+VotedNo = VotedNoError
+
 __all__ = [
-    "Aborted", "Branch", "ConfigurationError", "ConnectionBroken", "Coordinator", "HeuristicOutcome", "InDoubt", "Kv", "MariaDB", "NotYetApplied", "Outcome", "Participant",
-    "ParticipantError", "Postgres", "Prepared", "Transaction", "TransactionError", "UnknownBranch", "Vote", "VotedNo",
-]  # fmt: skip
+    "Aborted",
+    "AbortedError",
+    "Branch",
+    "ConfigurationError",
+    "ConnectionBroken",
+    "ConnectionBrokenError",
+    "Coordinator",
+    "HeuristicOutcome",
+    "HeuristicOutcomeError",
+    "InDoubt",
+    "InDoubtError",
+    "Kv",
+    "MariaDB",
+    "NotYetApplied",
+    "NotYetAppliedError",
+    "Outcome",
+    "Participant",
+    "ParticipantError",
+    "Postgres",
+    "Prepared",
+    "Transaction",
+    "TransactionError",
+    "UnknownBranch",
+    "UnknownBranchError",
+    "Vote",
+    "VotedNo",
+    "VotedNoError",
+]

@@ -27,25 +27,25 @@ from quorate.kv.client.aio import Client
 from quorate.runtime.process import fork
 from quorate.transactions import config
 from quorate.transactions.drivers import DJANGO, SQLALCHEMY, framework_of
-from quorate.transactions.drivers.session import Modes
+from quorate.transactions.drivers.session import BranchOptions
 from quorate.transactions.drivers.zookeeper import SCHEME
-from quorate.transactions.engine import APPLYING_MAX, OPEN, SWEEP_SECONDS, Engine, Work, early_of, finished
+from quorate.transactions.engine import APPLYING_MAX, OPEN, SWEEP_SECONDS, Engine, TransactionState, early_of, finished
 from quorate.transactions.errors import ConfigurationError
-from quorate.transactions.executors.aio import Shell, Watch, _nobody, _seen
+from quorate.transactions.executors.aio import AsyncExecutor, StepHook, discard_result, no_hook
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
 from quorate.transactions.participants.znodes import AsyncZnodes
-from quorate.transactions.protocol.commit import Ended
+from quorate.transactions.protocol.commit import CommitResult
 from quorate.transactions.protocol.decision_log import DecisionLog
-from quorate.transactions.protocol.flow import ask
-from quorate.transactions.protocol.records import Record
+from quorate.transactions.protocol.flow import call_method
+from quorate.transactions.protocol.records import DecisionRecord
 from quorate.transactions.protocol.recovery import KEEP_SECONDS, SweepReport
 from quorate.transactions.write_set import AsyncKv, log_for
 
 if TYPE_CHECKING:
-    from quorate.transactions.sqlalchemy.enlisted import Enlisted
+    from quorate.transactions.sqlalchemy.enlisted import EnlistedResources
 
 log = logging.getLogger("quorate.transactions")
 _CLOSE_SECONDS = 5.0
@@ -73,7 +73,7 @@ class Coordinator:
         acknowledge: str = "applied",
         sweep_every: float | None = SWEEP_SECONDS,
         keep: float = KEEP_SECONDS,
-        watch: Watch = _nobody,
+        watch: StepHook = no_hook,
     ) -> None:
         self._client: Client | None = None
         chosen: DecisionLog
@@ -87,7 +87,7 @@ class Coordinator:
         else:
             chosen = decisions
         self.engine = Engine(chosen, participants, space, timeout, acknowledge, sweep_every, keep)
-        self.shell = Shell(watch)
+        self.executor = AsyncExecutor(watch)
         self._owns_log = chosen is not decisions
         self._closed = False
         self._begin()
@@ -97,7 +97,7 @@ class Coordinator:
         """What is each process's own."""
         self._tasks: set[asyncio.Task[Any]] = set()
         self._sweeper: asyncio.Task[None] | None = None
-        self._followed: list[Record] = []
+        self._followed: list[DecisionRecord] = []
         self._noting: asyncio.Task[None] | None = None
         self.applying = 0
 
@@ -135,12 +135,12 @@ class Coordinator:
         if self._sweeper is None and self.engine.sweep_every is not None:
             self._sweeper = asyncio.create_task(self._sweep_always(self.engine.sweep_every))
         checking = self.in_background(self._check())
-        checking.add_done_callback(_seen)
+        checking.add_done_callback(discard_result)
         return checking
 
     async def _check(self) -> None:
         try:
-            await self.shell.run(self.engine.check())
+            await self.executor.run(self.engine.check())
         except ConfigurationError as error:
             log.error("%s", error)
             raise
@@ -186,7 +186,7 @@ class Coordinator:
         task.add_done_callback(self._tasks.discard)
         return task
 
-    def followed(self, record: Record) -> None:
+    def followed(self, record: DecisionRecord) -> None:
         """All participants have followed: written down when there is time, so that recovery need not ask them."""
         self._followed.append(finished(record))
         if self._noting is None:
@@ -204,7 +204,7 @@ class Coordinator:
         if not records:
             return
         try:
-            await self.shell.run(ask("log: amend", self.engine.log, "amend", records))
+            await self.executor.run(call_method("log: amend", self.engine.log, "amend", records))
         except QuorateError as error:
             # recovery asks the participants instead
             log.info("finished transactions were not noted: %s", error)
@@ -213,12 +213,12 @@ class Coordinator:
 
     async def sweep(self) -> SweepReport:
         """A round of recovery, now. Raises QuorateError if the decision log is unavailable."""
-        return await self.shell.run(self.engine.sweep_now())
+        return await self.executor.run(self.engine.sweep_now())
 
     async def _sweep_always(self, every: float) -> None:
         while True:
             try:
-                await self.shell.run(self.engine.sweep())
+                await self.executor.run(self.engine.sweep())
             except QuorateError as error:
                 log.warning("no recovery this time: %s", error)
             except Exception:
@@ -231,7 +231,7 @@ async def _shielded(task: "asyncio.Task[Any]") -> None:
     try:
         await asyncio.shield(task)
     except asyncio.CancelledError:
-        task.add_done_callback(_seen)
+        task.add_done_callback(discard_result)
         raise
 
 
@@ -240,39 +240,39 @@ class Transaction:
 
     def __init__(self, coordinator: Coordinator, gtid: Gtid, early: bool) -> None:
         self.coordinator = coordinator
-        self._work = Work(coordinator.engine, gtid, early)
+        self._txn = TransactionState(coordinator.engine, gtid, early)
         self._kv: AsyncKv | None = None
-        self._enlisted: Enlisted | None = None
+        self._enlisted: EnlistedResources | None = None
         self._znodes: AsyncZnodes | None = None
         self._is_forsaken = False
         """Whoever waited for its prepare was cancelled: nobody would end it before its time is up."""
 
     @property
     def gtid(self) -> str:
-        return self._work.gtid.text
+        return self._txn.gtid.text
 
     @property
     def state(self) -> str:
         """``active``, ``prepared``, ``committing``, ``committed``, ``aborted`` or ``in doubt``."""
-        return self._work.state
+        return self._txn.state
 
     async def __aenter__(self) -> "Transaction":
-        self._work.enter()
+        self._txn.enter()
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         try:
-            if self._work.state not in OPEN or (error is not None and self._work.is_parents):
+            if self._txn.state not in OPEN or (error is not None and self._txn.is_inherited):
                 return
             if error is None:
                 await self.commit()
             else:
-                self._work.cause = error
+                self._txn.cause = error
                 await self.rollback()
         finally:
-            self._work.leave()
+            self._txn.leave()
 
     async def enlist(self, what: Any, resource: Any = None, *, isolation: str = "", read_only: bool = False) -> Any:
         """Take part with a connection (idle, and the caller's: it is handed back as it was), or with a participant, or with the participant of that name,
@@ -283,36 +283,36 @@ class Transaction:
         their end. Raises UsageError, ConfigurationError,
         ParticipantError, Aborted if the time is up. Engines, connections and sessions of SQLAlchemy: see ``quorate.transactions.sqlalchemy``.
         """
-        modes = Modes(isolation, read_only)
+        modes = BranchOptions(isolation, read_only)
         framework = framework_of(what)
         if framework == DJANGO:
             raise UsageError("Django's connections wait in their thread: use quorate.transactions.sync.Coordinator")
         if framework == SQLALCHEMY:
             modes.check_none()
-            from quorate.transactions.sqlalchemy.enlisted import Enlisted, in_greenlet
+            from quorate.transactions.sqlalchemy.enlisted import EnlistedResources, in_greenlet
 
             if self._enlisted is None:
-                self._enlisted = Enlisted(self)
+                self._enlisted = EnlistedResources(self)
             return await in_greenlet(self._enlisted.enlist, what, resource)
-        work = self._work
+        work = self._txn
         participant, session, part = work.find(what, resource)
         if participant is None and session is not None:
-            participant, session, part = await self.coordinator.shell.run(work.recognise(session))
+            participant, session, part = await self.coordinator.executor.run(work.identify(session))
         if part is not None:
             return part.given
         given = None if session is None else what
-        return (await self.coordinator.shell.run(work.begin(participant, session, given, modes))).given
+        return (await self.coordinator.executor.run(work.begin(participant, session, given, modes))).given
 
     @property
     def kv(self) -> "AsyncKv":
         """Keys of the store that the decisions lie in, of whatever shards."""
         if self._kv is None:
-            self._work.check_active()
+            self._txn.check_active()
             decisions = log_for("kv", KvLog, self.coordinator.engine.log)
             if not isinstance(decisions.client, Client):
                 raise UsageError("the decision log's client is of the other kind than the coordinator")
             self._kv = AsyncKv(decisions.client)
-            self._work.rider = self._kv.rider
+            self._txn.write_set = self._kv.write_set
         return self._kv
 
     async def prepare(self) -> None:
@@ -326,9 +326,9 @@ class Transaction:
 
     async def _prepare(self) -> None:
         try:
-            await self.coordinator.shell.run(self._work.prepare())
+            await self.coordinator.executor.run(self._txn.prepare())
         except BaseException:
-            self._work.return_sessions()
+            self._txn.return_sessions()
             raise
         if self._is_forsaken:
             await self._rollback()
@@ -336,26 +336,26 @@ class Transaction:
     @property
     def znodes(self) -> "AsyncZnodes":
         """Znodes of the ensemble that the decisions lie in."""
-        self._work.check_active()
+        self._txn.check_active()
         if self._znodes is None:
             decisions = log_for("znodes", ZooKeeperLog, self.coordinator.engine.log)
-            self._znodes = AsyncZnodes(decisions.ensemble, self.coordinator.shell)
-            self._work.rider = self._znodes.rider
+            self._znodes = AsyncZnodes(decisions.ensemble, self.coordinator.executor)
+            self._txn.write_set = self._znodes.write_set
         return self._znodes
 
     def on_commit(self, hook: Callable[[], Any]) -> None:
         """Have ``hook``, a function or a coroutine function, called once the transaction is committed, in the order in which they were given, before ``commit`` returns; never if it
         is aborted or in doubt. An exception of a hook is logged, and changes nothing."""
-        self._work.on_commit(hook)
+        self._txn.on_commit(hook)
 
     async def _call_hooks(self) -> None:
-        for hook in self._work.due_hooks():
+        for hook in self._txn.due_hooks():
             try:
                 called = hook()
                 if isawaitable(called):
                     await called
             except Exception:
-                self._work.hook_failed(hook)
+                self._txn.hook_failed(hook)
 
     async def commit(self) -> None:
         """Raises Aborted, InDoubt, NotYetApplied, HeuristicOutcome."""
@@ -385,14 +385,14 @@ class Transaction:
         await self._call_hooks()
 
     async def _commit(self) -> None:
-        work, shell = self._work, self.coordinator.shell
+        work, executor = self._txn, self.coordinator.executor
         try:
-            ended: Ended = await shell.run(work.commit())
+            ended: CommitResult = await executor.run(work.commit())
         except BaseException:
-            self._work.return_sessions()
+            self._txn.return_sessions()
             raise
         if ended.applied:
-            self._work.return_sessions()
+            self._txn.return_sessions()
             if ended.decided is not None:
                 self.coordinator.followed(ended.decided)
         elif self.coordinator.applying < APPLYING_MAX:
@@ -401,16 +401,16 @@ class Transaction:
             # more is decided than can be applied: whoever adds to it waits
             await self._apply(ended)
 
-    async def _apply(self, ended: Ended) -> None:
+    async def _apply(self, ended: CommitResult) -> None:
         self.coordinator.applying += 1
         try:
-            record = await self.coordinator.shell.run(self._work.apply(ended))
+            record = await self.coordinator.executor.run(self._txn.apply(ended))
         except Exception:
             log.exception("%s is committed, and was not applied", self.gtid, extra={"gtid": self.gtid})
             return
         finally:
             self.coordinator.applying -= 1
-            self._work.return_sessions()
+            self._txn.return_sessions()
         if record is not None:
             self.coordinator.followed(record)
 
@@ -428,6 +428,6 @@ class Transaction:
 
     async def _rollback(self) -> None:
         try:
-            await self.coordinator.shell.run(self._work.rollback())
+            await self.coordinator.executor.run(self._txn.rollback())
         finally:
-            self._work.return_sessions()
+            self._txn.return_sessions()

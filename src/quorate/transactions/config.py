@@ -226,8 +226,8 @@ def _password(table: Table) -> str:
         with open(path, encoding="utf-8") as file:
             return file.readline(_PASSWORD_MAX).rstrip("\r\n")
     except (OSError, UnicodeDecodeError) as error:
-        told = (error.strerror or str(error)).lower() if isinstance(error, OSError) else str(error)
-        raise ConfigError(f"{table.key('password_file')}: {path} cannot be read: {told}", table.file) from None
+        message = (error.strerror or str(error)).lower() if isinstance(error, OSError) else str(error)
+        raise ConfigError(f"{table.key('password_file')}: {path} cannot be read: {message}", table.file) from None
 
 
 def _kv(name: str, table: Table) -> Callable[[], Any]:

@@ -10,7 +10,7 @@ from typing import Any
 from quorate.errors import UsageError
 from quorate.runtime.process import fork
 from quorate.transactions.drivers.session import Session
-from quorate.transactions.errors import ConnectionBroken
+from quorate.transactions.errors import ConnectionBrokenError
 from quorate.transactions.participants.mariadb import MariaDBParticipant
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.postgres import PostgresParticipant
@@ -65,7 +65,7 @@ class Postgres(PostgresParticipant):
         try:
             return PsycopgSession(await psycopg.AsyncConnection.connect(self.conninfo, autocommit=True, **chosen))
         except psycopg.Error as error:
-            raise ConnectionBroken(f"{self.name}: {' '.join(str(error).split())}") from error
+            raise ConnectionBrokenError(f"{self.name}: {' '.join(str(error).split())}") from error
 
 
 class MariaDB(MariaDBParticipant):
@@ -109,7 +109,7 @@ class MariaDB(MariaDBParticipant):
                 **{"autocommit": True, "connect_timeout": CONNECT_SECONDS, **parameters}
             )
         except (pymysql.Error, OSError) as error:
-            raise ConnectionBroken(f"{self.name}: {error}") from error
+            raise ConnectionBrokenError(f"{self.name}: {error}") from error
         return AiomysqlSession(connection)
 
 

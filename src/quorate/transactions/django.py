@@ -24,7 +24,7 @@ from quorate.errors import UsageError
 from quorate.transactions.databases import MariaDB, Postgres
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import Session
-from quorate.transactions.framework_api import BlockingTransaction
+from quorate.transactions.framework_api import BlockingTransactionApi
 
 _MARIADB_KEYS = (
     "charset", "host", "password", "port", "read_default_file", "read_default_group", "ssl", "unix_socket", "user",
@@ -46,10 +46,10 @@ def participant(alias: str = "default", name: str = "") -> Postgres | MariaDB:
     raise UsageError(f"the database {alias!r} is {wrapper.display_name}, expected PostgreSQL or MariaDB")
 
 
-class Block:
+class AtomicBlock:
     """The outermost atomic block of one connection, for as long as the transaction lasts."""
 
-    def __init__(self, tx: BlockingTransaction, wrapper: Any, resource: Any) -> None:
+    def __init__(self, tx: BlockingTransactionApi, wrapper: Any, resource: Any) -> None:
         self.wrapper = wrapper
         self._atomic = transaction.Atomic(wrapper.alias, True, False)
         self._session: Session | None = None
@@ -105,7 +105,7 @@ class Block:
         return hooks
 
 
-def enlist(tx: BlockingTransaction, blocks: list[Block], what: Any, resource: Any) -> Any:
+def enlist(tx: BlockingTransactionApi, blocks: list[AtomicBlock], what: Any, resource: Any) -> Any:
     """See ``Transaction.enlist``. ``blocks``: of the transaction; a new one is added. The connection."""
     if not isinstance(what, BaseDatabaseWrapper | ConnectionProxy):
         raise UsageError(
@@ -125,5 +125,5 @@ def enlist(tx: BlockingTransaction, blocks: list[Block], what: Any, resource: An
         raise UsageError(
             f"the database {wrapper.alias!r} is not in autocommit mode, so that it may be in a transaction already"
         )
-    blocks.append(Block(tx, wrapper, resource))
+    blocks.append(AtomicBlock(tx, wrapper, resource))
     return what

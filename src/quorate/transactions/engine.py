@@ -15,14 +15,14 @@ from quorate.errors import QuorateError, UsageError
 from quorate.transactions import gtid as gtids
 from quorate.transactions.admin.survey import why_foreign_name
 from quorate.transactions.drivers import session_for
-from quorate.transactions.drivers.session import BROKEN, IDLE, ORDINARY, Modes, Session
+from quorate.transactions.drivers.session import BROKEN, DEFAULT_OPTIONS, IDLE, BranchOptions, Session
 from quorate.transactions.errors import (
-    Aborted,
+    AbortedError,
     ConfigurationError,
-    ConnectionBroken,
-    HeuristicOutcome,
-    NotYetApplied,
-    TimeUp,
+    ConnectionBrokenError,
+    HeuristicOutcomeError,
+    NotYetAppliedError,
+    StepTimeoutError,
     TransactionError,
 )
 from quorate.transactions.instrumentation import observed
@@ -31,14 +31,23 @@ from quorate.transactions.metrics import Metrics
 from quorate.transactions.participants.database import DatabaseParticipant
 from quorate.transactions.participants.kv import STORE, Kv
 from quorate.transactions.participants.pool import Pool
-from quorate.transactions.protocol.commit import Ended, Part, abort, apply, commit, commit_prepared, give_up, prepare
+from quorate.transactions.protocol.commit import (
+    CommitResult,
+    EnlistedBranch,
+    abort,
+    abort_transaction,
+    apply,
+    commit,
+    commit_prepared,
+    prepare,
+)
 from quorate.transactions.protocol.decision_log import DecisionLog
-from quorate.transactions.protocol.flow import Done, Failed, Flow, Value, ask, side_by_side, within
+from quorate.transactions.protocol.flow import Done, Failed, Flow, Value, call_method, gather, with_timeout
 from quorate.transactions.protocol.participant import Branch, Participant
-from quorate.transactions.protocol.records import Decision, Record
+from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import SweepReport, sweep
 from quorate.transactions.tracing import trace_of
-from quorate.transactions.write_set import Rider, ZnodeRider
+from quorate.transactions.write_set import WriteSet, ZnodeWriteSet
 
 log = logging.getLogger("quorate.transactions")
 
@@ -81,9 +90,9 @@ class Engine:
         self.metrics = Metrics()
         self._identities: dict[str, str] = {}
         """What the servers of participants said they are, when they were asked last."""
-        self._recognised: weakref.WeakKeyDictionary[Any, Any] = weakref.WeakKeyDictionary()
+        self._identified: weakref.WeakKeyDictionary[Any, Any] = weakref.WeakKeyDictionary()
         """Participants of connections."""
-        self._introduce()
+        self._set_identity()
         for participant in participants:
             self.register(participant)
         self.store: Kv | None = None
@@ -92,13 +101,13 @@ class Engine:
             self.store = Kv(STORE, decisions.client, decisions)
             self.register(self.store)
 
-    def _introduce(self) -> None:
+    def _set_identity(self) -> None:
         self.pid = os.getpid()
         self.by = f"{socket.gethostname()}:{self.pid}:{secrets.token_hex(3)}"
 
     def forked(self) -> None:
         """In the child of a fork. Participants and logs are told by themselves."""
-        self._introduce()
+        self._set_identity()
         self.metrics.forked()
         for pool in self.pools.values():
             pool.forked()
@@ -121,7 +130,7 @@ class Engine:
         return gtids.new(self.space, time.time(), seconds, secrets.randbits(gtids.RANDOM_BITS))
 
     def find(self, what: Any, resource: Any) -> tuple[Any, Session | None]:
-        """The participant, and the session of the connection that was given, if one was. No participant if the servers have to be asked which it is (``recognise``).
+        """The participant, and the session of the connection that was given, if one was. No participant if the servers have to be asked which it is (``identify``).
         Raises UsageError."""
         if isinstance(what, str):
             return self.named(what), None
@@ -129,13 +138,13 @@ class Engine:
             if what is participant:
                 return what, None
         if isinstance(what, Participant):
-            raise _stranger(what)
+            raise _unregistered_error(what)
         session = session_for(what)
         kind = session.kind
         if resource is not None:
             participant = self.named(resource) if isinstance(resource, str) else resource
             if all(participant is not own for own in self.participants.values()):
-                raise _stranger(participant)
+                raise _unregistered_error(participant)
             if isinstance(participant, DatabaseParticipant) and participant.kind != kind:
                 raise UsageError(f"the connection is of {kind}, and {participant.name!r} is {participant.kind}")
             return participant, session
@@ -143,7 +152,7 @@ class Engine:
         if not fitting:
             raise UsageError(f"the connection is to {kind}, and the coordinator has no participant of that kind")
         # whether the only one is of the connection's server is looked at before it is used
-        return (fitting[0] if len(fitting) == 1 else self._recognised.get(session.connection)), session
+        return (fitting[0] if len(fitting) == 1 else self._identified.get(session.connection)), session
 
     @property
     def databases(self) -> list[DatabaseParticipant[Any]]:
@@ -152,7 +161,7 @@ class Engine:
     def _of_kind(self, kind: str) -> list[DatabaseParticipant[Any]]:
         return [one for one in self.databases if one.kind == kind]
 
-    def recognise(self, session: Session) -> Flow[Any]:
+    def identify(self, session: Session) -> Flow[Any]:
         """The participant whose database the session is connected to. The servers are asked who they are, for one has many addresses, and an address may lead to another server
         after a failover. Raises UsageError."""
         if session.state() != IDLE:
@@ -162,7 +171,7 @@ class Engine:
         fitting = [one for one in candidates if self._identities.get(one.name) == identity]
         unreachable: dict[str, str] = {}
         if not fitting:
-            found = yield from side_by_side([one.identity() for one in candidates], IDENTIFY_SECONDS)
+            found = yield from gather([one.identity() for one in candidates], IDENTIFY_SECONDS)
             for one, result in zip(candidates, found, strict=True):
                 if isinstance(result, Done):
                     self._identities[one.name] = result.value
@@ -182,7 +191,7 @@ class Engine:
                 f"{how} the {session.kind} database that this connection is of{but}; name the participant: enlist(connection, resource=…), "
                 f"one of {', '.join(sorted(one.name for one in fitting or candidates))}"
             )
-        self._recognised[session.connection] = fitting[0]
+        self._identified[session.connection] = fitting[0]
         return fitting[0]
 
     def named(self, name: str) -> Any:
@@ -195,12 +204,12 @@ class Engine:
     def check(self) -> Flow[None]:
         """Whether all can take part. One that is out of reach is looked at when it is first used, and the log says so. Raises ConfigurationError."""
         databases = self.databases
-        results = yield from side_by_side(
-            [ask(f"{one.name}: check the server", one, "check_server") for one in databases], CHECK_SECONDS
+        results = yield from gather(
+            [call_method(f"{one.name}: check the server", one, "check_server") for one in databases], CHECK_SECONDS
         )
         for participant, result in zip(databases, results, strict=True):
             name = participant.name
-            tell_warnings(participant)
+            log_warnings(participant)
             if isinstance(result, Failed):
                 if isinstance(result.error, ConfigurationError):
                     raise result.error
@@ -211,7 +220,9 @@ class Engine:
     def sweep(self, now: Callable[[], float] = time.time) -> Flow[SweepReport | None]:
         """A round of recovery; None if somebody else had one just now. Raises QuorateError."""
         if self.sweep_every is not None:
-            claimed = yield from ask("sweep log: claim", self.log, "claim_sweep", self.by, now(), self.sweep_every)
+            claimed = yield from call_method(
+                "sweep log: claim", self.log, "claim_sweep", self.by, now(), self.sweep_every
+            )
             if not claimed:
                 return None
         return (yield from self.sweep_now())
@@ -229,7 +240,7 @@ class Engine:
             if why_foreign_name(name, self.participants, self.space) is not None
         ]
         self.metrics.swept(report, self.participants, (yield from self._measure(report)))
-        told = [
+        entries = [
             *[(logging.WARNING, "recovery committed %s at %s", of, at) for of, at in report.committed],
             *[(logging.WARNING, "recovery rolled %s back at %s", of, at) for of, at in report.aborted],
             *[
@@ -241,7 +252,7 @@ class Engine:
                 for of, at in report.unknown
             ],
         ]
-        for level, message, gtid, participant in told:
+        for level, message, gtid, participant in entries:
             log.log(level, message, gtid, participant, extra={"gtid": gtid, "participant": participant})
         for why in report.unreadable:
             log.error("the decision log holds something that is no record: %s", why)
@@ -253,20 +264,21 @@ class Engine:
         """What participants that can be reached tell of themselves."""
         listing = {name for _, name, _ in report.in_doubt}
         names = [name for name in self.participants if name not in report.unreachable or name in listing]
-        results = yield from side_by_side(
-            [ask(f"sweep {name}: measure", self.participants[name], "measure") for name in names], MEASURE_SECONDS
+        results = yield from gather(
+            [call_method(f"sweep {name}: measure", self.participants[name], "measure") for name in names],
+            MEASURE_SECONDS,
         )
         return {name: result.value for name, result in zip(names, results, strict=True) if isinstance(result, Done)}
 
 
-def tell_warnings(database: DatabaseParticipant[Any]) -> None:
+def log_warnings(database: DatabaseParticipant[Any]) -> None:
     """What it has found out about its server, once."""
     while database.warnings:
         log.warning("%s", database.warnings.pop(), extra={"participant": database.name})
 
 
-class Work:
-    """One transaction. ``rider``: what it has in the store that the decisions lie in."""
+class TransactionState:
+    """One transaction. ``write_set``: what it has in the store that the decisions lie in."""
 
     def __init__(self, engine: Engine, gtid: gtids.Gtid, early: bool) -> None:
         self.engine = engine
@@ -277,16 +289,16 @@ class Work:
         self.busy = False
         """Its sessions are in use for its end."""
         self._ending = threading.Lock()
-        self.parts: list[Part] = []
-        self._readers: list[Part] = []
-        self.voted_yes: list[Part] = []
+        self.parts: list[EnlistedBranch] = []
+        self._readers: list[EnlistedBranch] = []
+        self.voted_yes: list[EnlistedBranch] = []
         """Once it is prepared."""
         self._borrowed: list[tuple[Pool, Session]] = []
         """The coordinator's connections that it uses."""
-        self._lent: list[Part] = []
+        self._lent: list[EnlistedBranch] = []
         """Those with connections of the caller's, which are his again when the commit returns."""
-        self.rider: Rider | ZnodeRider | None = None
-        self._riding: Any = None
+        self.write_set: WriteSet | ZnodeWriteSet | None = None
+        self._attached_writes: Any = None
         """What of it rides in the decision, once that is known."""
         self._hooks: list[Callable[[], Any]] = []
         """Of ``on_commit``."""
@@ -320,7 +332,7 @@ class Work:
         """Seconds until the time is up. Raises Aborted."""
         left = self.gtid.deadline - time.time()
         if left <= 0:
-            raise Aborted(self.gtid.text, "the time is up")
+            raise AbortedError(self.gtid.text, "the time is up")
         return left
 
     def check_active(self) -> None:
@@ -331,35 +343,37 @@ class Work:
         self._check(*OPEN)
 
     @property
-    def is_parents(self) -> bool:
+    def is_inherited(self) -> bool:
         """It was begun by the process that this one was forked from."""
         return self._pid != self.engine.pid
 
     def _check(self, *states: str) -> None:
-        if self.is_parents:
+        if self.is_inherited:
             raise UsageError(
                 f"transaction {self.gtid.text} was begun by the process that this one was forked from, and is ended there; begin another one"
             )
         if self.state not in states:
             raise UsageError(f"transaction {self.gtid.text} is {self.state}: nothing can be done in it any more")
 
-    def find(self, what: Any, resource: Any) -> tuple[Any, Session | None, Part | None]:
+    def find(self, what: Any, resource: Any) -> tuple[Any, Session | None, EnlistedBranch | None]:
         """The participant, the session, and the part if it is enlisted already. No participant: see ``Engine.find``."""
         self.check_active()
         participant, session = self.engine.find(what, resource)
         return self._taking_part(participant, session)
 
-    def recognise(self, session: Session) -> Flow[tuple[Any, Session | None, Part | None]]:
+    def identify(self, session: Session) -> Flow[tuple[Any, Session | None, EnlistedBranch | None]]:
         """The same for a session whose server has to be asked."""
         try:
-            found = yield from within(self.left(), self.engine.recognise(session))
-        except TimeUp as error:
+            found = yield from with_timeout(self.left(), self.engine.identify(session))
+        except StepTimeoutError as error:
             # the next statement would get the answer that is still to come
-            session.hang_up()
-            raise Aborted(self.gtid.text, f"the connection to {session.kind}: {error}") from error
+            session.disconnect()
+            raise AbortedError(self.gtid.text, f"the connection to {session.kind}: {error}") from error
         return self._taking_part(found, session)
 
-    def _taking_part(self, participant: Any, session: Session | None) -> tuple[Any, Session | None, Part | None]:
+    def _taking_part(
+        self, participant: Any, session: Session | None
+    ) -> tuple[Any, Session | None, EnlistedBranch | None]:
         for part in self.parts:
             if part.participant is participant:
                 known = participant.session_of(part.branch) if isinstance(participant, DatabaseParticipant) else None
@@ -369,25 +383,25 @@ class Work:
         return participant, session, None
 
     def begin(
-        self, participant: Any, session: Session | None, given: Any = None, modes: Modes = ORDINARY
-    ) -> Flow[Part]:
+        self, participant: Any, session: Session | None, given: Any = None, modes: BranchOptions = DEFAULT_OPTIONS
+    ) -> Flow[EnlistedBranch]:
         """Start the participant's branch. ``given``: the caller's connection, maybe wrapped. Raises UsageError if ``modes`` mean nothing to the participant; Aborted if that
         does not answer before the time is up."""
         branch = Branch(self.gtid, participant.name)
-        part = Part(branch, participant)
+        part = EnlistedBranch(branch, participant)
         try:
-            found = yield from within(self.left(), self._begin(part, session, modes))
-        except TimeUp as error:
-            raise Aborted(self.gtid.text, f"{participant.name}: {error}") from error
+            found = yield from with_timeout(self.left(), self._begin(part, session, modes))
+        except StepTimeoutError as error:
+            raise AbortedError(self.gtid.text, f"{participant.name}: {error}") from error
         part.given = found if given is None else given
         self.parts.append(part)
         if part.reads:
             self._readers.append(part)
         if isinstance(participant, DatabaseParticipant):
-            tell_warnings(participant)
+            log_warnings(participant)
         return part
 
-    def _begin(self, part: Part, session: Session | None, modes: Modes) -> Flow[Any]:
+    def _begin(self, part: EnlistedBranch, session: Session | None, modes: BranchOptions) -> Flow[Any]:
         participant = part.participant
         if session is not None:
             return self._begin_on_lent(part, session, modes)
@@ -396,24 +410,24 @@ class Work:
             return self._begin_on_own(part, pool, modes)
         if str(modes):
             raise UsageError(f"{participant.name} is no database: it has no {modes}")
-        return ask(f"{participant.name}: begin", participant, "begin", part.branch)
+        return call_method(f"{participant.name}: begin", participant, "begin", part.branch)
 
-    def _begin_on_lent(self, part: Part, session: Session, modes: Modes) -> Flow[Any]:
+    def _begin_on_lent(self, part: EnlistedBranch, session: Session, modes: BranchOptions) -> Flow[Any]:
         yield from self._begin_on(part, session, modes)
         self._lent.append(part)
         return session.connection
 
-    def _begin_on(self, part: Part, session: Session, modes: Modes) -> Flow[None]:
+    def _begin_on(self, part: EnlistedBranch, session: Session, modes: BranchOptions) -> Flow[None]:
         try:
             yield from part.participant.begin_on(part.branch, session, self.left(), modes)
             part.reads = part.participant.reads(part.branch)
         except BaseException:
             if session.state() == BROKEN:
                 # the next statement would get the answer that is still to come
-                session.hang_up()
+                session.disconnect()
             raise
 
-    def _begin_on_own(self, part: Part, pool: Pool, modes: Modes) -> Flow[Any]:
+    def _begin_on_own(self, part: EnlistedBranch, pool: Pool, modes: BranchOptions) -> Flow[Any]:
         """On a connection of the coordinator's. The server may have ended a kept one while it was idle: then nothing was done yet, and the next one is tried."""
         while True:
             session, kept = yield from pool.take()
@@ -421,7 +435,7 @@ class Work:
                 yield from self._begin_on(part, session, modes)
             except BaseException as error:
                 pool.give_back(session)
-                if not (kept and isinstance(error, ConnectionBroken)):
+                if not (kept and isinstance(error, ConnectionBrokenError)):
                     raise
             else:
                 self._borrowed.append((pool, session))
@@ -450,60 +464,60 @@ class Work:
             self.busy = True
         started = time.perf_counter()
         try:
-            yield from self._share()
+            yield from self._split_writes()
             flow = prepare(self.gtid, self.parts, self.engine.log, self.engine.by)
             self.voted_yes = yield from self._observed(flow)
         except BaseException as error:
             # only a decision could commit it, and nobody but us would write that
-            outcome = "heuristic" if isinstance(error, HeuristicOutcome) else "aborted"
+            outcome = "heuristic" if isinstance(error, HeuristicOutcomeError) else "aborted"
             self._ended(ABORTED, outcome, started, error, logging.INFO)
             self.let_go()
             raise
         self.state = PREPARED
 
-    def _hand_back(self) -> bool:
+    def _can_acknowledge_early(self) -> bool:
         """Whether the caller's connections could be given back at the decision: those that their branches are bound to cannot."""
         return not any(part.participant.bound_to_session for part in self._lent)
 
-    def commit(self) -> Flow[Ended]:
+    def commit(self) -> Flow[CommitResult]:
         """Of one that is prepared the second half. Raises what ``commit.commit`` does."""
-        ended = yield from self._commit(self.early and self._hand_back())
+        ended = yield from self._commit(self.early and self._can_acknowledge_early())
         if not ended.applied:
             yield from self._end_readers()
             for part in self._lent:
                 part.participant.let_go(part.branch)
         return ended
 
-    def decide(self) -> Flow[Ended]:
+    def decide(self) -> Flow[CommitResult]:
         """The same, but that the caller applies it, before he gives connections back. Raises Aborted, InDoubt."""
         return (yield from self._commit(True))
 
-    def _commit(self, early: bool) -> Flow[Ended]:
+    def _commit(self, early: bool) -> Flow[CommitResult]:
         decisions, by = self.engine.log, self.engine.by
         was_prepared = self._leave_open(COMMITTING) == PREPARED
         started = time.perf_counter()
         applying_later = False
         try:
             if not was_prepared:
-                yield from self._share()
-            riding = self._riding
+                yield from self._split_writes()
+            attached_writes = self._attached_writes
             if was_prepared:
-                flow = commit_prepared(self.gtid, self.voted_yes, decisions, by, riding, early)
+                flow = commit_prepared(self.gtid, self.voted_yes, decisions, by, attached_writes, early)
             else:
-                flow = commit(self.gtid, self.parts, decisions, by, riding, early)
+                flow = commit(self.gtid, self.parts, decisions, by, attached_writes, early)
             ended = yield from self._observed(flow)
             if ended.applied:
                 yield from self._end_readers()
             self._ended(COMMITTED, "committed", started, None, logging.DEBUG)
             applying_later = not ended.applied
             return ended
-        except Aborted as error:
+        except AbortedError as error:
             self._ended(ABORTED, "aborted", started, error, logging.INFO)
             raise
-        except NotYetApplied as error:
+        except NotYetAppliedError as error:
             self._ended(COMMITTED, "not yet applied", started, error, logging.WARNING)
             raise
-        except HeuristicOutcome as error:
+        except HeuristicOutcomeError as error:
             state = COMMITTED if error.decision == Decision.COMMIT.value else ABORTED
             self._ended(state, "heuristic", started, error, logging.ERROR)
             raise
@@ -532,37 +546,41 @@ class Work:
         if readers:
             yield from abort(readers)
 
-    def _share(self) -> Flow[None]:
+    def _split_writes(self) -> Flow[None]:
         """What of the log's own store rides in the decision, and what is in other shards of it and becomes a branch. Raises Aborted."""
         store = self.engine.store
-        if isinstance(self.rider, ZnodeRider):
-            self._riding = self.rider.riding()
-        elif self.rider is not None and store is not None:
+        if isinstance(self.write_set, ZnodeWriteSet):
+            self._attached_writes = self.write_set.attached_writes()
+        elif self.write_set is not None and store is not None:
             branch = Branch(self.gtid, store.name)
             try:
-                self._riding, more = yield from ask(f"{store.name}: shards", store, "ride", branch, self.rider)
+                self._attached_writes, more = yield from call_method(
+                    f"{store.name}: shards", store, "split_writes", branch, self.write_set
+                )
             except QuorateError as error:
-                told = f"{store.name}: {error}"
-                yield from give_up(self.gtid, self.parts, self.engine.log, self.engine.by, told, self.parts)
-                raise Aborted(self.gtid.text, told) from error
+                message = f"{store.name}: {error}"
+                yield from abort_transaction(
+                    self.gtid, self.parts, self.engine.log, self.engine.by, message, self.parts
+                )
+                raise AbortedError(self.gtid.text, message) from error
             if more:
-                self.parts.append(Part(branch, store))
+                self.parts.append(EnlistedBranch(branch, store))
 
     def _ended(self, state: str, outcome: str, started: float | None, error: BaseException | None, level: int) -> None:
-        """What the program is told, counted, logged and traced."""
+        """What the program is message, counted, logged and traced."""
         self.state = state
         seconds = None if started is None else time.perf_counter() - started
         self.engine.metrics.ended(outcome, seconds)
-        if isinstance(error, HeuristicOutcome):
+        if isinstance(error, HeuristicOutcomeError):
             self.engine.metrics.heuristic(self.gtid.text, error.others)
         if self._trace is not None:
             self._trace.ended(outcome, error)
         if log.isEnabledFor(level):
-            told = error if isinstance(error, TransactionError) else f"transaction {self.gtid}: {outcome}"
+            message = error if isinstance(error, TransactionError) else f"transaction {self.gtid}: {outcome}"
             log.log(
                 level,
                 "%s",
-                told,
+                message,
                 extra={
                     "gtid": self.gtid.text,
                     "outcome": outcome,
@@ -571,16 +589,16 @@ class Work:
                 },
             )
 
-    def apply(self, ended: Ended) -> Flow[Record | None]:
+    def apply(self, ended: CommitResult) -> Flow[DecisionRecord | None]:
         """What was left for after the decision. The record, if all have followed."""
         assert ended.decided is not None
         try:
             flow = apply(ended.decided, ended.parts, self.engine.log)
             yield from self._observed(flow)
             yield from self._end_readers()
-        except (NotYetApplied, HeuristicOutcome) as error:
+        except (NotYetAppliedError, HeuristicOutcomeError) as error:
             level = logging.WARNING
-            if isinstance(error, HeuristicOutcome):
+            if isinstance(error, HeuristicOutcomeError):
                 level = logging.ERROR
                 self.engine.metrics.heuristic(self.gtid.text, error.others)
             log.log(level, "%s", error, extra={"gtid": self.gtid.text})
@@ -596,11 +614,11 @@ class Work:
         parts = self.voted_yes if was_prepared else self.parts
         # what is not prepared ends with its connection at the latest
         no = [] if was_prepared else parts
-        flow = give_up(self.gtid, parts, self.engine.log, self.engine.by, "its program rolled it back", no)
+        flow = abort_transaction(self.gtid, parts, self.engine.log, self.engine.by, "its program rolled it back", no)
         try:
             yield from self._observed(flow)
             yield from self._end_readers()
-        except HeuristicOutcome as error:
+        except HeuristicOutcomeError as error:
             self.engine.metrics.heuristic(self.gtid.text, error.others)
             log.error("%s", error, extra={"gtid": self.gtid.text})
             raise
@@ -624,7 +642,7 @@ class Work:
         self.busy = False
 
 
-def _stranger(participant: Any) -> UsageError:
+def _unregistered_error(participant: Any) -> UsageError:
     name = getattr(participant, "name", participant)
     return UsageError(
         f"the participant {name!r} is not one of the coordinator's: recovery would not find its branches; give it to the Coordinator"
@@ -641,8 +659,8 @@ def early_of(engine: Engine, acknowledge: str | None) -> bool:
     return engine.early if acknowledge is None else _early(acknowledge)
 
 
-def finished(record: Record) -> Record:
+def finished(record: DecisionRecord) -> DecisionRecord:
     """The record that says that all have followed."""
-    return Record(
+    return DecisionRecord(
         record.gtid, record.decision, record.branches, record.at, record.by, record.reason, True, record.heuristic, record.resolved
     )  # fmt: skip

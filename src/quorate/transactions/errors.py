@@ -13,24 +13,24 @@ class TransactionError(QuorateError):
         self.gtid = gtid
 
 
-class Aborted(TransactionError):
+class AbortedError(TransactionError):
     """It is committed nowhere, and never will be. ``__cause__`` is the participant's error, if it was one's."""
 
 
-class InDoubt(TransactionError):
+class InDoubtError(TransactionError):
     """Whether it is committed is not known here. It is decided once, and every participant will follow."""
 
 
-class NotYetApplied(InDoubt):
+class NotYetAppliedError(InDoubtError):
     """It is committed for good, and some participants have not heard of it yet; recovery tells them when they can be reached."""
 
     def __init__(self, gtid: str, waiting: Mapping[str, str]) -> None:
         self.waiting = dict(waiting)
-        told = "; ".join(f"{name}: {why}" for name, why in sorted(waiting.items()))
-        super().__init__(gtid, f"committed, but not applied yet everywhere ({told})")
+        message = "; ".join(f"{name}: {why}" for name, why in sorted(waiting.items()))
+        super().__init__(gtid, f"committed, but not applied yet everywhere ({message})")
 
 
-class HeuristicOutcome(TransactionError):
+class HeuristicOutcomeError(TransactionError):
     """A participant was made to end its part otherwise than decided, by somebody else. Data has to be mended by hand. ``recorded``: the decision log
     keeps it, for ``quorate txn list``."""
 
@@ -38,9 +38,9 @@ class HeuristicOutcome(TransactionError):
         self.decision = decision
         self.others = dict(others)
         self.recorded = recorded
-        told = "; ".join(f"{name} {what}" for name, what in sorted(others.items()))
+        message = "; ".join(f"{name} {what}" for name, what in sorted(others.items()))
         lost = "" if recorded else " (and the decision log could not be told)"
-        super().__init__(gtid, f"decided to {decision}, but {told}{lost}")
+        super().__init__(gtid, f"decided to {decision}, but {message}{lost}")
 
 
 class ConfigurationError(UsageError):
@@ -55,11 +55,11 @@ class ParticipantError(QuorateError):
         self.code = code
 
 
-class VotedNo(ParticipantError):
+class VotedNoError(ParticipantError):
     """The participant will not commit: nothing of its part is kept."""
 
 
-class EndedByItself(ParticipantError):
+class BranchEndedError(ParticipantError):
     """The branch was ended on its own connection, behind the coordinator's back. ``what``: what is known of it, such as "committed on its own connection"."""
 
     def __init__(self, what: str) -> None:
@@ -67,17 +67,17 @@ class EndedByItself(ParticipantError):
         self.what = what
 
 
-class UnknownBranch(ParticipantError):
+class UnknownBranchError(ParticipantError):
     """The participant has no such prepared branch. That does not say what became of it."""
 
 
-class ConnectionBroken(ParticipantError):
+class ConnectionBrokenError(ParticipantError):
     """What was asked last may have been done or not."""
 
 
-class TimeUp(ParticipantError):
+class StepTimeoutError(ParticipantError):
     """There was no answer in time; it may come to pass yet."""
 
 
-def tell(errors: Sequence[BaseException]) -> str:
+def describe(errors: Sequence[BaseException]) -> str:
     return "; ".join(str(error) or type(error).__name__ for error in errors)

@@ -3,17 +3,17 @@
 from typing import Any, Protocol
 
 from quorate.transactions.drivers.session import Session
-from quorate.transactions.engine import Engine, Work
+from quorate.transactions.engine import Engine, TransactionState
 from quorate.transactions.gtid import Gtid
 
 
-class Transaction(Protocol):
+class TransactionApi(Protocol):
     """What its methods give is awaited where ``Engine.asynchronous`` is set."""
 
-    _work: Work
+    _txn: TransactionState
 
     @property
-    def coordinator(self) -> "Coordinator": ...
+    def coordinator(self) -> "CoordinatorApi": ...
 
     @property
     def gtid(self) -> str: ...
@@ -25,13 +25,13 @@ class Transaction(Protocol):
     def end_by_rollback(self) -> Any: ...
 
 
-class BlockingTransaction(Transaction, Protocol):
+class BlockingTransactionApi(TransactionApi, Protocol):
     def take(self, connection: Any, resource: Any) -> Session: ...
 
 
-class Coordinator(Protocol):
+class CoordinatorApi(Protocol):
     engine: Engine
-    shell: Any
+    executor: Any
 
-    def begin(self, gtid: Gtid) -> Transaction:
+    def begin(self, gtid: Gtid) -> TransactionApi:
         """A transaction that was named before."""

@@ -112,11 +112,11 @@ class Metrics:
                     self.recovered_total[key] = self.recovered_total.get(key, 0) + 1
             self.report = report
             # what an earlier sweep told of is told of again until somebody has seen to it
-            told = dict.fromkeys([*report.heuristic, *report.unresolved])
-            for found in told:
+            reported = dict.fromkeys([*report.heuristic, *report.unresolved])
+            for found in reported:
                 self._heuristic(found)
             if len(self._heuristics) > HEURISTICS_MAX:
-                self._heuristics = {found: None for found in self._heuristics if found in told}
+                self._heuristics = {found: None for found in self._heuristics if found in reported}
 
     def sweep_failed(self) -> None:
         with self._lock:
@@ -175,19 +175,19 @@ class Metrics:
         unreachable = {name: float(name in report.unreachable) for name in names}
         # nobody knows what is at one that could not be asked: no number is better than an old one, or 0; one that lists a branch and would not end it was asked
         listing = {name for _, name, _ in report.in_doubt}
-        asked = [name for name in names if name not in report.unreachable or name in listing]
+        reachable = [name for name in names if name not in report.unreachable or name in listing]
         gauges = (
-            ("in_doubt", "Branches prepared and not ended", _count(asked, [name for _, name, _ in report.in_doubt])),
-            ("oldest_in_doubt_seconds", "Age of the oldest of them", {name: oldest[name] for name in asked}),
-            ("foreign", "Prepared branches that are not ours", _count(asked, [name for name, _ in report.foreign])),
+            ("in_doubt", "Branches prepared and not ended", _count(reachable, [name for _, name, _ in report.in_doubt])),
+            ("oldest_in_doubt_seconds", "Age of the oldest of them", {name: oldest[name] for name in reachable}),
+            ("foreign", "Prepared branches that are not ours", _count(reachable, [name for name, _ in report.foreign])),
             ("unreachable", "1 if it could not be asked", unreachable),
-            ("unknown", "Branches that are committed, and it cannot be told whether there", _count(asked, [name for _, name in report.unknown])),
+            ("unknown", "Branches that are committed, and it cannot be told whether there", _count(reachable, [name for _, name in report.unknown])),
             ("unresolved", "Heuristic outcomes on record that no operator has acknowledged", _count(names, [name for _, name, _ in report.unresolved])),
         )  # fmt: skip
         for name, text, values in gauges:
             yield _family(name, f"{text}, at the last sweep", "gauge", _by(values, "participant"))
-        for gauge in sorted({gauge for told in self.measured.values() for gauge in told}):
-            values = {name: told[gauge] for name, told in self.measured.items() if gauge in told}
+        for gauge in sorted({gauge for measured in self.measured.values() for gauge in measured}):
+            values = {name: measured[gauge] for name, measured in self.measured.items() if gauge in measured}
             yield _family(gauge, _TEXTS.get(gauge, gauge), "gauge", _by(values, "participant"))
 
 

@@ -25,7 +25,7 @@ from quorate.kv.client.sync import Client
 from quorate.runtime.process import fork
 from quorate.transactions import config
 from quorate.transactions.drivers import DJANGO, SQLALCHEMY, framework_of
-from quorate.transactions.drivers.session import ORDINARY, Modes, Session
+from quorate.transactions.drivers.session import DEFAULT_OPTIONS, BranchOptions, Session
 from quorate.transactions.drivers.zookeeper import SCHEME
 from quorate.transactions.engine import (
     APPLYING_MAX,
@@ -34,28 +34,28 @@ from quorate.transactions.engine import (
     OPEN,
     SWEEP_SECONDS,
     Engine,
-    Work,
+    TransactionState,
     early_of,
     finished,
 )
-from quorate.transactions.errors import Aborted
-from quorate.transactions.executors.aio import Watch, _nobody
-from quorate.transactions.executors.blocking import Shell
+from quorate.transactions.errors import AbortedError
+from quorate.transactions.executors.aio import StepHook, no_hook
+from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
 from quorate.transactions.participants.znodes import Znodes
-from quorate.transactions.protocol.commit import Ended, Part
+from quorate.transactions.protocol.commit import CommitResult, EnlistedBranch
 from quorate.transactions.protocol.decision_log import DecisionLog
-from quorate.transactions.protocol.flow import Flow, ask
-from quorate.transactions.protocol.records import Record
+from quorate.transactions.protocol.flow import Flow, call_method
+from quorate.transactions.protocol.records import DecisionRecord
 from quorate.transactions.protocol.recovery import KEEP_SECONDS, SweepReport
 from quorate.transactions.write_set import SyncKv, log_for
 
 if TYPE_CHECKING:
-    from quorate.transactions.django import Block
-    from quorate.transactions.sqlalchemy.enlisted import Enlisted
+    from quorate.transactions.django import AtomicBlock
+    from quorate.transactions.sqlalchemy.enlisted import EnlistedResources
 
 log = logging.getLogger("quorate.transactions")
 _BATCH_SECONDS = 0.1
@@ -76,7 +76,7 @@ class Coordinator:
         acknowledge: str = "applied",
         sweep_every: float | None = SWEEP_SECONDS,
         keep: float = KEEP_SECONDS,
-        watch: Watch = _nobody,
+        watch: StepHook = no_hook,
     ) -> None:
         self._client: Client | None = None
         chosen: DecisionLog
@@ -91,7 +91,7 @@ class Coordinator:
             chosen = decisions
         self.engine = Engine(chosen, participants, space, timeout, acknowledge, sweep_every, keep, False)
         self._owns_log = chosen is not decisions
-        self.shell = Shell(watch)
+        self.executor = BlockingExecutor(watch)
         self._closing = False
         self._sweeping = False
         self._begin()
@@ -99,10 +99,10 @@ class Coordinator:
 
     def _begin(self) -> None:
         """What is each process's own. Threads are started when there is something to do."""
-        self.threads = self.shell.threads = ThreadPoolExecutor(_THREADS, "quorate-transactions")
+        self.threads = self.executor.threads = ThreadPoolExecutor(_THREADS, "quorate-transactions")
         self._appliers = ThreadPoolExecutor(_THREADS, "quorate-transactions-later")
         """Of their own, for they wait for what ``threads`` do."""
-        self._followed: list[Record] = []
+        self._followed: list[DecisionRecord] = []
         self._applying = 0
         self._work_to_do = threading.Condition()
         self._helper: threading.Thread | None = None
@@ -138,7 +138,7 @@ class Coordinator:
     def start(self) -> None:
         """Look at the participants, and begin to sweep. Transactions can do without. Raises ConfigurationError if a participant cannot take part; of one
         that is out of reach the log tells."""
-        self.shell.run(self.engine.check())
+        self.executor.run(self.engine.check())
         with self._work_to_do:
             self._sweeping = self.engine.sweep_every is not None
             self._wake_helper()
@@ -181,7 +181,7 @@ class Coordinator:
 
         return bind(self, engine, participant, timeout=timeout)
 
-    def followed(self, record: Record) -> None:
+    def followed(self, record: DecisionRecord) -> None:
         """All participants have followed: written down when there is time, so that recovery need not ask them."""
         with self._work_to_do:
             self._followed.append(finished(record))
@@ -231,11 +231,11 @@ class Coordinator:
             if closing:
                 return
             if self._sweeping and time.monotonic() >= sweep_at:
-                self._guarded("no recovery this time", lambda: self.shell.run(self.engine.sweep()))
+                self._guarded("no recovery this time", lambda: self.executor.run(self.engine.sweep()))
                 sweep_at = time.monotonic() + (self.engine.sweep_every or 0.0)
 
-    def _note(self, records: list[Record]) -> None:
-        self.shell.run(ask("log: amend", self.engine.log, "amend", records))
+    def _note(self, records: list[DecisionRecord]) -> None:
+        self.executor.run(call_method("log: amend", self.engine.log, "amend", records))
 
     def _guarded(self, what: str, do: Callable[[], Any]) -> None:
         try:
@@ -247,7 +247,7 @@ class Coordinator:
 
     def sweep(self) -> SweepReport:
         """A round of recovery, now. Raises QuorateError if the decision log is unavailable."""
-        return self.shell.run(self.engine.sweep_now())
+        return self.executor.run(self.engine.sweep_now())
 
 
 class Transaction:
@@ -255,56 +255,56 @@ class Transaction:
 
     def __init__(self, coordinator: Coordinator, gtid: Gtid, early: bool) -> None:
         self.coordinator = coordinator
-        self._work = Work(coordinator.engine, gtid, early)
+        self._txn = TransactionState(coordinator.engine, gtid, early)
         self._kv: SyncKv | None = None
-        self._enlisted: Enlisted | None = None
-        self._blocks: list[Block] = []
+        self._enlisted: EnlistedResources | None = None
+        self._blocks: list[AtomicBlock] = []
         """Of Django."""
         self._znodes: Znodes | None = None
 
     @property
     def gtid(self) -> str:
-        return self._work.gtid.text
+        return self._txn.gtid.text
 
     @property
     def state(self) -> str:
         """``active``, ``prepared``, ``committing``, ``committed``, ``aborted`` or ``in doubt``."""
-        return self._work.state
+        return self._txn.state
 
     def __enter__(self) -> "Transaction":
-        self._work.enter()
+        self._txn.enter()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         try:
-            if self._work.state not in OPEN or (error is not None and self._work.is_parents):
+            if self._txn.state not in OPEN or (error is not None and self._txn.is_inherited):
                 return
             if error is None:
                 self.commit()
             else:
-                self._work.cause = error
+                self._txn.cause = error
                 self.rollback()
         finally:
-            self._work.leave()
+            self._txn.leave()
 
     def enlist(self, what: Any, resource: Any = None, *, isolation: str = "", read_only: bool = False) -> Any:
         """See ``aio.Transaction.enlist``. Connections of Django: see ``quorate.transactions.django``."""
-        modes = Modes(isolation, read_only) if isolation or read_only else ORDINARY
+        modes = BranchOptions(isolation, read_only) if isolation or read_only else DEFAULT_OPTIONS
         framework = framework_of(what)
         if framework:
             modes.check_none()
         if framework == DJANGO:
             from quorate.transactions.django import enlist
 
-            self._work.check_active()
+            self._txn.check_active()
             return enlist(self, self._blocks, what, resource)
         if framework == SQLALCHEMY:
             if self._enlisted is None:
-                from quorate.transactions.sqlalchemy.enlisted import Enlisted
+                from quorate.transactions.sqlalchemy.enlisted import EnlistedResources
 
-                self._enlisted = Enlisted(self)
+                self._enlisted = EnlistedResources(self)
             return self._enlisted.enlist(what, resource)
         return self._take(what, resource, modes).given
 
@@ -314,61 +314,61 @@ class Transaction:
         session: Session = part.participant.session_of(part.branch)
         return session
 
-    def _take(self, what: Any, resource: Any, modes: Modes = ORDINARY) -> Part:
-        work = self._work
+    def _take(self, what: Any, resource: Any, modes: BranchOptions = DEFAULT_OPTIONS) -> EnlistedBranch:
+        work = self._txn
         participant, session, part = work.find(what, resource)
         if participant is None and session is not None:
-            participant, session, part = self.coordinator.shell.run(work.recognise(session))
+            participant, session, part = self.coordinator.executor.run(work.identify(session))
         if part is not None:
             return part
         given = None if session is None else what
-        return self.coordinator.shell.run(work.begin(participant, session, given, modes))
+        return self.coordinator.executor.run(work.begin(participant, session, given, modes))
 
     @property
     def kv(self) -> "SyncKv":
         """Keys of the store that the decisions lie in, of whatever shards."""
         if self._kv is None:
-            self._work.check_active()
+            self._txn.check_active()
             decisions = log_for("kv", KvLog, self.coordinator.engine.log)
             if not isinstance(decisions.client, Client):
                 raise UsageError("the decision log's client is of the other kind than the coordinator")
             self._kv = SyncKv(decisions.client)
-            self._work.rider = self._kv.rider
+            self._txn.write_set = self._kv.write_set
         return self._kv
 
     @property
     def znodes(self) -> "Znodes":
         """Znodes of the ensemble that the decisions lie in."""
-        self._work.check_active()
+        self._txn.check_active()
         if self._znodes is None:
             decisions = log_for("znodes", ZooKeeperLog, self.coordinator.engine.log)
-            self._znodes = Znodes(decisions.ensemble, self.coordinator.shell)
-            self._work.rider = self._znodes.rider
+            self._znodes = Znodes(decisions.ensemble, self.coordinator.executor)
+            self._txn.write_set = self._znodes.write_set
         return self._znodes
 
     def on_commit(self, hook: Callable[[], Any]) -> None:
         """Have ``hook`` called once the transaction is committed, in the order in which they were given, in the thread that commits; never if it is aborted or
         in doubt. An exception of a hook is logged, and changes nothing."""
-        self._work.on_commit(hook)
+        self._txn.on_commit(hook)
 
     def conclude(self) -> None:
         """After the end, in the thread of the program: Django's connections are its own again, and hooks are called."""
-        if self._work.state not in ENDED:
+        if self._txn.state not in ENDED:
             return
-        hooks = self._work.due_hooks()
+        hooks = self._txn.due_hooks()
         blocks, self._blocks = self._blocks, []
         for block in blocks:
-            hooks += block.leave(self._work.state == COMMITTED)
+            hooks += block.leave(self._txn.state == COMMITTED)
         for hook in hooks:
             try:
                 hook()
             except Exception:
-                self._work.hook_failed(hook)
+                self._txn.hook_failed(hook)
 
     def commit(self) -> None:
         """Raises Aborted, InDoubt, NotYetApplied, HeuristicOutcome."""
         try:
-            self._ask_django()
+            self._check_django()
             if self._enlisted is None:
                 self.end_by_commit()
             else:
@@ -376,17 +376,17 @@ class Transaction:
         finally:
             self.conclude()
 
-    def _ask_django(self) -> None:
+    def _check_django(self) -> None:
         """Raises Aborted if it would not commit."""
         for block in self._blocks:
             why, cause = block.why_not()
             if why:
                 self._roll_back()
-                raise Aborted(self.gtid, why) from cause
+                raise AbortedError(self.gtid, why) from cause
 
     def end_by_commit(self) -> None:
         """``commit`` without SQLAlchemy's part in it."""
-        ended = self._half(self._work.commit())
+        ended = self._half(self._txn.commit())
         if not ended.applied and not self.coordinator.later(lambda: self.apply(ended)):
             # more is decided than can be applied: whoever adds to it waits
             self.apply(ended)
@@ -396,36 +396,36 @@ class Transaction:
     def prepare(self) -> None:
         """Have all vote: after it the transaction can only be committed or rolled back. Raises Aborted."""
         try:
-            self.coordinator.shell.run(self._work.prepare())
+            self.coordinator.executor.run(self._txn.prepare())
         except BaseException:
-            self._work.return_sessions()
+            self._txn.return_sessions()
             raise
 
-    def decide(self) -> Ended:
+    def decide(self) -> CommitResult:
         """Take the decision. Unless it is applied already, ``apply`` has to follow. Raises Aborted, InDoubt."""
-        return self._half(self._work.decide())
+        return self._half(self._txn.decide())
 
-    def _half(self, flow: Flow[Ended]) -> Ended:
+    def _half(self, flow: Flow[CommitResult]) -> CommitResult:
         try:
-            ended = self.coordinator.shell.run(flow)
+            ended = self.coordinator.executor.run(flow)
         except BaseException:
-            self._work.return_sessions()
+            self._txn.return_sessions()
             raise
         if ended.applied:
-            self._work.return_sessions()
+            self._txn.return_sessions()
             if ended.decided is not None:
                 self.coordinator.followed(ended.decided)
         return ended
 
-    def apply(self, ended: Ended) -> None:
+    def apply(self, ended: CommitResult) -> None:
         """Carry out what was decided; what cannot be reached is left to recovery."""
         try:
-            record = self.coordinator.shell.run(self._work.apply(ended))
+            record = self.coordinator.executor.run(self._txn.apply(ended))
         except Exception:
             log.exception("%s is committed, and was not applied", self.gtid, extra={"gtid": self.gtid})
             return
         finally:
-            self._work.return_sessions()
+            self._txn.return_sessions()
         if record is not None:
             self.coordinator.followed(record)
 
@@ -444,6 +444,6 @@ class Transaction:
     def end_by_rollback(self) -> None:
         """``rollback`` without SQLAlchemy's part in it."""
         try:
-            self.coordinator.shell.run(self._work.rollback())
+            self.coordinator.executor.run(self._txn.rollback())
         finally:
-            self._work.return_sessions()
+            self._txn.return_sessions()

@@ -34,7 +34,7 @@ def log_for(attribute: str, kind: type[Log], decisions: DecisionLog) -> Log:
     raise UsageError(f"there is no tx.{attribute}, for the decisions of this coordinator lie {where}{instead}")
 
 
-class Rider:
+class WriteSet:
     """Of keys."""
 
     def __init__(self) -> None:
@@ -80,42 +80,42 @@ class AsyncKv:
     with the commit."""
 
     def __init__(self, client: AsyncClient) -> None:
-        self.rider = Rider()
+        self.write_set = WriteSet()
         self._client = client
 
     async def get(self, key: str | bytes) -> bytes | None:
         item = await self._client.get(key)
-        self.rider.saw(key, item)
+        self.write_set.saw(key, item)
         return None if item is None else item.value
 
     def put(self, key: str | bytes, value: bytes, *, version: int | None = None) -> None:
         """``version``: only if it has that one; 0: only if it does not exist."""
-        self.rider.put(key, value, version)
+        self.write_set.put(key, value, version)
 
     def delete(self, key: str | bytes, *, version: int | None = None) -> None:
-        self.rider.delete(key, version)
+        self.write_set.delete(key, version)
 
 
 class SyncKv:
     """The same for programs that block."""
 
     def __init__(self, client: Client) -> None:
-        self.rider = Rider()
+        self.write_set = WriteSet()
         self._client = client
 
     def get(self, key: str | bytes) -> bytes | None:
         item = self._client.get(key)
-        self.rider.saw(key, item)
+        self.write_set.saw(key, item)
         return None if item is None else item.value
 
     def put(self, key: str | bytes, value: bytes, *, version: int | None = None) -> None:
-        self.rider.put(key, value, version)
+        self.write_set.put(key, value, version)
 
     def delete(self, key: str | bytes, *, version: int | None = None) -> None:
-        self.rider.delete(key, version)
+        self.write_set.delete(key, version)
 
 
-class ZnodeRider:
+class ZnodeWriteSet:
     """Of znodes. Operations are done in the order in which they were asked for, after what was read has been checked."""
 
     def __init__(self) -> None:
@@ -153,7 +153,7 @@ class ZnodeRider:
             )
         return check_path(path)
 
-    def riding(self) -> Any:
+    def attached_writes(self) -> Any:
         """None if nothing was read or written."""
         if not self._read and not self._writes:
             return None
@@ -167,7 +167,7 @@ class ZnodeRider:
                 operations.append(condition)
             elif first.get(path) != "create":
                 operations += [condition, znodes.delete(path)]
-        return zookeeper.Riding([*operations, *self._writes])
+        return zookeeper.ZnodeWrites([*operations, *self._writes])
 
 
 def _bytes(value: bytes) -> bytes:

@@ -35,10 +35,10 @@ from quorate.errors import UsageError
 from quorate.optimistic.conflicts import is_conflict
 from quorate.transactions.drivers import DJANGO, framework_of
 from quorate.transactions.engine import ACTIVE, COMMITTED, IN_DOUBT, PREPARED
-from quorate.transactions.errors import InDoubt
+from quorate.transactions.errors import InDoubtError
 from quorate.transactions.participants.database import DatabaseParticipant
-from quorate.transactions.protocol.commit import Ended, Part
-from quorate.transactions.protocol.flow import Flow, call, within
+from quorate.transactions.protocol.commit import CommitResult, EnlistedBranch
+from quorate.transactions.protocol.flow import Flow, call, with_timeout
 from quorate.transactions.sync import Coordinator, Transaction
 from quorate.transactions.write_set import SyncKv
 
@@ -91,7 +91,7 @@ class DataManager:
         self.transaction_manager = manager
         self.joined = True
         self._tx: Transaction = coordinator.transaction(timeout, acknowledge=acknowledge)
-        self._ended: Ended | None = None
+        self._ended: CommitResult | None = None
         self._savepoints: list[_Savepoint] = []
         self._names = 0
 
@@ -112,9 +112,9 @@ class DataManager:
             raise UsageError(
                 "Django's connections take part in a transaction of the coordinator's own, not in one of Zope's"
             )
-        known = len(self._tx._work.parts)
+        known = len(self._tx._txn.parts)
         given = self._tx.enlist(what, resource, isolation=isolation, read_only=read_only)
-        for part in self._tx._work.parts[known:]:
+        for part in self._tx._txn.parts[known:]:
             # to a savepoint from before it took part it goes back by undoing everything
             if self._savepoints:
                 undo = self._mark(part)
@@ -130,7 +130,7 @@ class DataManager:
     def kv(self) -> SyncKv:
         """See ``sync.Transaction.kv``."""
         if self._tx._kv is None:
-            undo = self._tx.kv.rider.mark()
+            undo = self._tx.kv.write_set.mark()
             for savepoint in self._savepoints:
                 savepoint.undo.append(undo)
         return self._tx.kv
@@ -140,19 +140,19 @@ class DataManager:
     @property
     def savepoint(self) -> "Callable[[], _Savepoint]":
         """There is none as long as a participant takes part that can do without: ``transaction`` then knows what to do."""
-        for part in self._tx._work.parts:
+        for part in self._tx._txn.parts:
             if not isinstance(part.participant, DatabaseParticipant):
                 raise AttributeError(f"{part.name} has no savepoints")
         return self._savepoint
 
     def _savepoint(self) -> "_Savepoint":
-        made = _Savepoint([self._mark(part) for part in self._tx._work.parts])
+        made = _Savepoint([self._mark(part) for part in self._tx._txn.parts])
         if self._tx._kv is not None:
-            made.undo.append(self._tx._kv.rider.mark())
+            made.undo.append(self._tx._kv.write_set.mark())
         self._savepoints.append(made)
         return made
 
-    def _mark(self, part: Part) -> Callable[[], None]:
+    def _mark(self, part: EnlistedBranch) -> Callable[[], None]:
         """What undoes all that the participant does from now on."""
         participant = part.participant
         session = participant.session_of(part.branch) if isinstance(participant, DatabaseParticipant) else None
@@ -161,11 +161,11 @@ class DataManager:
         self._names += 1
         name = f"quorate_{self._names}"
 
-        def ask(statement: str) -> Flow[None]:
+        def execute(statement: str) -> Flow[None]:
             yield from call(f"{part.name}: {statement}", session.execute, statement, blocks=session.blocks)
 
         def run(statement: str) -> None:
-            self.coordinator.shell.run(within(self._tx._work.left(), ask(statement)))
+            self.coordinator.executor.run(with_timeout(self._tx._txn.left(), execute(statement)))
 
         run(f"SAVEPOINT {name}")
         return partial(run, f"ROLLBACK TO SAVEPOINT {name}")
@@ -210,8 +210,8 @@ class DataManager:
             self._apply(ended)
         self._tx.conclude()
 
-    def _apply(self, ended: Ended) -> None:
-        if self._tx._work.early and self.coordinator.later(partial(self._tx.apply, ended)):
+    def _apply(self, ended: CommitResult) -> None:
+        if self._tx._txn.early and self.coordinator.later(partial(self._tx.apply, ended)):
             return
         try:
             self._tx.apply(ended)
@@ -234,7 +234,7 @@ class DataManager:
 
     def should_retry(self, exception: BaseException) -> bool:
         """Whether it lost to another transaction and can be done again: never if it may be committed."""
-        if self._tx.state in (COMMITTED, IN_DOUBT) or isinstance(exception, InDoubt):
+        if self._tx.state in (COMMITTED, IN_DOUBT) or isinstance(exception, InDoubtError):
             return False
         return is_conflict(exception, lock_wait_timeout=True)
 

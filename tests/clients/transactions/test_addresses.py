@@ -90,7 +90,7 @@ def test_what_libpq_takes(
             with psycopg.connect(address, autocommit=True) as connection, coordinator.transaction() as tx:
                 assert tx.enlist(connection) is connection
                 connection.execute(PG_OUT)
-                assert [part.name for part in tx._work.parts] == ["orders"]
+                assert [part.name for part in tx._txn.parts] == ["orders"]
 
     async def main() -> None:
         async with (
@@ -102,7 +102,7 @@ def test_what_libpq_takes(
             assert await tx.enlist(connection) is connection
             assert await tx.enlist(connection) is connection
             await connection.execute(PG_OUT)
-            assert [part.name for part in tx._work.parts] == ["orders"]
+            assert [part.name for part in tx._txn.parts] == ["orders"]
 
     asyncio.run(main())
     assert bank.pg_run("select balance from accounts where id = 1") == [(1000 - 28,)]
@@ -186,7 +186,7 @@ def test_what_mariadbs_drivers_take(
         for given in (None, *connections):
             with coordinator.transaction() as tx, tx.enlist(given or "stock").cursor() as cursor:
                 cursor.execute(MY_IN)
-                assert [part.name for part in tx._work.parts] == ["stock"]
+                assert [part.name for part in tx._txn.parts] == ["stock"]
 
     for connection in connections:
         connection.close()

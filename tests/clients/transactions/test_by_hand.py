@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 from tests.support.bank import Bank
 
-from quorate.transactions import Aborted, HeuristicOutcome, InDoubt, Outcome
-from quorate.transactions.executors.blocking import Shell
+from quorate.transactions import AbortedError, HeuristicOutcomeError, InDoubtError, Outcome
+from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import new
 from quorate.transactions.participants.postgres import WHOLE_NUMBER, gid
 from quorate.transactions.protocol import commit as protocol
 from quorate.transactions.protocol.flow import call
 from quorate.transactions.protocol.participant import Branch
-from quorate.transactions.protocol.records import Decision, Record
+from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.sync import Coordinator, Transaction
 
 PG_OUT = "update accounts set balance = balance - 7 where id = 1"
@@ -29,14 +29,14 @@ def transfer(tx: Transaction) -> None:
 
 
 def run(participant: Any, method: str, *arguments: Any) -> Any:
-    return Shell().run(call(method, getattr(participant, method), *arguments))
+    return BlockingExecutor().run(call(method, getattr(participant, method), *arguments))
 
 
 def prepared(coordinator: Coordinator) -> Transaction:
     """A transaction whose coordinator died between its votes and its decision."""
     tx = coordinator.transaction(timeout=60.0)
     transfer(tx)
-    for part in tx._work.parts:
+    for part in tx._txn.parts:
         run(part.participant, "prepare", part.branch)
         part.participant.let_go(part.branch)
     return tx
@@ -60,7 +60,7 @@ def test_postgres_ended_by_hand_between_the_decision_and_the_commit(
     tx: Transaction
 
     def by_hand() -> None:
-        (part,) = [part for part in tx._work.parts if part.name == "orders"]
+        (part,) = [part for part in tx._txn.parts if part.name == "orders"]
         bank.pg_run(f"{statement} prepared '{gid(part.branch)}'")
 
     watch = at_point("before", "orders: commit", by_hand)
@@ -70,7 +70,7 @@ def test_postgres_ended_by_hand_between_the_decision_and_the_commit(
         if outcome is None:
             tx.commit()
         else:
-            with pytest.raises(HeuristicOutcome, match=f"decided to commit, but orders {outcome}") as told:
+            with pytest.raises(HeuristicOutcomeError, match=f"decided to commit, but orders {outcome}") as told:
                 tx.commit()
             assert told.value.recorded
             (record,) = coordinator.engine.log.records()
@@ -84,16 +84,16 @@ def test_postgres_committed_by_hand_while_its_coordinator_aborts(bank: Bank, dec
     tx: Transaction
 
     def by_hand() -> None:
-        (part,) = [part for part in tx._work.parts if part.name == "orders"]
+        (part,) = [part for part in tx._txn.parts if part.name == "orders"]
         bank.pg_run(f"commit prepared '{gid(part.branch)}'")
 
     watch = at_point("before", "orders: rollback", by_hand)
     with Coordinator(decisions, bank.participants(), sweep_every=None, watch=watch) as coordinator:
         tx = coordinator.transaction()
         transfer(tx)
-        (part,) = [part for part in tx._work.parts if part.name == "stock"]
+        (part,) = [part for part in tx._txn.parts if part.name == "stock"]
         run(part.participant, "fence", part.branch)
-        with pytest.raises(HeuristicOutcome, match="decided to abort, but orders committed"):
+        with pytest.raises(HeuristicOutcomeError, match="decided to abort, but orders committed"):
             tx.commit()
         assert tx.state == "aborted"
         (record,) = coordinator.engine.log.records()
@@ -107,14 +107,16 @@ def test_committed_by_hand_before_recovery_aborts_the_rest(bank: Bank, decisions
     """MariaDB's witness tells. PostgreSQL could tell by the transaction's number, and nobody has kept that: the record says nothing, as docs say."""
     with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
         tx = prepared(coordinator)
-        branches = {part.name: part.branch for part in tx._work.parts}
+        branches = {part.name: part.branch for part in tx._txn.parts}
         if who == "orders":
             bank.pg_run(f"commit prepared '{gid(branches['orders'])}'")
         else:
             run(coordinator.engine.participants["stock"], "commit", branches["stock"])
-        gtid = tx._work.gtid
+        gtid = tx._txn.gtid
         # its time is up: decided as recovery would have, for nobody waits a minute here
-        coordinator.engine.log.decide(Record(gtid, Decision.ABORT, [], time.time(), "recovery", "its time is up"))
+        coordinator.engine.log.decide(
+            DecisionRecord(gtid, Decision.ABORT, [], time.time(), "recovery", "its time is up")
+        )
         report = coordinator.sweep()
         other = "stock" if who == "orders" else "orders"
         assert report.aborted == [(tx.gtid, other)]
@@ -129,7 +131,7 @@ def test_a_branch_that_postgres_lists_can_be_asked_after(bank: Bank) -> None:
     (orders, stock) = bank.participants()
     branch = Branch(new("facts", time.time(), 5.0, 77), "orders")
     session = orders.connect()
-    Shell().run(orders.begin_on(branch, session, 5.0))
+    BlockingExecutor().run(orders.begin_on(branch, session, 5.0))
     session.connection.execute(PG_OUT)
     run(orders, "prepare", branch)
     (listed,) = run(orders, "recover")
@@ -146,7 +148,7 @@ def test_a_witness_that_somebody_holds_does_not_keep_tidying_waiting(bank: Bank)
     (_, stock) = bank.participants()
     branch = Branch(new("facts", time.time() - 30.0, 5.0, 78), "stock")
     session = stock.connect()
-    Shell().run(stock.begin_on(branch, session, 5.0))
+    BlockingExecutor().run(stock.begin_on(branch, session, 5.0))
     with session.connection.cursor() as cursor:
         cursor.execute(MY_IN)
     run(stock, "prepare", branch)
@@ -174,7 +176,7 @@ def test_a_branch_that_nobody_has_ended_keeps_nobody_else_waiting(bank: Bank, de
     try:
         for branch in [held, *old]:
             session = stock.connect()
-            Shell().run(stock.begin_on(branch, session, 5.0))
+            BlockingExecutor().run(stock.begin_on(branch, session, 5.0))
             run(stock, "prepare", branch)
             if branch is not held:
                 run(stock, "commit", branch)
@@ -213,7 +215,7 @@ def test_tidying_that_fails_leaves_no_snapshot_behind(bank: Bank) -> None:
     for random in range(3):
         branch = Branch(new("facts", time.time(), 5.0, random), "stock")
         session = other.connect()
-        Shell().run(other.begin_on(branch, session, 5.0))
+        BlockingExecutor().run(other.begin_on(branch, session, 5.0))
         run(other, "prepare", branch)
         run(other, "commit", branch)
         session.close()
@@ -227,7 +229,7 @@ def test_the_witness_of_a_single_commit_is_kept_by_the_servers_clock(bank: Bank)
     (_, stock) = bank.participants()
     branch = Branch(new("facts", time.time(), 5.0, 79), "stock")
     session = stock.connect()
-    Shell().run(stock.begin_on(branch, session, 5.0))
+    BlockingExecutor().run(stock.begin_on(branch, session, 5.0))
     with session.connection.cursor() as cursor:
         cursor.execute(MY_IN)
     run(stock, "commit_one_phase", branch)
@@ -253,9 +255,9 @@ def test_counters_that_begin_anew_do_not_make_a_reader_of_a_writer(bank: Bank, d
         tx.enlist("orders").execute(PG_OUT)
         with tx.enlist(connection, resource="stock").cursor() as cursor:
             cursor.execute(MY_IN)
-        (part,) = [part for part in tx._work.parts if part.name == "orders"]
+        (part,) = [part for part in tx._txn.parts if part.name == "orders"]
         run(part.participant, "fence", part.branch)
-        with pytest.raises(Aborted):
+        with pytest.raises(AbortedError):
             tx.commit()
         connection.close()
     bank.check(moved=7)
@@ -266,18 +268,23 @@ def test_a_lost_connection_before_a_single_commit_is_an_abort_at_once(bank: Bank
     with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
         tx = coordinator.transaction(timeout=60.0)
         tx.enlist("orders").execute(PG_OUT)
-        (part,) = tx._work.parts
-        part.participant.session_of(part.branch).hang_up()
+        (part,) = tx._txn.parts
+        part.participant.session_of(part.branch).disconnect()
         started = time.time()
-        with pytest.raises(Aborted, match="lost or closed before the vote"):
+        with pytest.raises(AbortedError, match="lost or closed before the vote"):
             tx.commit()
-        assert tx._work.gtid.deadline > started
+        assert tx._txn.gtid.deadline > started
     bank.check(moved=0)
 
 
 @pytest.mark.parametrize(
     ("others", "told", "forgotten"),
-    [("commit", InDoubt, False), ("commit", InDoubt, True), ("rollback", Aborted, False), (None, Aborted, False)],
+    [
+        ("commit", InDoubtError, False),
+        ("commit", InDoubtError, True),
+        ("rollback", AbortedError, False),
+        (None, AbortedError, False),
+    ],
     ids=["commits", "commits, and the server was to be looked at again", "rolls back", "none"],
 )
 def test_a_number_that_a_crash_gives_again_does_not_tell_another_transactions_outcome(
@@ -296,7 +303,7 @@ def test_a_number_that_a_crash_gives_again_does_not_tell_another_transactions_ou
     seen: list[bool] = []
 
     def crashes() -> None:
-        (part,) = tx._work.parts
+        (part,) = tx._txn.parts
         number = int(part.branch.token.split()[0])
         bank.postgres.kill()
         bank.postgres.start()
@@ -317,10 +324,10 @@ def test_a_number_that_a_crash_gives_again_does_not_tell_another_transactions_ou
                 tx = coordinator.transaction(timeout=5.0)
                 tx.enlist("orders").execute(PG_OUT)
                 if forgotten:
-                    tx._work.parts[0].participant._setup.forget()
-                with pytest.raises((told, Aborted)) as found:
+                    tx._txn.parts[0].participant._setup.forget()
+                with pytest.raises((told, AbortedError)) as found:
                     tx.commit()
-                assert isinstance(found.value, told if seen[-1] else Aborted)
+                assert isinstance(found.value, told if seen[-1] else AbortedError)
     finally:
         bank.pg_run("alter system reset wal_writer_delay")
         bank.pg_run("select pg_reload_conf()")

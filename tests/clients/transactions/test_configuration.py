@@ -18,9 +18,9 @@ from tests.support.databases import MariaDB, Postgres
 
 from quorate import transactions
 from quorate.errors import UsageError
-from quorate.transactions import Aborted, ConfigurationError
+from quorate.transactions import AbortedError, ConfigurationError
 from quorate.transactions.drivers import session_for
-from quorate.transactions.executors.blocking import Shell
+from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import new
 from quorate.transactions.protocol.flow import call
 from quorate.transactions.protocol.participant import Branch
@@ -126,7 +126,9 @@ def test_no_slots_left(bank: Bank, decisions: Path) -> None:
             tx.enlist("orders").execute(PG_OUT)
             with tx.enlist("stock").cursor() as cursor:
                 cursor.execute(MY_IN)
-            with pytest.raises(Aborted, match=f"{slots} of max_prepared_transactions = {slots} are in use, 0 by us"):
+            with pytest.raises(
+                AbortedError, match=f"{slots} of max_prepared_transactions = {slots} are in use, 0 by us"
+            ):
                 tx.commit()
         for number in held:
             connection.execute(f"rollback prepared 'held {number}'")
@@ -215,12 +217,12 @@ def test_what_is_enlisted_with_these_rights_is_recovered_with_them(bank: Bank, d
     participant, recovery = stock(bank.mariadb, "strong"), stock(bank.mariadb, "strong")
     session = session_for(connection)
     branch = Branch(new("unit", time.time(), 5.0, 1), "stock")
-    Shell().run(participant.begin_on(branch, session, 5.0))
+    BlockingExecutor().run(participant.begin_on(branch, session, 5.0))
     with connection.cursor() as cursor:
         cursor.execute("update test.accounts set balance = balance + 7 where id = 1")
-    Shell().run(call("prepare", participant.prepare, branch))
-    Shell().run(call("fence", recovery.fence, branch))
-    Shell().run(call("rollback", recovery.rollback, branch))
+    BlockingExecutor().run(call("prepare", participant.prepare, branch))
+    BlockingExecutor().run(call("fence", recovery.fence, branch))
+    BlockingExecutor().run(call("rollback", recovery.rollback, branch))
     participant.let_go(branch)
     for one in (participant, recovery):
         one.pool.close()

@@ -42,7 +42,7 @@ class DatabaseHarness(Harness):
 
     def close(self) -> Flow[None]:
         for session in self.sessions:
-            session.hang_up()
+            session.disconnect()
             yield from call("close", session.close)
         for connection in self.foreigners:
             connection.close()
@@ -95,7 +95,7 @@ class DatabaseHarness(Harness):
         connection = yield from self.begun(participant, branch)
         yield from call("work", self.execute, connection, f"insert into bag values ('{key}')")
 
-    def look(self, participant: Any, branch: Branch) -> Flow[None]:
+    def read(self, participant: Any, branch: Branch) -> Flow[None]:
         connection = yield from self.begun(participant, branch)
         yield from call("look", self.execute, connection, "select * from bag")
 
@@ -107,9 +107,9 @@ class DatabaseHarness(Harness):
         self.server.start()
 
     def leave(self, participant: Any, branch: Branch) -> None:
-        participant.session_of(branch).hang_up()
+        participant.session_of(branch).disconnect()
 
-    def lose_answer(self, participant: Any, method: str) -> Any:
+    def lose_response(self, participant: Any, method: str) -> Any:
         return self.proxy.losing(self.lost[method])
 
     def down(self) -> Any:
@@ -195,7 +195,7 @@ class MariaDBHarness(DatabaseHarness):
 
 
 class TestPostgres(Conformance):
-    without = ["tidy_keeps_what_may_be_asked_for"]  # noqa: RUF012  # it keeps nothing: PostgreSQL does
+    without = ["tidy_keeps_outcomes_that_are_still_needed"]  # noqa: RUF012  # it keeps nothing: PostgreSQL does
 
     @pytest.fixture(autouse=True)
     def _server(self, servers: tuple[Postgres, MariaDB]) -> None:

@@ -19,7 +19,7 @@ from tests.support.databases import why_no_postgres
 from tests.support.processes import free_ports
 
 from quorate.errors import UsageError
-from quorate.transactions import Aborted, MariaDB, Postgres, aio
+from quorate.transactions import AbortedError, MariaDB, Postgres, aio
 from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.sync import Coordinator
 
@@ -298,7 +298,7 @@ def test_who_gets_no_connection_in_time_is_told_the_limit(bank: Bank, decisions:
         with coordinator.transaction(timeout=PATIENCE) as tx:
             tx.enlist("orders")
             with (
-                pytest.raises(Aborted, match=r"orders: all 1 connections are in use \(max_open = 1\)"),
+                pytest.raises(AbortedError, match=r"orders: all 1 connections are in use \(max_open = 1\)"),
                 coordinator.transaction(timeout=0.2) as late,
             ):
                 late.enlist("orders")

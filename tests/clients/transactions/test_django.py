@@ -23,7 +23,7 @@ from tests.support import snippets
 from tests.support.bank import Bank
 
 from quorate.errors import UsageError
-from quorate.transactions import Aborted
+from quorate.transactions import AbortedError
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
 from quorate.transactions.django import participant
 from quorate.transactions.sync import Coordinator
@@ -229,10 +229,10 @@ def test_what_django_would_not_commit_is_aborted(shop: tuple[Any, Any], coordina
             spoil(tx)
 
     for spoil, error, why in (
-        (fails, Aborted, "default: Django marked the transaction for rollback (duplicate key"),
-        (by_hand, Aborted, "stock: Django marked the transaction for rollback"),
-        (closed, Aborted, "stock: Django marked the transaction for rollback"),
-        (ended, Aborted, "default: "),
+        (fails, AbortedError, "default: Django marked the transaction for rollback (duplicate key"),
+        (by_hand, AbortedError, "stock: Django marked the transaction for rollback"),
+        (closed, AbortedError, "stock: Django marked the transaction for rollback"),
+        (ended, AbortedError, "default: "),
         (too_early, UsageError, "an atomic block of the database 'default' is open"),
     ):
         with pytest.raises(error, match=re.escape(why)):

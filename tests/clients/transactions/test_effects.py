@@ -16,8 +16,8 @@ from tests.support.bank import INNODB_SECONDS, Bank, until
 from tests.support.databases import Postgres
 from tests.unit.transactions.memory import Memory, Store
 
-from quorate.transactions import Aborted, MariaDB, Vote
-from quorate.transactions.errors import ConnectionBroken
+from quorate.transactions import AbortedError, MariaDB, Vote
+from quorate.transactions.errors import ConnectionBrokenError
 from quorate.transactions.sync import Coordinator, Transaction
 from quorate.transactions.zope import join
 
@@ -73,7 +73,7 @@ def test_a_row_in_a_foreign_table_is_not_there_after_an_abort(ledger: Bank, deci
 
     engine = create_engine(ledger.postgres.url)
     participants = [*ledger.participants(), refuses()]
-    with Coordinator(decisions, participants, sweep_every=None) as coordinator, pytest.raises(Aborted):
+    with Coordinator(decisions, participants, sweep_every=None) as coordinator, pytest.raises(AbortedError):
         work(coordinator)
     engine.dispose()
     assert ledger.pg_run("select * from ledger_rows") == []
@@ -85,7 +85,7 @@ def test_a_single_participant_may_do_all_that_its_database_can(ledger: Bank, dec
 
     def watch(when: str, point: str) -> None:
         if losing and (when, point) == ("after", "orders: commit"):
-            raise ConnectionBroken("the answer is lost")
+            raise ConnectionBrokenError("the answer is lost")
 
     with (
         ledger.pg() as listener,
@@ -262,13 +262,13 @@ def test_the_tables_of_the_docs_are_true(scene: Bank, decisions: Path) -> None:
                     assert found == (then if then.startswith("refused") else "aborted"), statement
                     if then == "stays":
                         (look,) = [look for part, look in LOOKS.items() if part in statement]
-                        assert _ask(connection, look[0]) == look[1], statement
+                        assert _execute(connection, look[0]) == look[1], statement
     assert seen == {"refused when": 8, "refused at once": 9, "stays": 12, "is rolled back": 1, "is kept": 3}
     assert scene.pg_run("select to_regclass('mine')") == [(None,)]
     scene.check(moved=0)
 
 
-def _ask(connection: Any, statement: str) -> list[Any]:
+def _execute(connection: Any, statement: str) -> list[Any]:
     with connection.cursor() as cursor:
         cursor.execute(statement)
         return list(cursor.fetchall())
@@ -280,7 +280,7 @@ def _found(coordinator: Coordinator, connection: Any, name: str, statement: str)
         with coordinator.transaction() as tx, tx.enlist(connection, name).cursor() as cursor:
             tx.enlist("refuses")
             cursor.execute(statement)
-    except Aborted as error:
+    except AbortedError as error:
         return "refused when" if "cannot PREPARE" in str(error) else "aborted"
     except Exception:
         return "refused at once"

@@ -16,14 +16,14 @@ import pymysql
 import pytest
 from tests.support.bank import ACCOUNTS, START, Bank, until
 
-from quorate.transactions import Aborted, Outcome
-from quorate.transactions.errors import ConnectionBroken
-from quorate.transactions.executors.blocking import Shell
+from quorate.transactions import AbortedError, Outcome
+from quorate.transactions.errors import ConnectionBrokenError
+from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import new
 from quorate.transactions.participants.mariadb import xid
 from quorate.transactions.protocol.flow import call, sleep
 from quorate.transactions.protocol.participant import Branch
-from quorate.transactions.protocol.records import Decision, Record
+from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.sync import Coordinator, Transaction
 
 PG_OUT = "update accounts set balance = balance - 7 where id = 1"
@@ -31,13 +31,13 @@ MY_IN = "update accounts set balance = balance + 7 where id = 1"
 
 
 def run(participant: Any, method: str, *arguments: Any) -> Any:
-    return Shell().run(call(method, getattr(participant, method), *arguments))
+    return BlockingExecutor().run(call(method, getattr(participant, method), *arguments))
 
 
 def aborted(coordinator: Coordinator, work: Callable[[Transaction], object]) -> str:
     """What the user is told when ``work`` is to be committed."""
     tx = coordinator.transaction()
-    with pytest.raises(Aborted) as told, tx:
+    with pytest.raises(AbortedError) as told, tx:
         work(tx)
     assert tx.state == "aborted"
     return str(told.value)
@@ -86,7 +86,7 @@ def test_the_vote_is_read_from_the_answer_and_not_from_the_drivers_state(bank: B
 
     def fails_late(tx: Transaction) -> None:
         transfer(tx)
-        session = coordinator.engine.participants["orders"].session_of(tx._work.parts[0].branch)
+        session = coordinator.engine.participants["orders"].session_of(tx._txn.parts[0].branch)
         # as with asyncpg, which asks before it prepares
         session.several = False
         genuine = session.execute
@@ -115,7 +115,7 @@ def test_mariadb_loses_commits_that_come_right_after_the_owner_left(bank: Bank, 
     for _ in range(150):
         branch = Branch(new("facts", time.time(), 5.0, int.from_bytes(os.urandom(10))), "stock")
         session = stock.connect()
-        Shell().run(stock.begin_on(branch, session, 5.0))
+        BlockingExecutor().run(stock.begin_on(branch, session, 5.0))
         with session.connection.cursor() as cursor:
             cursor.execute(MY_IN)
         run(stock, "prepare", branch)
@@ -137,7 +137,7 @@ def test_unknown_xid_does_not_mean_done(bank: Bank) -> None:
     (_, elsewhere) = bank.participants()
     branch = Branch(new("facts", time.time(), 5.0, 1), "stock")
     session = stock.connect()
-    Shell().run(stock.begin_on(branch, session, 5.0))
+    BlockingExecutor().run(stock.begin_on(branch, session, 5.0))
     with session.connection.cursor() as cursor:
         cursor.execute(MY_IN)
     run(stock, "prepare", branch)
@@ -170,12 +170,14 @@ def test_recovery_waits_for_the_owner(bank: Bank) -> None:
     (_, elsewhere) = bank.participants()
     branch = Branch(new("facts", time.time(), 5.0, 2), "stock")
     session = stock.connect()
-    Shell().run(stock.begin_on(branch, session, 5.0))
+    BlockingExecutor().run(stock.begin_on(branch, session, 5.0))
     with session.connection.cursor() as cursor:
         cursor.execute(MY_IN)
     run(stock, "prepare", branch)
     points: list[str] = []
-    Shell(lambda when, point: points.append(point) if when == "after" else None).run(elsewhere.commit(branch))
+    BlockingExecutor(lambda when, point: points.append(point) if when == "after" else None).run(
+        elsewhere.commit(branch)
+    )
     asked = [point.removeprefix("stock: ") for point in points if "connect" not in point]
     assert asked[:2] == ["owner", "kill the owner"]
     assert asked[2] == "owner"
@@ -201,17 +203,17 @@ def test_a_lost_answer_splits_nothing(bank: Bank, decisions: Path, lost: str, wh
         if point == lost and at == when and not broken:
             broken.append(point)
             participant = coordinator.engine.participants[lost.partition(":")[0]]
-            (branch,) = [part.branch for part in tx._work.parts if part.participant is participant]
-            participant.session_of(branch).hang_up()
+            (branch,) = [part.branch for part in tx._txn.parts if part.participant is participant]
+            participant.session_of(branch).disconnect()
             if when == "after":
-                raise ConnectionBroken("the answer is lost")
+                raise ConnectionBrokenError("the answer is lost")
 
     with Coordinator(decisions, bank.participants(), sweep_every=None, watch=watch) as coordinator:
         committed = True
         try:
             with coordinator.transaction() as tx:
                 transfer(tx)
-        except Aborted:
+        except AbortedError:
             committed = False
         assert broken
         assert committed == ("commit" in lost)
@@ -259,8 +261,8 @@ def test_outcomes_stay_known(bank: Bank, decisions: Path) -> None:
         tx = coordinator.transaction()
         tx.__enter__()
         transfer(tx)
-        branches = [part.branch for part in tx._work.parts]
-        for part in tx._work.parts:
+        branches = [part.branch for part in tx._txn.parts]
+        for part in tx._txn.parts:
             run(part.participant, "prepare", part.branch)
             assert run(part.participant, "outcome", part.branch) is Outcome.PREPARED
         tx.rollback()
@@ -277,7 +279,7 @@ def test_a_fenced_branch_can_not_be_prepared_any_more(bank: Bank, decisions: Pat
         def fenced(name: str) -> Callable[[Transaction], None]:
             def work(tx: Transaction) -> None:
                 transfer(tx)
-                (branch,) = [part.branch for part in tx._work.parts if part.name == name]
+                (branch,) = [part.branch for part in tx._txn.parts if part.name == name]
                 run(others[name], "fence", branch)
 
             return work
@@ -285,7 +287,7 @@ def test_a_fenced_branch_can_not_be_prepared_any_more(bank: Bank, decisions: Pat
         def fenced_before_it_was_there(tx: Transaction) -> None:
             """Recovery finds no session to end, and takes the witness row."""
             transfer(tx)
-            (branch,) = [part.branch for part in tx._work.parts if part.name == "stock"]
+            (branch,) = [part.branch for part in tx._txn.parts if part.name == "stock"]
             deadline = int(branch.gtid.deadline * 1000)
             bank.my_run(
                 f"insert into quorate_txn values ({deadline}, X'{branch.gtid.text.encode().hex()}', 'stock', 1)"
@@ -317,7 +319,7 @@ def test_a_branch_that_its_session_has_not_let_go_of_yet_is_waited_for(bank: Ban
 
     with Coordinator(decisions, bank.participants(), sweep_every=None, watch=watch) as coordinator:
         gtid = coordinator.engine.new_gtid(30)
-        coordinator.engine.log.decide(Record(gtid, Decision.ABORT, [], time.time(), "the test", "it says so"))
+        coordinator.engine.log.decide(DecisionRecord(gtid, Decision.ABORT, [], time.time(), "the test", "it says so"))
         setting("set synchronous_standby_names = 'nobody'", "nobody")
         statements = ["begin", PG_OUT, f"prepare transaction '{gtid.text}/orders'"]
         with bank.pg() as preparing:
@@ -382,7 +384,7 @@ def test_dead_sessions_are_found_by_their_own_lock(bank: Bank) -> None:
     for number in range(2):
         branch = Branch(new("facts", time.time(), 5.0, 10 + number), "orders")
         session = orders.connect()
-        Shell().run(orders.begin_on(branch, session, 5.0))
+        BlockingExecutor().run(orders.begin_on(branch, session, 5.0))
         sessions.append(session)
         branches.append(branch)
     run(elsewhere, "fence", branches[0])

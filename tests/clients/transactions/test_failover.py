@@ -78,7 +78,7 @@ def test_what_was_decided_is_committed_at_the_new_primary(
                     cursor.execute("update accounts set balance = balance + 7 where id = 1")
         with psycopg.connect(standby.conninfo, autocommit=True) as after, coordinator.transaction() as tx:
             tx.enlist(after).execute("insert into moved values (7)")
-            assert [part.name for part in tx._work.parts] == ["orders"]
+            assert [part.name for part in tx._txn.parts] == ["orders"]
     before.close()
     assert run(standby, "select count(*) from moved") == [(3,)]
     assert run(standby, "select gid from pg_prepared_xacts") == []

@@ -11,8 +11,8 @@ from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.kvcluster import KvCluster
 
 from quorate.kv.client.sync import Client
-from quorate.transactions import Aborted, Kv
-from quorate.transactions.executors.aio import Watch
+from quorate.transactions import AbortedError, Kv
+from quorate.transactions.executors.aio import StepHook
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
 from quorate.transactions.sync import Coordinator, Transaction
 
@@ -49,7 +49,7 @@ class Both:
         self._members = ",".join(cluster.addresses)
 
     @contextmanager
-    def coordinator(self, watch: Watch = lambda when, point: None) -> Iterator[Coordinator]:
+    def coordinator(self, watch: StepHook = lambda when, point: None) -> Iterator[Coordinator]:
         inventory = Kv("inventory", self._members)
         with (
             closing(ZooKeeperLog(self._decisions, timeout=PATIENCE)) as log,
@@ -101,12 +101,12 @@ def test_what_was_read_of_either_has_to_hold(both: Both) -> None:
         tx = coordinator.transaction()
         both.move(tx, 3)
         both.zk.set(both.znode, b"9")
-        with pytest.raises(Aborted):
+        with pytest.raises(AbortedError):
             tx.commit()
         tx = coordinator.transaction()
         both.move(tx, 3)
         both.kv.put(both.key, b"1")
-        with pytest.raises(Aborted):
+        with pytest.raises(AbortedError):
             tx.commit()
     assert both.found() == (9, 1)
 

@@ -17,15 +17,15 @@ from tests.support.processes import wait_until
 from tests.support.shards import SHARDS, SPACE, Steps
 
 from quorate.errors import QuorateError, UsageError
-from quorate.kv.client import Locked, put
-from quorate.kv.client.errors import DeadlineExceeded
+from quorate.kv.client import LockedError, put
+from quorate.kv.client.errors import DeadlineExceededError
 from quorate.kv.client.sync import Client
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Write
 from quorate.optimistic import retry
-from quorate.transactions import Aborted, HeuristicOutcome, Kv, Outcome
+from quorate.transactions import AbortedError, HeuristicOutcomeError, Kv, Outcome
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
-from quorate.transactions.executors.blocking import Shell
+from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import parse
 from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.participants.kv import STORE
@@ -125,7 +125,7 @@ def test_the_same_on_an_event_loop(kv: Client, cluster: KvCluster) -> None:
             lost = co.transaction()
             lost.kv.put("n", b"newest")
             lost.kv.put("a", b"newest", version=1)
-            with pytest.raises(Aborted, match="conflict: a is at version 2"):
+            with pytest.raises(AbortedError, match="conflict: a is at version 2"):
                 await lost.commit()
             assert undone(kv, lost.gtid)[:2] == [commands.ABORTED] * 2
             return tx.gtid
@@ -144,7 +144,7 @@ def test_what_was_read_has_to_hold_in_every_shard(kv: Client, cluster: KvCluster
         tx.kv.put("b", b"mine")
         tx.kv.put("y", b"mine")
         kv.put(key, b"theirs")
-        with pytest.raises(Aborted, match="conflict"):
+        with pytest.raises(AbortedError, match="conflict"):
             tx.commit()
     assert values(kv, "b", "y", key) == [None, None, b"theirs"]
 
@@ -156,7 +156,7 @@ def test_what_was_read_and_not_written_is_locked_until_the_end(kv: Client, clust
     def between(when: str, point: str) -> None:
         if (when, point) == ("after", f"{STORE}: prepare") and not steps:
             steps.append(Steps(kv))
-            with pytest.raises(Locked):
+            with pytest.raises(LockedError):
                 kv.put("n", b"theirs", timeout=3.0)
 
     with coordinator(cluster, watch=between) as co, co.transaction() as tx:
@@ -175,7 +175,7 @@ def test_everything_in_one_other_shard_needs_no_decision(kv: Client, cluster: Kv
             tx.kv.put("nb", b"new")
         lost = co.transaction()
         lost.kv.put("na", b"newer", version=7)
-        with pytest.raises(Aborted, match="conflict"):
+        with pytest.raises(AbortedError, match="conflict"):
             lost.commit()
     assert "log: commit" not in points
     assert values(kv, "na", "nb") == [b"new"] * 2
@@ -268,8 +268,8 @@ def test_a_prepare_that_comes_after_the_abort_is_refused(kv: Client, cluster: Kv
             tx.kv.put("a", b"new")
             tx.kv.put("n", b"new")
             # what recovery does for a transaction that it decided to abort
-            other.shell.run(other.engine.participants[STORE].rollback(branch))
-        with pytest.raises(Aborted, match="aborted before it was prepared"):
+            other.executor.run(other.engine.participants[STORE].rollback(branch))
+        with pytest.raises(AbortedError, match="aborted before it was prepared"):
             tx.commit()
     assert values(kv) == [b"old"] * 3
 
@@ -286,7 +286,7 @@ def test_a_late_coordinator_loses_to_a_reader_that_aborted(kv: Client, cluster: 
         tx = co.transaction(timeout=3.0)
         for key in KEYS:
             tx.kv.put(key, b"new")
-        with pytest.raises(Aborted, match="undecided, and its time is up"):
+        with pytest.raises(AbortedError, match="undecided, and its time is up"):
             tx.commit()
     assert values(kv) == [b"old"] * 3
 
@@ -300,7 +300,7 @@ def test_transactions_that_wait_for_one_another_do_not_wait_for_long(kv: Client,
     older.prepare("a")
     younger.prepare("n")
     began = time.monotonic()
-    with pytest.raises(Locked):
+    with pytest.raises(LockedError):
         younger.prepare("a")
     assert time.monotonic() - began < 20.0
     younger.decide(Decision.ABORT)
@@ -318,7 +318,7 @@ def test_one_whose_ride_meets_another_gives_way(kv: Client, cluster: KvCluster) 
         tx = co.transaction(timeout=20)
         tx.kv.put(RIDES, b"mine")
         tx.kv.put("a", b"mine")
-        with pytest.raises(Aborted, match=f"locked by transaction {other.gtid.text}"):
+        with pytest.raises(AbortedError, match=f"locked by transaction {other.gtid.text}"):
             tx.commit()
     other.decide()
     assert values(kv, RIDES, "a") == [b"theirs", b"old"]
@@ -344,7 +344,7 @@ def test_a_store_of_its_own_with_decisions_in_a_file(kv: Client, cluster: KvClus
         store = lost.enlist("inventory")
         store.put("a", b"no", version=7)
         store.put("n", b"no")
-        with pytest.raises(Aborted, match="conflict"):
+        with pytest.raises(AbortedError, match="conflict"):
             lost.commit()
         with co.transaction() as one, pytest.raises(UsageError, match="in no store"):
             one.kv.put("a", b"")
@@ -370,7 +370,7 @@ def test_the_same_on_an_event_loop_with_two_stores(kv: Client, cluster: KvCluste
             lost = co.transaction(timeout=3)
             for name in ("one", "two"):
                 (await lost.enlist(name)).put("a", b"no")
-            with pytest.raises(Aborted, match="locked by transaction"):
+            with pytest.raises(AbortedError, match="locked by transaction"):
                 await lost.commit()
             assert (await co.sweep()).in_doubt == []
 
@@ -392,7 +392,7 @@ def test_recovery_finishes_what_lies_in_a_store_that_knows_no_decisions(
             store.put(key, expected)
         with pytest.raises(Died):
             tx.commit()
-        with pytest.raises(Locked, match=f"{tx.gtid}, whose decision lies elsewhere"):
+        with pytest.raises(LockedError, match=f"{tx.gtid}, whose decision lies elsewhere"):
             kv.put("a", b"mine", timeout=3.0)
         with Coordinator(tmp_path / "log", [Kv("inventory", cluster.addresses)], space="file", sweep_every=None) as co:
             report = co.sweep()
@@ -431,7 +431,7 @@ def test_what_an_operator_did_is_told(kv: Client, cluster: KvCluster) -> None:
         tx = co.transaction(timeout=5)
         for key in KEYS:
             tx.kv.put(key, b"new")
-        with pytest.raises(HeuristicOutcome, match=f"decided to commit, but {STORE} rolled back"):
+        with pytest.raises(HeuristicOutcomeError, match=f"decided to commit, but {STORE} rolled back"):
             tx.commit()
     assert values(kv) == [b"new", b"old", b"new"]
 
@@ -452,7 +452,7 @@ class Lossy:
     def prepare(self, *arguments: Any, **named: Any) -> Any:
         if self._done:
             self._client.prepare(*arguments, **named)
-        raise DeadlineExceeded("prepare", 0.1, maybe_done=True)
+        raise DeadlineExceededError("prepare", 0.1, maybe_done=True)
 
 
 @pytest.mark.parametrize("done", [True, False])
@@ -461,11 +461,11 @@ def test_a_lost_answer_in_one_phase_is_asked_after(kv: Client, cluster: KvCluste
     with Coordinator(tmp_path / "log", [Kv("inventory", lossy)], space="file", sweep_every=None) as co:
         tx = co.transaction()
         participant = co.engine.participants["inventory"]
-        co.shell.run(tx._work.begin(participant, None)).given.put("n", b"new")
+        co.executor.run(tx._txn.begin(participant, None)).given.put("n", b"new")
         if done:
             tx.commit()
         else:
-            with pytest.raises(Aborted):
+            with pytest.raises(AbortedError):
                 tx.commit()
     assert values(kv) == [b"old", b"new" if done else b"old", b"old"]
     # and it stays so
@@ -482,10 +482,10 @@ def test_outcomes_are_kept_as_long_as_they_are_asked_for(kv: Client, cluster: Kv
         tx.commit()
         branch = Branch(parse(tx.gtid), STORE, "1,2,4")  # type: ignore[arg-type]  # it is one
         participant = co.engine.participants[STORE]
-        assert co.shell.run(participant.outcome(branch)) is Outcome.COMMITTED
-        assert co.shell.run(participant.outcome(Branch(branch.gtid, STORE))) is Outcome.COMMITTED
-        co.shell.run(participant.tidy(branch.gtid.deadline + 120, SPACE))
-        assert co.shell.run(participant.outcome(branch)) is Outcome.UNKNOWN
+        assert co.executor.run(participant.outcome(branch)) is Outcome.COMMITTED
+        assert co.executor.run(participant.outcome(Branch(branch.gtid, STORE))) is Outcome.COMMITTED
+        co.executor.run(participant.tidy(branch.gtid.deadline + 120, SPACE))
+        assert co.executor.run(participant.outcome(branch)) is Outcome.UNKNOWN
         with pytest.raises(QuorateError, match="aborted before it was prepared"):
             kv.prepare(1, f"{tx.gtid}/{STORE}", "", branch.gtid.deadline, [], [_put("a")])
 
@@ -515,7 +515,7 @@ def test_a_decision_that_was_taken_while_the_horizon_was_raised_is_found(kv: Cli
 
     kv.decisions("delete", horizon)
     log = KvLog(kv, SPACE)
-    record = Shell(sleep).run(log.read(steps.gtid))
+    record = BlockingExecutor(sleep).run(log.read(steps.gtid))
     kv.decisions("delete", horizon)
     assert record is not None
     assert record.decision is Decision.COMMIT

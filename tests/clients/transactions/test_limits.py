@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 from tests.support.bank import Bank, until
 
-from quorate.transactions import Aborted, InDoubt, TransactionError, aio, sync
-from quorate.transactions.executors.aio import Watch, _nobody
+from quorate.transactions import AbortedError, InDoubtError, TransactionError, aio, sync
+from quorate.transactions.executors.aio import StepHook, no_hook
 
 PATIENCE = 60.0
 SECONDS = 2.0
@@ -39,7 +39,7 @@ async def got(found: Any) -> Any:
 class Program:
     """Uses a coordinator of either kind. ``account``: its own, so that no program waits for the locks of another."""
 
-    def __init__(self, kind: Any, bank: Bank, decisions: Path, account: int, watch: Watch = _nobody) -> None:
+    def __init__(self, kind: Any, bank: Bank, decisions: Path, account: int, watch: StepHook = no_hook) -> None:
         self.account = account
         self.bank = bank
         self.coordinator = kind(decisions, bank.participants(), sweep_every=None, watch=watch)
@@ -70,7 +70,7 @@ class Program:
 Body = Callable[[Program], Awaitable[Any]]
 
 
-def both(bank: Bank, folder: Path, body: Body, watch: Watch = _nobody) -> list[Any]:
+def both(bank: Bank, folder: Path, body: Body, watch: StepHook = no_hook) -> list[Any]:
     """What comes of the body with either coordinator. Fails if one does not end."""
     found: dict[int, Any] = {}
 
@@ -152,7 +152,7 @@ def test_a_stopped_process_of_postgres(bank: Bank, tmp_path: Path, ending: str) 
         with stopped(process):
             return await outcome(getattr(tx, ending))
 
-    assert both(bank, tmp_path, body) == [Aborted if ending == "commit" else None] * 2
+    assert both(bank, tmp_path, body) == [AbortedError if ending == "commit" else None] * 2
     until(lambda: bank.at_work() == 0, "the stopped processes have ended")
     assert [balance(bank, "orders", account) for account in (1, 2)] == [1000, 1000]
 
@@ -168,7 +168,7 @@ def test_a_kept_connection_whose_process_is_stopped(bank: Bank, tmp_path: Path) 
         assert process not in (await program.warm_up("orders")).values()
         return found
 
-    assert both(bank, tmp_path, body) == [Aborted, Aborted]
+    assert both(bank, tmp_path, body) == [AbortedError, AbortedError]
 
 
 def test_a_process_that_is_stopped_after_the_decision(bank: Bank, tmp_path: Path) -> None:
@@ -231,7 +231,7 @@ def test_a_synchronous_standby_that_is_gone(bank: Bank, tmp_path: Path) -> None:
         found = both(bank, tmp_path, body)
     finally:
         replicate("")
-    assert found == [InDoubt, InDoubt]
+    assert found == [InDoubtError, InDoubtError]
     until(lambda: [balance(bank, "orders", account) for account in (1, 2)] == [1001, 1001], "both are committed")
 
 
@@ -262,4 +262,4 @@ def test_a_stopped_mariadb(bank: Bank, tmp_path: Path, at: str) -> None:
         found = both(bank, tmp_path, body)
     finally:
         os.kill(server.pid, signal.SIGCONT)
-    assert found == [{"commit": InDoubt, "rollback": None}.get(at, Aborted)] * 2
+    assert found == [{"commit": InDoubtError, "rollback": None}.get(at, AbortedError)] * 2

@@ -18,16 +18,16 @@ from tests.support.kvcluster import KvCluster
 
 from quorate.errors import QuorateError, RemoteProtocolError
 from quorate.transactions.drivers.ensemble import replace
-from quorate.transactions.executors.aio import Watch, _nobody
-from quorate.transactions.executors.blocking import Shell
+from quorate.transactions.executors.aio import StepHook, no_hook
+from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import Gtid, new
 from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
 from quorate.transactions.protocol.decision_log import TOO_LATE
-from quorate.transactions.protocol.flow import ask
+from quorate.transactions.protocol.flow import call_method
 from quorate.transactions.protocol.participant import Branch
-from quorate.transactions.protocol.records import Decision, Record
+from quorate.transactions.protocol.records import Decision, DecisionRecord
 
 BEGAN = 1_800_000_000.0
 TIMEOUT = 5.0
@@ -83,19 +83,21 @@ def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Place]:
             yield Place(lambda space: ZooKeeperLog(f"zookeeper://{ensemble.addresses}", space), ended)
 
 
-def do(log: Any, method: str, *arguments: Any, watch: Watch = _nobody) -> Any:
-    return Shell(watch).run(ask(method, log, method, *arguments))
+def do(log: Any, method: str, *arguments: Any, watch: StepHook = no_hook) -> Any:
+    return BlockingExecutor(watch).run(call_method(method, log, method, *arguments))
 
 
-def commit(gtid: Gtid, by: str = "one") -> Record:
-    return Record(gtid, Decision.COMMIT, [Branch(gtid, "orders", "731"), Branch(gtid, "stock")], gtid.began + 1, by)
+def commit(gtid: Gtid, by: str = "one") -> DecisionRecord:
+    return DecisionRecord(
+        gtid, Decision.COMMIT, [Branch(gtid, "orders", "731"), Branch(gtid, "stock")], gtid.began + 1, by
+    )
 
 
-def abort(gtid: Gtid, by: str = "another") -> Record:
-    return Record(gtid, Decision.ABORT, [Branch(gtid, "orders")], gtid.deadline + 3, by, "its time is up")
+def abort(gtid: Gtid, by: str = "another") -> DecisionRecord:
+    return DecisionRecord(gtid, Decision.ABORT, [Branch(gtid, "orders")], gtid.deadline + 3, by, "its time is up")
 
 
-def packed(records: Sequence[Record]) -> list[bytes]:
+def packed(records: Sequence[DecisionRecord]) -> list[bytes]:
     return sorted(record.pack() for record in records)
 
 
@@ -120,7 +122,7 @@ class TestContract:
         gtids = [place.gtid() for _ in range(30)]
         together = threading.Barrier(2)
 
-        def decide(log: Any, make: Callable[[Gtid], Record]) -> list[Record]:
+        def decide(log: Any, make: Callable[[Gtid], DecisionRecord]) -> list[DecisionRecord]:
             found = []
             for gtid in gtids:
                 together.wait(30)
@@ -222,7 +224,7 @@ class TestContract:
             do(striker, "forget", [gtid], gtid.deadline + 1)
 
         striker = place.open()
-        told: list[Record] = []
+        told: list[DecisionRecord] = []
         found = self.at_every_step(place, strike, lambda gtid: ("decide", commit(gtid)))
         assert [record.decision for record in found] == [record.decision for record in told]
         assert Decision.ABORT in [record.decision for record in found]

@@ -17,7 +17,7 @@ from psycopg import sql
 from tests.support.bank import Bank
 
 from quorate.errors import UsageError
-from quorate.transactions import Aborted, HeuristicOutcome
+from quorate.transactions import AbortedError, HeuristicOutcomeError
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
 from quorate.transactions.drivers.guard import ending
 from quorate.transactions.sync import Coordinator, Transaction
@@ -189,12 +189,12 @@ def test_what_is_ended_behind_our_back_is_told_as_it_is(
 
     with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
         tx = coordinator.transaction()
-        with pytest.raises(HeuristicOutcome if way == "commit" else Aborted) as told, tx:
+        with pytest.raises(HeuristicOutcomeError if way == "commit" else AbortedError) as told, tx:
             work(tx)
         assert "orders" in str(told.value)
         assert tx.state == "aborted"
         if way == "commit":
-            assert isinstance(told.value, HeuristicOutcome)
+            assert isinstance(told.value, HeuristicOutcomeError)
             assert told.value.others == {"orders": "committed on its own connection"}
             assert coordinator.sweep().unresolved == [(tx.gtid, "orders", "committed on its own connection")]
             bank.pg_run(PG_OUT.replace("-", "+"))
@@ -209,7 +209,7 @@ def test_a_program_that_fails_after_its_own_commit_hears_of_it(bank: Bank, decis
         raise ValueError("after it")
 
     with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
-        with pytest.raises(HeuristicOutcome, match="orders committed") as told, coordinator.transaction() as tx:
+        with pytest.raises(HeuristicOutcomeError, match="orders committed") as told, coordinator.transaction() as tx:
             work(tx)
         assert isinstance(told.value.__context__, ValueError)
     bank.pg_run(PG_OUT.replace("-", "+"))
@@ -225,7 +225,7 @@ def test_a_connection_that_is_closed_takes_everything_back(bank: Bank, decisions
 
     with Coordinator(decisions, bank.participants(), sweep_every=None) as coordinator:
         for name in ("orders", "stock"):
-            with pytest.raises(Aborted, match=name), coordinator.transaction() as tx:
+            with pytest.raises(AbortedError, match=name), coordinator.transaction() as tx:
                 work(tx, name)
     bank.check(moved=0)
 

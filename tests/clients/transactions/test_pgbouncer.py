@@ -11,9 +11,9 @@ from tests.support.bank import Bank
 from tests.support.databases import PgBouncer, why_no_pgbouncer
 
 from quorate import transactions
-from quorate.transactions import Aborted
+from quorate.transactions import AbortedError
 from quorate.transactions.errors import ParticipantError
-from quorate.transactions.executors.blocking import Shell
+from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.protocol.flow import call
 from quorate.transactions.sync import Coordinator
 
@@ -37,7 +37,7 @@ def behind(bouncer: PgBouncer, bank: Bank) -> list[Any]:
 
 
 def run(participant: Any, method: str, *arguments: Any) -> Any:
-    return Shell().run(call(method, getattr(participant, method), *arguments))
+    return BlockingExecutor().run(call(method, getattr(participant, method), *arguments))
 
 
 def test_transfers_of_many_threads(pooled: list[Any], bank: Bank, decisions: Path) -> None:
@@ -72,7 +72,7 @@ def test_recovery_ends_what_is_prepared_and_fences_what_is_at_work(
     with Coordinator(decisions, pooled, sweep_every=None) as coordinator:
         tx = coordinator.transaction(timeout=60.0)
         tx.enlist("orders").execute("update accounts set balance = balance - 7 where id = 1")
-        (part,) = tx._work.parts
+        (part,) = tx._txn.parts
         run(orders, "prepare", part.branch)
         (listed,) = run(orders, "recover")
         assert listed.branch.token == part.branch.token
@@ -85,9 +85,9 @@ def test_recovery_ends_what_is_prepared_and_fences_what_is_at_work(
         tx.enlist("orders").execute("update accounts set balance = balance - 7 where id = 1")
         with tx.enlist("stock").cursor() as cursor:
             cursor.execute("update accounts set balance = balance + 7 where id = 1")
-        (part,) = [part for part in tx._work.parts if part.name == "orders"]
+        (part,) = [part for part in tx._txn.parts if part.name == "orders"]
         run(orders, "fence", part.branch)
-        with pytest.raises(Aborted):
+        with pytest.raises(AbortedError):
             tx.commit()
     bank.check(moved=0)
 

@@ -15,10 +15,10 @@ import pytest
 from psycopg.rows import dict_row
 from tests.support.bank import Bank
 
-from quorate.transactions import Aborted, MariaDB, Postgres
+from quorate.transactions import AbortedError, MariaDB, Postgres
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
 from quorate.transactions.drivers import session_for
-from quorate.transactions.errors import ConnectionBroken, ParticipantError
+from quorate.transactions.errors import ConnectionBrokenError, ParticipantError
 from quorate.transactions.gtid import parse
 from quorate.transactions.sync import Coordinator
 
@@ -39,7 +39,7 @@ def test_a_session_whose_answer_was_not_taken_is_of_no_use(bank: Bank, driver: s
         assert session.state() == "broken"
         while not request.advance():
             """It comes."""
-        assert [str(value) for (value,) in request.answer().rows] == ["1"]
+        assert [str(value) for (value,) in request.result().rows] == ["1"]
         assert session.state() == "idle"
 
 
@@ -65,12 +65,12 @@ def test_asyncpg_closed_by_somebody_else_has_not_answered(bank: Bank, statement:
         await asyncio.sleep(0)
         # as is done with the connection of whoever was cancelled in SQLAlchemy
         if hung_up:
-            session.hang_up()
+            session.disconnect()
         closing = asyncio.ensure_future(connection.close())
         with pytest.raises(ParticipantError) as told:
             await asked
         # it also asks the server to cancel, and now and then hears that this was done
-        assert isinstance(told.value, ConnectionBroken) or told.value.code == "57014"
+        assert isinstance(told.value, ConnectionBrokenError) or told.value.code == "57014"
         await asyncio.wait({closing})
         assert session.state() == "broken"
         # it sees that nobody is there only when it has slept
@@ -142,7 +142,7 @@ def test_a_connection_that_does_not_answer_in_time_answers_nothing_wrong_later(
             cursor.execute(MY_IN)
             cursor.execute(LONG_LOCK_WAIT)
         in_the_way.insert(tx.gtid)
-        with pytest.raises(Aborted, match="no answer in time"):
+        with pytest.raises(AbortedError, match="no answer in time"):
             tx.commit()
         with contextlib.suppress(pymysql.Error, OSError), connection.cursor() as cursor:
             cursor.execute("select 42")
@@ -170,7 +170,7 @@ async def _nor_does_an_asynchronous_one(bank: Bank, decisions: Path, in_the_way:
             await cursor.execute(MY_IN)
             await cursor.execute(LONG_LOCK_WAIT)
         await asyncio.to_thread(in_the_way.insert, tx.gtid)
-        with pytest.raises(Aborted, match="no answer in time"):
+        with pytest.raises(AbortedError, match="no answer in time"):
             await tx.commit()
         with contextlib.suppress(pymysql.Error, OSError, RuntimeError):
             async with connection.cursor() as cursor:

@@ -22,9 +22,9 @@ from tests.support.bank import START, Bank, until
 from quorate import transactions
 from quorate.errors import UsageError
 from quorate.optimistic.retry import retry
-from quorate.transactions import Aborted, HeuristicOutcome, NotYetApplied, Outcome
-from quorate.transactions.errors import ConnectionBroken
-from quorate.transactions.executors.blocking import Shell
+from quorate.transactions import AbortedError, HeuristicOutcomeError, NotYetAppliedError, Outcome
+from quorate.transactions.errors import ConnectionBrokenError
+from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import new, parse
 from quorate.transactions.protocol import commit as protocol
 from quorate.transactions.protocol.flow import call
@@ -271,7 +271,7 @@ def test_what_was_rolled_back_by_itself_is_not_committed(shop: Shop, misuse: Cal
             session.flush()
             misuse(session)
 
-        assert shop.fails(Aborted, "ended by itself", work).state == "aborted"
+        assert shop.fails(AbortedError, "ended by itself", work).state == "aborted"
     shop.clean()
     shop.bank.check(moved=0)
 
@@ -317,7 +317,7 @@ def test_mistakes_are_told_at_once(shop: Shop, bank: Bank, decisions: Path) -> N
                 works_elsewhere(tx)
 
         shop.fails(UsageError, "to the database template1, and recovery's to postgres", works_elsewhere)
-        shop.fails(Aborted, "could not take part", goes_on)
+        shop.fails(AbortedError, "could not take part", goes_on)
     shop.bind()
     shop.bind()
     with Coordinator(decisions, bank.participants(), sweep_every=None) as other:
@@ -337,7 +337,7 @@ def test_two_connections_of_one_participant_are_refused(shop: Shop) -> None:
         session.get(Out, 1)
         with pytest.raises(UsageError, match="takes part already, with another connection"):
             session.get(In, 1)
-        with pytest.raises(Aborted, match="takes part already, with another connection"):
+        with pytest.raises(AbortedError, match="takes part already, with another connection"):
             session.commit()
     second.dispose()
     shop.clean()
@@ -362,7 +362,7 @@ def test_a_connection_that_was_cut(shop: Shop, then: str) -> None:
                 if then == "another statement":
                     session.execute(text("select 1"), bind_arguments={"mapper": Out if name == "orders" else In})
 
-            tx = shop.fails(exc.DBAPIError if then == "another statement" else Aborted, None, work)
+            tx = shop.fails(exc.DBAPIError if then == "another statement" else AbortedError, None, work)
             assert tx.state == "aborted"
             assert not session.in_transaction()
         shop.clean()
@@ -389,7 +389,7 @@ def test_a_server_that_dies_once_it_is_decided(
         if twophase:
             shop.bind()
             objects += transfer(session)
-            with pytest.raises(NotYetApplied, match=name):
+            with pytest.raises(NotYetAppliedError, match=name):
                 session.commit()
         else:
 
@@ -397,15 +397,15 @@ def test_a_server_that_dies_once_it_is_decided(
                 tx.enlist(session)
                 objects.extend(transfer(session))
 
-            tx = shop.fails(NotYetApplied, name, work)
+            tx = shop.fails(NotYetAppliedError, name, work)
             assert tx.state == "committed"
         assert not session.in_transaction()
         assert all(instance_state(found).expired for found in objects)
         server.start()
         shop.strike = lambda when, point: None
-        report = Shell().run(shop.coordinator.engine.sweep_now())
+        report = BlockingExecutor().run(shop.coordinator.engine.sweep_now())
         while not report.committed:
-            report = Shell().run(shop.coordinator.engine.sweep_now())
+            report = BlockingExecutor().run(shop.coordinator.engine.sweep_now())
         assert [participant for _, participant in report.committed] == [name]
         for engine in (shop.orders, shop.stock):
             # those of other tests that the dead server had
@@ -457,9 +457,9 @@ def test_ours_does_not(shop: Shop, lost: str, when: str) -> None:
         if point == lost and at == when and not broken:
             broken.append(point)
             (begun,) = shop.coordinator.engine.participants[lost.partition(":")[0]]._begun.values()
-            begun.session.hang_up()
+            begun.session.disconnect()
             if when == "after":
-                raise ConnectionBroken("the answer is lost")
+                raise ConnectionBrokenError("the answer is lost")
 
     shop.bind()
     shop.strike = breaks
@@ -468,7 +468,7 @@ def test_ours_does_not(shop: Shop, lost: str, when: str) -> None:
         if "commit" in lost:
             session.commit()
         else:
-            with pytest.raises(Aborted):
+            with pytest.raises(AbortedError):
                 session.commit()
         assert broken
         assert not session.in_transaction()
@@ -550,7 +550,7 @@ def test_who_votes_no_is_heard(shop: Shop) -> None:
         session.flush()
         with pytest.raises(exc.DBAPIError):
             session.execute(text(DIVISION), bind_arguments={"mapper": Out})
-        with pytest.raises(Aborted, match="orders: a statement failed"):
+        with pytest.raises(AbortedError, match="orders: a statement failed"):
             session.commit()
         assert not session.in_transaction()
     shop.clean()
@@ -566,8 +566,8 @@ def test_a_fenced_branch_cannot_be_prepared(shop: Shop) -> None:
             session.flush()
             gtid = parse(next(iter(session.get_transaction().connections)).get_transaction().xid.partition("/")[0])  # type: ignore[union-attr]  # it is in one
             assert gtid is not None
-            Shell().run(call("fence", others[name].fence, Branch(gtid, name)))
-            with pytest.raises(Aborted, match=name):
+            BlockingExecutor().run(call("fence", others[name].fence, Branch(gtid, name)))
+            with pytest.raises(AbortedError, match=name):
                 session.commit()
         shop.clean()
     for participant in others.values():
@@ -680,7 +680,7 @@ def test_what_was_ended_otherwise_before_it_is_ended_by_hand_is_on_record(shop: 
                 shop.bank.pg_run(f"rollback prepared '{gtid}/orders'")
 
         shop.strike = by_hand
-        with pytest.raises(HeuristicOutcome, match="decided to commit, but orders rolled back"):
+        with pytest.raises(HeuristicOutcomeError, match="decided to commit, but orders rolled back"):
             other.commit_prepared(f"{gtid}/stock", recover=True)
         assert one.recover_twophase() == other.recover_twophase() == []
     (record,) = shop.records
@@ -867,7 +867,7 @@ def test_asynchronous_sessions(bank: Bank, decisions: Path, drivers: tuple[str, 
             with pytest.raises(ZeroDivisionError):
                 await works(tx := shop.coordinator.transaction(), fails)
             assert tx.state == "aborted"
-            with pytest.raises(Aborted, match="ended by itself"):
+            with pytest.raises(AbortedError, match="ended by itself"):
                 await works(tx := shop.coordinator.transaction(), session.rollback)
             assert tx.state == "aborted"
         await shop.clean()
@@ -906,7 +906,7 @@ def test_asynchronous_two_phase(bank: Bank, decisions: Path, drivers: tuple[str,
             with pytest.raises(exc.DBAPIError):
                 await session.execute(text(DIVISION), bind_arguments={"mapper": Out})
             # asyncpg does not tell a failed transaction before it is asked
-            with pytest.raises(Aborted, match=r"orders: (a statement failed|current transaction is aborted)"):
+            with pytest.raises(AbortedError, match=r"orders: (a statement failed|current transaction is aborted)"):
                 await session.commit()
         await shop.coordinator._note()
         records = shop.coordinator.engine.log.records()
@@ -961,7 +961,7 @@ def test_a_commit_that_is_cancelled_is_left_to_its_end(
         ends = {
             (
                 record.decision,
-                await shop.coordinator.shell.run(
+                await shop.coordinator.executor.run(
                     call("outcome", shop.coordinator.engine.participants[branch.participant].outcome, branch)
                 ),
             )

@@ -20,7 +20,7 @@ from tests.support.processes import free_ports
 from quorate.cli.commands.txn import needs_operator
 from quorate.cli.main import main
 from quorate.transactions.gtid import parse
-from quorate.transactions.protocol.flow import side_by_side
+from quorate.transactions.protocol.flow import gather
 from quorate.transactions.protocol.recovery import SweepReport
 from quorate.transactions.sync import Coordinator
 
@@ -562,10 +562,10 @@ def test_a_branch_that_the_server_does_not_list_is_counted(desk: Desk, monkeypat
     desk.mariadb_has_let_go()
     with Coordinator.from_file(desk.file, sweep_every=None) as coordinator:
         stock = coordinator.engine.participants["stock"]
-        assert coordinator.shell.run(stock.measure()) == {"lost_branches": 0, "prepared_branches": 1}
+        assert coordinator.executor.run(stock.measure()) == {"lost_branches": 0, "prepared_branches": 1}
         # what a server says that has lost one: it is too rare to be had on demand
-        monkeypatch.setattr(stock, "recover", lambda: side_by_side([]))
-        assert coordinator.shell.run(stock.measure()) == {"lost_branches": 1, "prepared_branches": 0}
+        monkeypatch.setattr(stock, "recover", lambda: gather([]))
+        assert coordinator.executor.run(stock.measure()) == {"lost_branches": 1, "prepared_branches": 0}
     assert desk.run("resolve", gtid, "--abort", "--reason", "test")[0] == 0
 
 
@@ -575,13 +575,13 @@ def test_a_branch_that_was_ended_just_before_is_not_lost(desk: Desk) -> None:
     desk.mariadb_has_let_go()
     with Coordinator.from_file(desk.file, sweep_every=None) as coordinator:
         stock = coordinator.engine.participants["stock"]
-        assert coordinator.shell.run(stock.measure()) == {"lost_branches": 0, "prepared_branches": 1}
+        assert coordinator.executor.run(stock.measure()) == {"lost_branches": 0, "prepared_branches": 1}
         looks = "select count(*) from information_schema.innodb_trx where trx_mysql_thread_id = 0"
         assert desk.bank.my_run(looks) == [(1,)]
         ((form, size, _, name),) = desk.bank.my_run("xa recover")
         raw = name if isinstance(name, bytes) else str(name).encode()
         desk.bank.my_run(f"xa rollback X'{raw[:size].hex()}', X'{raw[size:].hex()}', {form}")
-        assert coordinator.shell.run(stock.measure()) == {"lost_branches": 0, "prepared_branches": 0}
+        assert coordinator.executor.run(stock.measure()) == {"lost_branches": 0, "prepared_branches": 0}
     assert desk.run("resolve", gtid, "--abort", "--reason", "test")[0] == 0
 
 
@@ -596,7 +596,7 @@ def test_who_may_not_ask_for_locks_is_told_and_sees_the_rest(desk: Desk) -> None
     assert "PROCESS" in stock["blocking_error"]
     assert "what it locks at stock cannot be asked" in desk.run("show", gtid)[1]
     with Coordinator.from_file(desk.file, sweep_every=None) as coordinator:
-        assert coordinator.shell.run(coordinator.engine.participants["stock"].measure()) == {}
+        assert coordinator.executor.run(coordinator.engine.participants["stock"].measure()) == {}
     desk.write()
     assert desk.run("resolve", gtid, "--abort", "--reason", "test")[0] == 0
     _as_root(desk.bank, "drop user plain@'%'")

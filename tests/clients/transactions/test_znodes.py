@@ -15,7 +15,7 @@ from tests.support.cutting import Cutter
 from tests.support.ensembles import OURS, THEIRS, Ensemble
 
 from quorate.errors import UsageError
-from quorate.transactions import Aborted
+from quorate.transactions import AbortedError
 from quorate.transactions import Coordinator as AsyncCoordinator
 from quorate.transactions.drivers.ensemble import EnsembleError
 from quorate.transactions.logs.kv import KvLog
@@ -58,7 +58,7 @@ def coordinator(ensemble: Ensemble) -> Iterator[Coordinator]:
 
 def aborted(coordinator: Coordinator, work: Callable[[Transaction], object]) -> str:
     tx = coordinator.transaction()
-    with pytest.raises(Aborted) as told, tx:
+    with pytest.raises(AbortedError) as told, tx:
         work(tx)
     assert tx.state == "aborted"
     return str(told.value).partition(": ")[2]
@@ -379,7 +379,7 @@ def test_on_an_event_loop(bank: Bank, ensemble: Ensemble, client: KazooClient, r
                 tx.znodes.set(root + "/stock", b"17")
                 tx.znodes.create(root + "/note", b"n")
             assert client.get(root + "/note")[0] == b"n"
-            with pytest.raises(Aborted, match="stock: it has been changed"):
+            with pytest.raises(AbortedError, match="stock: it has been changed"):
                 await disturbed(coordinator)
             with pytest.raises(UsageError, match=r"no tx\.kv"):
                 coordinator.transaction().kv  # noqa: B018

@@ -16,14 +16,14 @@ from tests.support.ensembles import OURS, THEIRS, Ensemble
 from tests.support.processes import in_a_child
 
 from quorate.errors import UsageError
-from quorate.transactions import Aborted, Coordinator
+from quorate.transactions import AbortedError, Coordinator
 from quorate.transactions.drivers.ensemble import EnsembleError, get
-from quorate.transactions.drivers.kazoo import Kazoo
-from quorate.transactions.executors.blocking import Shell
+from quorate.transactions.drivers.kazoo import KazooConnection
+from quorate.transactions.executors.blocking import BlockingExecutor
 from quorate.transactions.gtid import Gtid, new
 from quorate.transactions.logs.zookeeper import ZooKeeperLog
-from quorate.transactions.protocol.flow import ask
-from quorate.transactions.protocol.records import Decision, Record
+from quorate.transactions.protocol.flow import call_method
+from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.sync import Coordinator as BlockingCoordinator
 
 BEGAN = 1_800_000_000.0
@@ -58,12 +58,12 @@ def gtid_of(space: str) -> Gtid:
     return new(space, BEGAN, 5.0, next(_random))
 
 
-def commit(gtid: Gtid) -> Record:
-    return Record(gtid, Decision.COMMIT, [], gtid.began, "one")
+def commit(gtid: Gtid) -> DecisionRecord:
+    return DecisionRecord(gtid, Decision.COMMIT, [], gtid.began, "one")
 
 
 def do(log: Any, method: str, *arguments: Any) -> Any:
-    return Shell().run(ask(method, log, method, *arguments))
+    return BlockingExecutor().run(call_method(method, log, method, *arguments))
 
 
 def test_a_record_lies_where_the_formats_say(ensemble: Ensemble, space: str) -> None:
@@ -154,7 +154,7 @@ def test_a_decision_that_is_too_large_is_none(ensemble: Ensemble, space: str) ->
     with BlockingCoordinator(f"zookeeper://{ensemble.addresses}", space=space, sweep_every=None) as coordinator:
         large = coordinator.transaction()
         with (
-            pytest.raises(Aborted, match=r"are 1\d{6} bytes, and a request to ZooKeeper has 1000000 at most"),
+            pytest.raises(AbortedError, match=r"are 1\d{6} bytes, and a request to ZooKeeper has 1000000 at most"),
             large as tx,
         ):
             tx.znodes.create(f"/large-{space}", b"x" * 999_990)
@@ -201,22 +201,22 @@ def test_what_is_asked_together_is_answered_in_one_session(ensemble: Ensemble, m
     asked: list[Any] = []
 
     with connected(ensemble.addresses) as client:
-        connection = Kazoo(client)
-        ask = client.get_async
+        connection = KazooConnection(client)
+        call_method = client.get_async
 
         def get_async(path: str) -> Any:
             if asked:
                 # what is not answered yet would be lost with the session
                 asked[0].get(timeout=30)
                 expire(client, ensemble.addresses)
-            asked.append(ask(path))
+            asked.append(call_method(path))
             return asked[-1]
 
         with monkeypatch.context() as patch:
             patch.setattr(client, "get_async", get_async)
             with pytest.raises(EnsembleError, match="the session changed while it was asked"):
-                connection.ask([get("/"), get("/")], 5.0)
-        assert len(connection.ask([get("/"), get("/")], 5.0)) == 2
+                connection.request([get("/"), get("/")], 5.0)
+        assert len(connection.request([get("/"), get("/")], 5.0)) == 2
 
 
 def test_an_answer_that_is_lost_is_asked_for_again(ensemble: Ensemble, space: str) -> None:
@@ -232,11 +232,11 @@ def test_an_answer_that_is_lost_is_asked_for_again(ensemble: Ensemble, space: st
                     cutter.due = 1
 
             with pytest.raises(EnsembleError, match="connection loss"):
-                Shell(cut).run(ask("decide", log, "decide", commit(gtid)))
+                BlockingExecutor(cut).run(call_method("decide", log, "decide", commit(gtid)))
             assert cutter.cuts == 1
             with closing(ZooKeeperLog(f"zookeeper://{ensemble.addresses}", space)) as other:
                 assert do(other, "read", gtid).decision is Decision.COMMIT
-            assert do(log, "decide", Record(gtid, Decision.ABORT, [], BEGAN, "one")).decision is Decision.COMMIT
+            assert do(log, "decide", DecisionRecord(gtid, Decision.ABORT, [], BEGAN, "one")).decision is Decision.COMMIT
 
 
 def test_an_ensemble_that_is_not_there() -> None:

@@ -3,11 +3,11 @@
 import pytest
 
 from quorate.cli import txn_format
-from quorate.transactions.admin.operator import NOT_CONFIGURED, Carried, Examined, Found
-from quorate.transactions.admin.survey import Foreign, Survey, TransactionStatus, why_foreign_name
+from quorate.transactions.admin.operator import NOT_CONFIGURED, BranchStatus, CompletionReport, TransactionReport
+from quorate.transactions.admin.survey import ForeignBranch, Survey, TransactionStatus, why_foreign_name
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.protocol.participant import Blocking, Branch, Outcome, Prepared, Waiter
-from quorate.transactions.protocol.records import Decision, Record, Resolution, unpack
+from quorate.transactions.protocol.records import Decision, DecisionRecord, Resolution, unpack
 from quorate.transactions.protocol.recovery import RESOLVED_KEEP_SECONDS, SweepReport
 
 TEXT = "q.shop.01kbn5x0000000000000000000.1e8"
@@ -20,9 +20,9 @@ def gtid() -> Gtid:
     return found
 
 
-def record(decision: Decision, **more: object) -> Record:
+def record(decision: Decision, **more: object) -> DecisionRecord:
     branches = [Branch(gtid(), "orders", "741"), Branch(gtid(), "stock")]
-    return Record(gtid(), decision, branches, gtid().began + 1, "web1:17:ab", **more)  # type: ignore[arg-type]  # what each test gives
+    return DecisionRecord(gtid(), decision, branches, gtid().began + 1, "web1:17:ab", **more)  # type: ignore[arg-type]  # what each test gives
 
 
 @pytest.mark.parametrize(
@@ -46,7 +46,7 @@ def some_transactions() -> Survey:
 
 def test_the_list() -> None:
     survey = some_transactions()
-    survey.foreign = [Foreign("orders", Prepared("theirs", None, 61.0, "bob"), "not ours")]
+    survey.foreign = [ForeignBranch("orders", Prepared("theirs", None, 61.0, "bob"), "not ours")]
     survey.unreachable = {"gone": "connection refused"}
     assert txn_format.survey_text(survey, False) == (
         "transaction                            age    decision   decided    by          prepared at                state\n"
@@ -103,14 +103,19 @@ def test_states() -> None:
 
 
 def test_one_in_full() -> None:
-    examined = Examined(gtid(), record(Decision.COMMIT, heuristic={"stock": "rolled back"}), gtid().began + 125)
-    orders, stock = Found("orders", Branch(gtid(), "orders", "741")), Found("stock", Branch(gtid(), "stock"))
+    examined = TransactionReport(
+        gtid(), record(Decision.COMMIT, heuristic={"stock": "rolled back"}), gtid().began + 125
+    )
+    orders, stock = (
+        BranchStatus("orders", Branch(gtid(), "orders", "741")),
+        BranchStatus("stock", Branch(gtid(), "stock")),
+    )
     orders.prepared, orders.outcome = Prepared("x", None, 120.0, "app"), Outcome.PREPARED
     orders.blocking = Blocking(
         ["accounts RowExclusiveLock"], [Waiter("99 (bob)", 65.0, "a row", "update accounts")], "mostly"
     )
     stock.outcome = Outcome.ABORTED
-    gone = Found("gone", None)
+    gone = BranchStatus("gone", None)
     gone.error = NOT_CONFIGURED
     examined.branches = [orders, stock, gone]
     examined.unreachable = {"other": "refused"}
@@ -131,7 +136,7 @@ def test_one_in_full() -> None:
 
 
 def test_what_was_carried_out() -> None:
-    carried = Carried(record(Decision.COMMIT))
+    carried = CompletionReport(record(Decision.COMMIT))
     assert txn_format.carried_text(carried).endswith("nothing is prepared anywhere\n")
     carried.ended = {"orders": Outcome.COMMITTED, "stock": Outcome.ABORTED}
     carried.waiting = {"gone": "refused"}

@@ -5,12 +5,12 @@ import threading
 
 import pytest
 
-from quorate.kv.client import DeadlineExceeded
+from quorate.kv.client import DeadlineExceededError
 from quorate.kv.client.sync import Client
 
 
 def refusal(address: str) -> str:
-    with Client(address, timeout=0.3) as client, pytest.raises(DeadlineExceeded) as caught:
+    with Client(address, timeout=0.3) as client, pytest.raises(DeadlineExceededError) as caught:
         client.get("key")
     return str(caught.value)
 

@@ -8,7 +8,7 @@ from tests.support.line import Line
 
 from quorate.kv.protocol import wire
 from quorate.kv.server.connections import STALLED_SECONDS
-from quorate.kv.server.server import Front
+from quorate.kv.server.server import KvServer
 
 LATE = 2 * STALLED_SECONDS * 1000
 STATUS = wire.request(1, wire.STATUS, b"")
@@ -17,7 +17,7 @@ STATUS = wire.request(1, wire.STATUS, b"")
 @pytest.mark.parametrize("said", [b"", b"\0", STATUS[:-1], STATUS + STATUS[:6]])
 def test_a_client_that_leaves_a_request_unfinished_is_hung_up_on(said: bytes) -> None:
     clock = Clock()
-    front = Front(clock, lambda: {"id": 1})
+    front = KvServer(clock, lambda: {"id": 1})
     handler = front.accept()
     line = Line(clock, handler)
     if said:
@@ -38,7 +38,7 @@ def test_dear_requests_of_one_client_leave_room_for_others() -> None:
         asked.append(0)
         return {"id": 1}
 
-    handler = Front(clock, describe).accept()
+    handler = KvServer(clock, describe).accept()
     line = Line(clock, handler)
     beats: list[int] = []
     clock.call_soon(lambda: beats.append(len(asked)))
@@ -63,7 +63,7 @@ def test_requests_that_wait_are_not_copied_for_each_slice_of_time() -> None:
             handler.closed("seen enough")
         return {"id": 1}
 
-    handler = Front(clock, describe).accept()
+    handler = KvServer(clock, describe).accept()
     Line(clock, handler)
     count = 20_000
     handler.received(STATUS * count)
@@ -77,7 +77,7 @@ def test_requests_that_wait_are_not_copied_for_each_slice_of_time() -> None:
 
 def test_a_client_that_is_idle_or_slow_stays() -> None:
     clock = Clock()
-    front = Front(clock, lambda: {"id": 1})
+    front = KvServer(clock, lambda: {"id": 1})
     idle, slow = front.accept(), front.accept()
     lines = Line(clock, idle), Line(clock, slow)
     idle.received(STATUS)

@@ -8,7 +8,7 @@ from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import Locker
 from quorate.transactions import gtid as gtids
 from quorate.transactions.protocol.participant import Branch
-from quorate.transactions.protocol.records import Decision, Record, unpack
+from quorate.transactions.protocol.records import Decision, DecisionRecord, unpack
 
 GTID = gtids.new("shop", 1_700_000_000.0, 5.0, 7)
 KEY = f"quorate/txn/shop/d/{GTID.text}"
@@ -19,7 +19,7 @@ def item(value: bytes, modified: int = 3) -> StoredItem:
 
 
 def test_the_place_of_a_decision() -> None:
-    place = decisions.place_of(Locker(f"{GTID.text}/kv".encode(), KEY.encode(), 0))
+    place = decisions.decision_keys_of(Locker(f"{GTID.text}/kv".encode(), KEY.encode(), 0))
     assert place is not None
     assert (place.key, place.horizon, place.gtid) == (KEY.encode(), b"quorate/txn/shop/horizon", GTID.text)
     assert decisions.key_of(decisions.prefix_of("shop"), GTID.text) == KEY
@@ -34,15 +34,15 @@ def test_the_place_of_a_decision() -> None:
     ["", "x", KEY[:-1], KEY + "x", f"quorate/txn//d/{GTID.text}", f"quorate/txn/a/b/d/{GTID.text}", f"other/d/{GTID.text}", f"quorate/txn/shop/{GTID.text}"],
 )  # fmt: skip
 def test_what_is_no_place_of_this_decision(decision: str) -> None:
-    assert decisions.place_of(Locker(f"{GTID.text}/kv".encode(), decision.encode(), 0)) is None
+    assert decisions.decision_keys_of(Locker(f"{GTID.text}/kv".encode(), decision.encode(), 0)) is None
 
 
 def test_a_key_that_is_no_text_is_no_place() -> None:
-    assert decisions.place_of(Locker(b"\xff/kv", b"quorate/txn/shop/d/\xff", 0)) is None
+    assert decisions.decision_keys_of(Locker(b"\xff/kv", b"quorate/txn/shop/d/\xff", 0)) is None
 
 
 def test_an_abort_is_a_record_of_the_decision_log() -> None:
-    write = decisions.abort(decisions.Place("quorate/txn/shop/", GTID.text), 1_700_000_009.25, "h:1")
+    write = decisions.abort(decisions.DecisionKeys("quorate/txn/shop/", GTID.text), 1_700_000_009.25, "h:1")
     record = unpack(write.value)
     assert (write.kind, write.key) == (commands.PUT, KEY.encode())
     assert (record.gtid, record.decision, record.at, record.by) == (GTID, Decision.ABORT, 1_700_000_009.25, "h:1")
@@ -52,7 +52,7 @@ def test_an_abort_is_a_record_of_the_decision_log() -> None:
 def test_records_of_the_decision_log_are_understood() -> None:
     branches = [Branch(GTID, "kv", "1,2")]
     for decision in Decision:
-        assert decisions.is_commit(item(Record(GTID, decision, branches, 1.0, "h:1").pack())) is (
+        assert decisions.is_commit(item(DecisionRecord(GTID, decision, branches, 1.0, "h:1").pack())) is (
             decision is Decision.COMMIT
         )
 

@@ -48,14 +48,14 @@ from quorate.kv.protocol.commands import (
 from quorate.kv.protocol.results import Result, unpack_result
 from quorate.kv.store import intents
 from quorate.kv.store.snapshot import Restorer, snapshot
-from quorate.kv.store.state_machine import Machine
+from quorate.kv.store.state_machine import KvStateMachine
 
 T1, T2 = b"q.shop.1/kv", b"q.shop.2/kv"
 DECISION = b"quorate/txn/shop/d/q.shop.1"
 MINUTE = 60_000
 
 
-def do(machine: Machine, kind: int, body: bytes, session: int = 0, seq: int = 0, acked: int = 0) -> Result:
+def do(machine: KvStateMachine, kind: int, body: bytes, session: int = 0, seq: int = 0, acked: int = 0) -> Result:
     command = pack_command(kind, body, session, seq, acked)
     validation.check(command)
     (result,) = machine.apply(command)
@@ -63,7 +63,10 @@ def do(machine: Machine, kind: int, body: bytes, session: int = 0, seq: int = 0,
 
 
 def commit(
-    machine: Machine, conditions: Sequence[Condition] = (), writes: Sequence[Write] = (), reads: Sequence[Read] = ()
+    machine: KvStateMachine,
+    conditions: Sequence[Condition] = (),
+    writes: Sequence[Write] = (),
+    reads: Sequence[Read] = (),
 ) -> Result:
     return do(machine, COMMIT, commit_body(conditions, writes, reads))
 
@@ -73,7 +76,7 @@ def put(key: bytes, value: bytes = b"new", **more: int) -> Write:
 
 
 def prepare(
-    machine: Machine,
+    machine: KvStateMachine,
     id_: bytes,
     conditions: Sequence[Condition] = (),
     writes: Sequence[Write] = (),
@@ -85,16 +88,16 @@ def prepare(
     return do(machine, PREPARE, commands.prepare_body(id_, DECISION, deadline, body, at_once))
 
 
-def finish(machine: Machine, id_: bytes, committed: bool, until: int = MINUTE) -> Result:
+def finish(machine: KvStateMachine, id_: bytes, committed: bool, until: int = MINUTE) -> Result:
     return do(machine, FINISH, commands.finish_body(id_, committed, until))
 
 
-def value(machine: Machine, key: bytes) -> bytes | None:
+def value(machine: KvStateMachine, key: bytes) -> bytes | None:
     item = machine.store.current.get(key)
     return None if item is None else item.value
 
 
-def restored(machine: Machine) -> Machine:
+def restored(machine: KvStateMachine) -> KvStateMachine:
     restorer = Restorer()
     for piece in snapshot(machine):
         restorer.feed(piece)
@@ -103,9 +106,9 @@ def restored(machine: Machine) -> Machine:
 
 
 @pytest.fixture
-def machine() -> Machine:
+def machine() -> KvStateMachine:
     """Keys a, b, c with the value ``old``; ``w`` is written, ``r`` was read, the range from s to t was read, by a prepared transaction."""
-    machine = Machine()
+    machine = KvStateMachine()
     for key in (b"a", b"r", b"s1", b"w"):
         commit(machine, writes=[put(key, b"old")])
     conditions = [Condition(VERSION, b"r", 1), Condition(UNCHANGED, b"s", 4, b"t")]
@@ -117,7 +120,7 @@ def machine() -> Machine:
 # ---- prepare and finish
 
 
-def test_what_is_prepared_is_written_at_its_finish_once_and_at_one_revision(machine: Machine) -> None:
+def test_what_is_prepared_is_written_at_its_finish_once_and_at_one_revision(machine: KvStateMachine) -> None:
     revision = machine.store.revision
     assert value(machine, b"w") == b"old"
     for _ in range(2):
@@ -129,7 +132,7 @@ def test_what_is_prepared_is_written_at_its_finish_once_and_at_one_revision(mach
     assert commit(machine, writes=[put(b"w"), put(b"r"), put(b"s1")]).status == OK
 
 
-def test_what_is_aborted_leaves_no_trace_but_its_outcome(machine: Machine) -> None:
+def test_what_is_aborted_leaves_no_trace_but_its_outcome(machine: KvStateMachine) -> None:
     revision = machine.store.revision
     assert finish(machine, T1, False).numbers == [ABORTED, 0]
     assert (machine.store.revision, value(machine, b"w")) == (revision, b"old")
@@ -137,7 +140,7 @@ def test_what_is_aborted_leaves_no_trace_but_its_outcome(machine: Machine) -> No
     assert commit(machine, writes=[put(b"w"), put(b"r"), put(b"s1")]).status == OK
 
 
-def test_outcomes_do_not_change(machine: Machine) -> None:
+def test_outcomes_do_not_change(machine: KvStateMachine) -> None:
     finish(machine, T1, True)
     committed = machine.digest()
     assert finish(machine, T1, False).numbers[0] == COMMITTED
@@ -150,14 +153,14 @@ def test_outcomes_do_not_change(machine: Machine) -> None:
 
 
 def test_a_commit_of_what_was_never_prepared_is_told_and_does_nothing() -> None:
-    machine = Machine()
+    machine = KvStateMachine()
     before = machine.digest()
     assert finish(machine, T1, True).numbers == [UNDECIDED, 0]
     assert machine.digest() == before
 
 
 def test_an_abort_fences() -> None:
-    machine = Machine()
+    machine = KvStateMachine()
     assert finish(machine, T1, False).numbers == [ABORTED, 0]
     assert prepare(machine, T1, writes=[put(b"a")]).status == FENCED
     assert not machine.locks.intents
@@ -165,7 +168,7 @@ def test_an_abort_fences() -> None:
     assert value(machine, b"a") is None
 
 
-def test_prepared_again_it_answers_the_same_whoever_asks(machine: Machine) -> None:
+def test_prepared_again_it_answers_the_same_whoever_asks(machine: KvStateMachine) -> None:
     conditions = [Condition(VERSION, b"r", 1), Condition(UNCHANGED, b"s", 4, b"t")]
     before = machine.digest()
     assert prepare(machine, T1, conditions, [put(b"w")]).numbers == [PREPARED, 0]
@@ -177,7 +180,7 @@ def test_prepared_again_it_answers_the_same_whoever_asks(machine: Machine) -> No
     assert machine.store.current[b"w"].version == 2
 
 
-def test_conditions_are_looked_at(machine: Machine) -> None:
+def test_conditions_are_looked_at(machine: KvStateMachine) -> None:
     found = prepare(machine, T2, [Condition(VERSION, b"a", 7)], [put(b"b")])
     assert (found.status, found.conflicts[0].key) == (CONFLICT, b"a")
     assert T2 not in machine.locks.intents
@@ -185,7 +188,7 @@ def test_conditions_are_looked_at(machine: Machine) -> None:
 
 
 def test_at_once_it_is_committed_and_remembered() -> None:
-    machine = Machine()
+    machine = KvStateMachine()
     for _ in range(2):
         assert prepare(machine, T1, [Condition(ABSENT, b"a")], [put(b"a")], at_once=True).numbers == [COMMITTED, 1]
     assert (value(machine, b"a"), machine.store.revision, machine.outcome(T1)) == (b"new", 1, (COMMITTED, 1))
@@ -194,14 +197,14 @@ def test_at_once_it_is_committed_and_remembered() -> None:
 
 
 def test_one_that_only_reads_holds_what_it_read() -> None:
-    machine = Machine()
+    machine = KvStateMachine()
     prepare(machine, T1, [Condition(ABSENT, b"a")])
     assert commit(machine, writes=[put(b"a")]).status == LOCKED
     assert finish(machine, T1, True).numbers == [COMMITTED, 0]
     assert commit(machine, writes=[put(b"a")]).status == OK
 
 
-def test_two_may_read_the_same(machine: Machine) -> None:
+def test_two_may_read_the_same(machine: KvStateMachine) -> None:
     assert (
         prepare(machine, T2, [Condition(VERSION, b"r", 1), Condition(UNCHANGED, b"r\0", 4, b"w")], [put(b"x")]).status
         == OK
@@ -252,7 +255,9 @@ NOT_IN_THE_WAY: dict[str, tuple[Sequence[Condition], Sequence[Write], Sequence[R
 
 @pytest.mark.parametrize("name", IN_THE_WAY)
 @pytest.mark.parametrize("kind", [COMMIT, SEQUENCE, PREPARE])
-def test_whoever_needs_a_locked_key_is_told_by_whom_and_nothing_is_done(machine: Machine, name: str, kind: int) -> None:
+def test_whoever_needs_a_locked_key_is_told_by_whom_and_nothing_is_done(
+    machine: KvStateMachine, name: str, kind: int
+) -> None:
     do(machine, commands.GRANT_LEASE, commands.grant_lease_body(LEASE, 1000))
     conditions, writes, reads = IN_THE_WAY[name]
     body = commit_body(conditions, writes, reads)
@@ -273,13 +278,13 @@ def test_whoever_needs_a_locked_key_is_told_by_whom_and_nothing_is_done(machine:
 
 
 @pytest.mark.parametrize("name", NOT_IN_THE_WAY)
-def test_whoever_needs_none_goes_on(machine: Machine, name: str) -> None:
+def test_whoever_needs_none_goes_on(machine: KvStateMachine, name: str) -> None:
     assert commit(machine, *NOT_IN_THE_WAY[name]).status == OK
 
 
 @pytest.mark.parametrize("key", [b"w", b"r", b"s2"])
 @pytest.mark.parametrize("conditional", [False, True])
-def test_the_quick_way_of_single_puts_sees_locks_too(machine: Machine, key: bytes, conditional: bool) -> None:
+def test_the_quick_way_of_single_puts_sees_locks_too(machine: KvStateMachine, key: bytes, conditional: bool) -> None:
     session = do(machine, commands.OPEN_SESSION, commands.open_session_body(1000)).numbers[0]
     version = 0 if key == b"s2" else 1
     body = commit_body([Condition(VERSION, key, version)] if conditional else [], [put(key)])
@@ -290,7 +295,7 @@ def test_the_quick_way_of_single_puts_sees_locks_too(machine: Machine, key: byte
     assert do(machine, COMMIT, body, session, 2).status == OK
 
 
-def test_leases_and_locked_keys_have_nothing_to_do_with_one_another(machine: Machine) -> None:
+def test_leases_and_locked_keys_have_nothing_to_do_with_one_another(machine: KvStateMachine) -> None:
     do(machine, commands.GRANT_LEASE, commands.grant_lease_body(LEASE, 1000))
     commit(machine, writes=[put(b"a", lease=LEASE), Write(ACQUIRE, b"b", lease=LEASE)])
     for key in (b"a", b"b"):
@@ -307,7 +312,7 @@ def test_leases_and_locked_keys_have_nothing_to_do_with_one_another(machine: Mac
     assert finish(machine, T1, True).numbers[0] == COMMITTED
 
 
-def test_what_touches_no_key_is_not_held_up(machine: Machine) -> None:
+def test_what_touches_no_key_is_not_held_up(machine: KvStateMachine) -> None:
     session = do(machine, commands.OPEN_SESSION, commands.open_session_body(1000)).numbers[0]
     assert do(machine, commands.COMPACT, commands.numbers_body([machine.store.revision])).status == OK
     assert do(machine, commands.END_DELAYS, commands.keys_body([b"w"])).status == OK
@@ -377,7 +382,7 @@ def test_what_passes_the_check_can_be_applied(command: bytes, at: int, data: byt
         validation.check(changed)
     except RemoteProtocolError:
         return
-    machine = Machine()
+    machine = KvStateMachine()
     commit(machine, writes=[put(b"a"), put(b"s1")])
     for _ in range(2):
         (result,) = machine.apply(changed)
@@ -392,7 +397,7 @@ def test_there_is_room_for_so_many(monkeypatch: pytest.MonkeyPatch) -> None:
     for bound, most in (("INTENTS_MAX", 2), ("LOCKS_MAX", 4), ("INTENT_BYTES_MAX", 150), ("RANGES_MAX", 2)):
         with monkeypatch.context() as patch:
             patch.setattr(intents, bound, most)
-            machine = Machine()
+            machine = KvStateMachine()
             results = [
                 prepare(
                     machine,
@@ -406,7 +411,7 @@ def test_there_is_room_for_so_many(monkeypatch: pytest.MonkeyPatch) -> None:
             finish(machine, b"0", True)
             assert prepare(machine, b"9", writes=[put(b"k")]).status == OK
     monkeypatch.setattr(intents, "OUTCOMES_MAX", 3)
-    machine = Machine()
+    machine = KvStateMachine()
     prepare(machine, b"q.a.1", writes=[put(b"a")])
     for id_ in (b"q.a.2", b"q.a.3"):
         assert finish(machine, id_, False).numbers == [ABORTED, 0]
@@ -426,7 +431,7 @@ def test_there_is_room_for_so_many(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_outcomes_are_forgotten_by_their_time_and_none_of_that_time_can_be_prepared() -> None:
-    machine = Machine()
+    machine = KvStateMachine()
     for at in range(1, 4):
         prepare(machine, b"q.a.%d" % at, writes=[put(b"k")], deadline=at * MINUTE)
         finish(machine, b"q.a.%d" % at, True)
@@ -448,7 +453,7 @@ def test_outcomes_are_forgotten_by_their_time_and_none_of_that_time_can_be_prepa
 # ---- snapshots
 
 
-def test_a_snapshot_has_all_of_it(machine: Machine) -> None:
+def test_a_snapshot_has_all_of_it(machine: KvStateMachine) -> None:
     prepare(machine, T2, writes=[put(b"b")])
     finish(machine, T2, True)
     finish(machine, b"q.shop.3/kv", False)
@@ -469,7 +474,7 @@ def test_a_snapshot_has_all_of_it(machine: Machine) -> None:
 
 def test_a_digest_tells_of_all_of_it() -> None:
     def made(*steps: int) -> bytes:
-        machine = Machine()
+        machine = KvStateMachine()
         if 1 in steps:
             prepare(machine, T1, writes=[put(b"a")])
         if 2 in steps:
@@ -486,7 +491,7 @@ def test_a_digest_tells_of_all_of_it() -> None:
     assert len({made(*steps) for steps in ways}) == len(ways)
 
 
-def test_a_damaged_snapshot_is_noticed(machine: Machine) -> None:
+def test_a_damaged_snapshot_is_noticed(machine: KvStateMachine) -> None:
     finish(machine, T1, False)
     data = b"".join(snapshot(machine))
     at = data.index(b"\x09" + len(T1).to_bytes(2, "big") + bytes((ABORTED,)))
@@ -521,7 +526,7 @@ STEPS = st.one_of(
 )
 
 
-def conditions_at(machine: Machine, drawn: Sequence[Any]) -> list[Condition]:
+def conditions_at(machine: KvStateMachine, drawn: Sequence[Any]) -> list[Condition]:
     """Conditions on ranges are of a revision near the present one, never before a compaction (there is none)."""
     found = []
     for each in drawn:
@@ -542,7 +547,7 @@ def said(found: Result) -> object:
 @settings(max_examples=400)
 @given(st.lists(STEPS, max_size=25))
 def test_whoever_is_not_told_of_a_lock_sees_the_same_whatever_becomes_of_what_is_prepared(steps: list[tuple]) -> None:  # type: ignore[type-arg]  # of any of the shapes above
-    machine = Machine()
+    machine = KvStateMachine()
     expected: dict[bytes, list[Condition]] = {}
     for kind, *rest in steps:
         if kind == "finish":

@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any, cast
 
-from quorate.kv.client.errors import DeadlineExceeded
-from quorate.kv.client.keepalive import Keeper
+from quorate.kv.client.errors import DeadlineExceededError
+from quorate.kv.client.keepalive import KeepAlive
 from quorate.kv.client.routing import Router
 from quorate.kv.protocol import commands, wire
 
@@ -41,7 +41,7 @@ class Store:
         loop = asyncio.get_running_loop()
         if group in self.unreachable:
             await asyncio.sleep(deadline - loop.time())
-            raise DeadlineExceeded(what, seconds, maybe_done=False)
+            raise DeadlineExceededError(what, seconds, maybe_done=False)
         ids = commands.numbers_of(body[4:])
         for id_ in ids:
             self.renewed.setdefault(id_, []).append(loop.time())
@@ -60,12 +60,12 @@ def longest_silence(renewed: list[float], began: float) -> float:
 def test_leases_that_are_made_all_the_time_keep_no_other_from_being_renewed() -> None:
     async def work() -> None:
         store, lost = Store(), asyncio.Event()
-        keeper = Keeper(cast(Router, store))
+        keeper = KeepAlive(cast(Router, store))
         began = asyncio.get_running_loop().time()
-        keeper.hold(1, 7, 10, began, lost.set)
+        keeper.track(1, 7, 10, began, lost.set)
         for number in range(100):
             await asyncio.sleep(1)
-            keeper.hold(1, 100 + number, 10, began + number + 1, lost.set)
+            keeper.track(1, 100 + number, 10, began + number + 1, lost.set)
         assert not lost.is_set()
         assert longest_silence(store.renewed[7], began) < 5
         await keeper.close()
@@ -76,12 +76,12 @@ def test_leases_that_are_made_all_the_time_keep_no_other_from_being_renewed() ->
 def test_a_shard_that_does_not_answer_holds_up_no_other() -> None:
     async def work() -> None:
         store, lost = Store(), asyncio.Event()
-        keeper = Keeper(cast(Router, store))
+        keeper = KeepAlive(cast(Router, store))
         store.unreachable = {2, 3, 4}
         began = asyncio.get_running_loop().time()
         for group in (2, 3, 4):
-            keeper.hold(group, group, 60, began, lambda: None)
-        keeper.hold(1, 7, 10, began, lost.set)
+            keeper.track(group, group, 60, began, lambda: None)
+        keeper.track(1, 7, 10, began, lost.set)
         await asyncio.sleep(100)
         assert not lost.is_set()
         assert longest_silence(store.renewed[7], began) < 5
@@ -94,25 +94,25 @@ def test_a_lease_is_told_to_be_over_before_the_store_ends_it() -> None:
     async def work() -> None:
         loop = asyncio.get_running_loop()
         store = Store()
-        keeper = Keeper(cast(Router, store))
+        keeper = KeepAlive(cast(Router, store))
         ended: dict[int, float] = {}
 
         def over(id_: int) -> None:
             ended[id_] = loop.time()
 
-        keeper.hold(1, 7, 10, loop.time(), lambda: over(7))
-        keeper.hold(1, 8, 30, loop.time(), lambda: over(8))
+        keeper.track(1, 7, 10, loop.time(), lambda: over(7))
+        keeper.track(1, 8, 30, loop.time(), lambda: over(8))
         await asyncio.sleep(20)
         store.unreachable = {1}
         await asyncio.sleep(100)
         for id_, ttl in ((7, 10), (8, 30)):
             assert store.renewed[id_][-1] + 0.9 * ttl < ended[id_] < store.renewed[id_][-1] + ttl
-        assert not keeper.holds(1, 7)
+        assert not keeper.tracks(1, 7)
         store.unreachable = set()
         store.gone = {9}
-        keeper.hold(1, 9, 10, loop.time(), lambda: over(9))
-        keeper.hold(1, 10, 10, loop.time(), lambda: over(10))
-        keeper.let_go(1, 10)
+        keeper.track(1, 9, 10, loop.time(), lambda: over(9))
+        keeper.track(1, 10, 10, loop.time(), lambda: over(10))
+        keeper.untrack(1, 10)
         await asyncio.sleep(100)
         assert (9 in ended, 10 in ended) == (True, False)
         await keeper.close()

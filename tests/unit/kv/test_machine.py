@@ -33,7 +33,7 @@ from quorate.kv.protocol.commands import (
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import Result, unpack_result
 from quorate.kv.store.snapshot import Restorer, snapshot
-from quorate.kv.store.state_machine import REPLIES_MAX, Machine
+from quorate.kv.store.state_machine import REPLIES_MAX, KvStateMachine
 
 KEYS = [b"a", b"b", b"ba", b"c", b"d\xff"]
 State = dict[bytes, tuple[bytes, int, int, int]]
@@ -120,24 +120,24 @@ def commit(
     return pack_command(COMMIT, commands.commit_body(conditions, writes, reads), **name)
 
 
-def only(machine: Machine, command: bytes) -> Result:
+def only(machine: KvStateMachine, command: bytes) -> Result:
     validation.check(command)
     (result,) = machine.apply(command)
     return unpack_result(result)
 
 
 def put(
-    machine: Machine, key: bytes, value: bytes = b"v", *conditions: Condition, lease: int = 0, **name: int
+    machine: KvStateMachine, key: bytes, value: bytes = b"v", *conditions: Condition, lease: int = 0, **name: int
 ) -> Result:
     return only(machine, commit(conditions, [Write(PUT, key, value, lease=lease)], (), **name))
 
 
-def grant(machine: Machine, behaviour: int = commands.DELETE_KEYS, delay: int = 0) -> int:
+def grant(machine: KvStateMachine, behaviour: int = commands.DELETE_KEYS, delay: int = 0) -> int:
     body = commands.grant_lease_body(0, 1000, behaviour, delay, b"meta")
     return only(machine, pack_command(commands.GRANT_LEASE, body)).numbers[0]
 
 
-def restored(*pieces: bytes) -> Machine:
+def restored(*pieces: bytes) -> KvStateMachine:
     restorer = Restorer()
     for piece in pieces:
         restorer.feed(piece)
@@ -145,7 +145,7 @@ def restored(*pieces: bytes) -> Machine:
     return restorer.machine
 
 
-def copy(machine: Machine) -> Machine:
+def copy(machine: KvStateMachine) -> KvStateMachine:
     return restored(*snapshot(machine))
 
 
@@ -154,9 +154,9 @@ def copy(machine: Machine) -> Machine:
 def test_commits_and_reads_of_the_past_are_those_of_the_model(
     steps: list[tuple[list[Condition], list[Write]]], data: st.DataObject
 ) -> None:
-    model, machine = Model(), Machine()
+    model, machine = Model(), KvStateMachine()
     batch: list[bytes] = []
-    other = Machine()
+    other = KvStateMachine()
     for number, (wanted, todo) in enumerate(steps):
         command = commit(wanted, todo)
         try:
@@ -196,7 +196,7 @@ def test_commits_and_reads_of_the_past_are_those_of_the_model(
 
 
 def test_versions_begin_at_one_and_begin_again_after_a_deletion() -> None:
-    machine = Machine()
+    machine = KvStateMachine()
     assert [put(machine, b"k").numbers for _ in range(3)] == [[1], [2], [3]]
     assert only(machine, commit([], [Write(DELETE, b"k")])).numbers == [1]
     assert only(machine, commit([], [Write(DELETE, b"k")])).numbers == [0]
@@ -205,7 +205,7 @@ def test_versions_begin_at_one_and_begin_again_after_a_deletion() -> None:
 
 
 def test_lists_have_pages() -> None:
-    machine = Machine()
+    machine = KvStateMachine()
     for number in range(200):
         put(machine, b"k%03d" % number)
     found, more = machine.store.range(b"k010", b"k190", machine.store.revision, 100)
@@ -216,14 +216,14 @@ def test_lists_have_pages() -> None:
 
 
 def test_a_repeated_command_has_one_effect_and_one_answer() -> None:
-    machine = Machine()
+    machine = KvStateMachine()
     session = only(machine, pack_command(commands.OPEN_SESSION, commands.open_session_body(1000))).numbers[0]
     first = commit([Condition(ABSENT, b"k")], [Write(PUT, b"k", b"1")], session=session, seq=1)
     assert machine.apply(first) == machine.apply(first)
     assert machine.store.revision == 1
     assert machine.apply(first + first)[1] == machine.apply(first)[0]
     assert only(machine, commit([], [Write(PUT, b"k", b"2")], session=session, seq=2, acked=2)).status == OK
-    assert only(machine, first).status == commands.ANSWERED
+    assert only(machine, first).status == commands.ALREADY_ACKED
     assert only(machine, commit([], [], session=99, seq=1)).status == commands.NO_SESSION
     again = copy(machine)
     assert only(again, commit([], [Write(PUT, b"k", b"2")], session=session, seq=2)).numbers == [2]
@@ -237,7 +237,7 @@ def test_a_repeated_command_has_one_effect_and_one_answer() -> None:
 
 def test_a_session_may_have_a_number_that_its_client_chose() -> None:
     """Nobody else can guess it, and take the place of one of its commands."""
-    machine = Machine()
+    machine = KvStateMachine()
     secret = 1 << 62 | 0xBADCAFE
     opened = pack_command(commands.OPEN_SESSION, commands.open_session_body(1000, secret))
     assert only(machine, opened).numbers == [secret]
@@ -252,7 +252,7 @@ def test_a_session_may_have_a_number_that_its_client_chose() -> None:
 
 
 def test_a_lease_takes_its_keys_along() -> None:
-    machine = Machine()
+    machine = KvStateMachine()
     lease = grant(machine)
     put(machine, b"mine", lease=lease)
     put(machine, b"was mine", lease=lease)
@@ -267,7 +267,7 @@ def test_a_lease_takes_its_keys_along() -> None:
 
 @pytest.mark.parametrize("behaviour", [commands.RELEASE_LOCKS, commands.DELETE_LOCKED])
 def test_locks_are_held_by_leases(behaviour: int) -> None:
-    machine = Machine()
+    machine = KvStateMachine()
     one, two = grant(machine, behaviour, 15_000), grant(machine)
 
     def lock(kind: int, lease: int) -> Result:
@@ -296,7 +296,7 @@ def test_locks_are_held_by_leases(behaviour: int) -> None:
 
 
 def test_a_snapshot_shows_the_state_of_its_beginning_whatever_happens_meanwhile() -> None:
-    machine = Machine()
+    machine = KvStateMachine()
     for number in range(3000):
         put(machine, b"k%04d" % (number % 1000), b"x" * 100)
     only(machine, pack_command(commands.COMPACT, commands.numbers_body([2500])))
@@ -312,9 +312,9 @@ def test_a_snapshot_shows_the_state_of_its_beginning_whatever_happens_meanwhile(
     assert len(list(machine.store.changes_after(machine.store.compacted))) == 0
 
 
-def compacted_beside_a_snapshot() -> tuple[Machine, Machine, Iterator[bytes]]:
+def compacted_beside_a_snapshot() -> tuple[KvStateMachine, KvStateMachine, Iterator[bytes]]:
     """Two machines with one log: "a" is put, deleted and compacted, then "b" is put. The second one has begun a snapshot."""
-    plain, busy = Machine(), Machine()
+    plain, busy = KvStateMachine(), KvStateMachine()
     for machine in (plain, busy):
         put(machine, b"a")
     pieces = snapshot(busy)
@@ -342,7 +342,7 @@ def test_a_snapshot_under_way_does_not_change_replies(end: bytes, revision: int)
 
 
 def test_what_is_no_snapshot_is_refused() -> None:
-    machine = Machine()
+    machine = KvStateMachine()
     lease = grant(machine)
     put(machine, b"k", b"value", lease=lease)
     (whole,) = snapshot(machine)
@@ -360,7 +360,7 @@ def test_other_bytes_are_no_command(body: bytes, kind: int) -> None:
         validation.check(pack_command(kind, body))
     except RemoteProtocolError:
         return
-    machine = Machine()
+    machine = KvStateMachine()
     machine.apply(pack_command(kind, body))
 
 
@@ -394,7 +394,7 @@ def sequence(*commits: tuple[Sequence[Condition], Sequence[Write], Sequence[comm
 
 
 def test_commits_of_a_sequence_see_those_before_and_are_done_all_or_none() -> None:
-    machine = Machine()
+    machine = KvStateMachine()
     put(machine, b"a", b"1")
     before = machine.digest()
     failing = sequence(
@@ -427,7 +427,7 @@ def test_commits_of_a_sequence_see_those_before_and_are_done_all_or_none() -> No
 
 
 def test_a_revision_that_was_told_is_not_used_again() -> None:
-    machine = Machine()
+    machine = KvStateMachine()
     result = only(machine, sequence(([], [Write(PUT, b"k", b"")], [(b"k", None)]), ([], [Write(DELETE, b"k")], [])))
     assert result.items[0][0].modified == machine.store.revision == 1
     put(machine, b"k", b"again")
@@ -452,7 +452,7 @@ def test_sequences_that_cannot_be_read_are_refused(body: bytes, message: str) ->
 
 @pytest.mark.parametrize("session", [0, 1], ids=["any commit", "the short way"])
 def test_a_put_that_changes_nothing_can_leave_the_item_as_it_was(session: int) -> None:
-    machine = Machine()
+    machine = KvStateMachine()
     machine.apply(pack_command(commands.OPEN_SESSION, commands.open_session_body(1000)))
     seq = 0
 
@@ -477,7 +477,7 @@ def test_a_put_that_changes_nothing_can_leave_the_item_as_it_was(session: int) -
 
 def test_what_reads_too_much_is_refused_and_writes_nothing() -> None:
     """A small command may name the whole store thousands of times: every member would run out of memory, each at a moment of its own."""
-    machine = Machine()
+    machine = KvStateMachine()
     value = bytes(1 << 20)
     for key in KEYS:
         machine.apply(pack_command(COMMIT, commands.commit_body([], [Write(PUT, key, value)])))

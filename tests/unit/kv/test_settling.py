@@ -7,8 +7,8 @@ import pytest
 from tests.unit.kv.test_keeping import run
 
 from quorate.kv.client.aio import Client
-from quorate.kv.client.errors import DeadlineExceeded
-from quorate.kv.client.intent_resolver import Settler
+from quorate.kv.client.errors import DeadlineExceededError
+from quorate.kv.client.intent_resolver import IntentResolver
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.results import Locker, Result
 
@@ -24,7 +24,7 @@ class LockedStore:
     async def submit(self, what: str, group: int, kind: int, body: bytes, deadline: float, seconds: float) -> Result:
         await asyncio.sleep(LATENCY_S)
         if asyncio.get_running_loop().time() > deadline:
-            raise DeadlineExceeded(what, seconds, maybe_done=True)
+            raise DeadlineExceededError(what, seconds, maybe_done=True)
         result = Result(commands.LOCKED, 1)
         result.lockers = [Locker(b"transaction/store", b"", 0)]
         return result
@@ -36,10 +36,10 @@ def test_no_attempt_begins_too_late_to_be_answered(monkeypatch: pytest.MonkeyPat
     async def work() -> None:
         loop = asyncio.get_running_loop()
         monkeypatch.setattr("quorate.kv.client.intent_resolver.time", loop)
-        settler = Settler(cast(Client, LockedStore()))
+        settler = IntentResolver(cast(Client, LockedStore()))
         for hundredths in range(100, 200):
             seconds = hundredths / 100
-            result = await settler.carry_out("put", 1, commands.COMMIT, b"", loop.time() + seconds, seconds)
+            result = await settler.execute("put", 1, commands.COMMIT, b"", loop.time() + seconds, seconds)
             assert result.status == commands.LOCKED
 
     run(work())

@@ -10,7 +10,7 @@ from tests.unit.kv.test_machine import commit
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.server.watches import PROGRESS, Watch, Watches
-from quorate.kv.store.mvcc import Store
+from quorate.kv.store.mvcc import MvccStore
 
 KEYS = [b"a", b"b", b"c", b"d"]
 
@@ -39,7 +39,7 @@ class Reader:
         self.compacted = compacted
 
 
-def put(store: Store, key: bytes) -> StoredItem:
+def put(store: MvccStore, key: bytes) -> StoredItem:
     before = store.current.get(key)
     store.revision += 1
     item = StoredItem(key, b"", 1 if before is None else before.version + 1, 0, store.revision)
@@ -64,7 +64,7 @@ def wanted(changes: list[StoredItem], reader: Reader, after: int) -> list[Stored
     st.integers(0, 10),
 )
 def test_every_change_is_told_once(steps: list[tuple[bytes, int]], start: bytes, end: bytes, begins: int) -> None:
-    store, watches = Store(), Watches()
+    store, watches = MvccStore(), Watches()
     changes: list[StoredItem] = []
     readers: list[tuple[Reader, int]] = []
     for number, (key, what) in enumerate(steps):
@@ -75,7 +75,7 @@ def test_every_change_is_told_once(steps: list[tuple[bytes, int]], start: bytes,
             watches.add(store, reader.watch)
         item = put(store, key)
         changes.append(item)
-        watches.tell(store.revision, [item])
+        watches.publish(store.revision, [item])
         for reader, _ in readers:
             if what == 8:
                 reader.room = 1  # it takes one more, and then nothing
@@ -91,13 +91,13 @@ def test_every_change_is_told_once(steps: list[tuple[bytes, int]], start: bytes,
 
 
 def test_who_lags_behind_a_compaction_is_told_so_and_watches_no_more() -> None:
-    store, watches = Store(), Watches()
+    store, watches = MvccStore(), Watches()
     reader = Reader(b"a", b"", 0)
     reader.room = 1
     watches.add(store, reader.watch)
     for _ in range(5):
         item = put(store, b"a")
-        watches.tell(store.revision, [item])
+        watches.publish(store.revision, [item])
     assert (len(reader.seen), reader.watch.behind) == (1, True)
     store.compact(3)
     watches.catch_up(store, reader.watch)
@@ -109,12 +109,12 @@ def test_who_lags_behind_a_compaction_is_told_so_and_watches_no_more() -> None:
 
 
 def test_who_hears_of_nothing_is_told_how_far_the_store_is() -> None:
-    store, watches = Store(), Watches()
+    store, watches = MvccStore(), Watches()
     reader = Reader(b"quiet", b"quiet\0", 0)
     watches.add(store, reader.watch)
     for _ in range(2 * PROGRESS):
         item = put(store, b"a")
-        watches.tell(store.revision, [item])
+        watches.publish(store.revision, [item])
         watches.progress(store.revision)
     assert reader.seen == []
     assert reader.revision == 2 * PROGRESS

@@ -9,9 +9,9 @@ import pytest
 from kazoo.exceptions import BadVersionError, NoNodeError
 
 from quorate.errors import UsageError
-from quorate.kv.client import Conflict
-from quorate.optimistic import GaveUp, Retry, is_conflict, retry
-from quorate.transactions import VotedNo
+from quorate.kv.client import ConflictError
+from quorate.optimistic import RetriesExhaustedError, Retry, is_conflict, retry
+from quorate.transactions import VotedNoError
 
 
 class Time:
@@ -46,7 +46,7 @@ class Loses:
     def __init__(self, times: int, error: Exception | None = None) -> None:
         self.left = times
         self.calls = 0
-        self.error = error or Conflict([])
+        self.error = error or ConflictError([])
 
     def __call__(self) -> str:
         self.calls += 1
@@ -74,7 +74,7 @@ def test_it_is_done_again_after_pauses_that_double() -> None:
     assert retry_.call(loses) == "done"
     assert loses.calls == 6
     assert time.pauses == [0.005, 0.01, 0.02, 0.025, 0.025]
-    assert seen == [(number, Conflict, pause) for number, pause in enumerate(time.pauses, 1)]
+    assert seen == [(number, ConflictError, pause) for number, pause in enumerate(time.pauses, 1)]
     metrics = retry_.metrics
     assert (metrics.calls, metrics.conflicts, metrics.given_up, metrics.successes[6]) == (1, 5, 0, 1)
     assert metrics.retries_per_success() == 5
@@ -84,17 +84,17 @@ def test_it_ends_at_the_deadline_with_the_last_conflict() -> None:
     time = Time()
     retry_ = retrying(time, deadline=1.0, first_pause=0.3, longest_pause=0.3)
     with pytest.raises(
-        GaveUp, match=r"^Loses: gave up|gave up after 5 attempts in 1 s, each of which met a conflict$"
+        RetriesExhaustedError, match=r"^Loses: gave up|gave up after 5 attempts in 1 s, each of which met a conflict$"
     ) as caught:
         retry_.call(Loses(100))
-    assert isinstance(caught.value.__cause__, Conflict)
+    assert isinstance(caught.value.__cause__, ConflictError)
     assert time.pauses == pytest.approx([0.3, 0.3, 0.3, 0.1])
     assert retry_.metrics.given_up == 1
 
 
 def test_it_ends_after_so_many_attempts() -> None:
     loses = Loses(100)
-    with pytest.raises(GaveUp) as caught:
+    with pytest.raises(RetriesExhaustedError) as caught:
         retrying(Time(), attempts=3).call(loses)
     assert (loses.calls, caught.value.attempts) == (3, 3)
 
@@ -158,7 +158,7 @@ def test_whatever_returns_an_awaitable_is_awaited_and_retried(kind: str) -> None
         assert (retry_.metrics.calls, retry_.metrics.conflicts, retry_.metrics.successes[3]) == (1, 2, 1)
         call: Any = retrying(time).call(RETURN_COROUTINES[kind](Loses(1)))
         assert await call == "done"
-        with pytest.raises(GaveUp, match="gave up after 2 attempts"):
+        with pytest.raises(RetriesExhaustedError, match="gave up after 2 attempts"):
             await retrying(time, attempts=2)(RETURN_COROUTINES[kind](Loses(9)))()
 
     asyncio.run(main())
@@ -172,7 +172,7 @@ def test_as_a_decorator_it_keeps_what_the_function_is() -> None:
         """It adds."""
         attempts.append(number)
         if len(attempts) < 3:
-            raise Conflict([])
+            raise ConflictError([])
         return number + by
 
     assert (plain(1, by=2), plain.__name__, plain.__doc__) == (3, "plain", "It adds.")
@@ -219,7 +219,7 @@ def of(module: str, name: str, *arguments: object, **attributes: object) -> Exce
 @pytest.mark.parametrize(
     ("error", "expected"),
     [
-        (Conflict([]), True),
+        (ConflictError([]), True),
         (BadVersionError(), True),
         (NoNodeError(), False),
         (of("sqlalchemy.orm.exc", "StaleDataError"), True),
@@ -232,12 +232,12 @@ def of(module: str, name: str, *arguments: object, **attributes: object) -> Exce
         (of("pymysql.err", "OperationalError", 1205, "Lock wait timeout"), False),
         (of("mysql.connector.errors", "InternalError", errno=1213), True),
         (of("elsewhere", "OperationalError", 1213), False),
-        (VotedNo("could not serialize access (40001)", "40001"), True),
-        (VotedNo("MariaDB rolled the branch back (1213)", "1213"), True),
-        (VotedNo("MariaDB waited for a lock (1205)", "1205"), False),
-        (VotedNo("a statement failed, and so did the transaction with it"), False),
+        (VotedNoError("could not serialize access (40001)", "40001"), True),
+        (VotedNoError("MariaDB rolled the branch back (1213)", "1213"), True),
+        (VotedNoError("MariaDB waited for a lock (1205)", "1205"), False),
+        (VotedNoError("a statement failed, and so did the transaction with it"), False),
         (of("sqlalchemy.exc", "OperationalError", orig=of("psycopg.errors", "SerializationFailure", sqlstate="40001")), True),
-        (ExceptionGroup("several", [KeyError(), Conflict([])]), True),
+        (ExceptionGroup("several", [KeyError(), ConflictError([])]), True),
         (ValueError(), False),
     ],
 )  # fmt: skip
@@ -251,5 +251,5 @@ def test_a_lock_that_was_waited_for_in_vain_is_one_if_asked_for() -> None:
 
 def test_what_it_was_raised_for_counts() -> None:
     error = RuntimeError("the user's own")
-    error.__cause__ = Conflict([])
+    error.__cause__ = ConflictError([])
     assert is_conflict(error)

@@ -8,12 +8,12 @@ world = World()                 the clock; runs flows to their end, and keeps wh
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from quorate.transactions.errors import ParticipantError, TimeUp, UnknownBranch, VotedNo
+from quorate.transactions.errors import ParticipantError, StepTimeoutError, UnknownBranchError, VotedNoError
 from quorate.transactions.gtid import Gtid, new
 from quorate.transactions.protocol.decision_log import presumed_abort
 from quorate.transactions.protocol.flow import All, Call, Done, Failed, Flow, Sleep
 from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Prepared, Vote
-from quorate.transactions.protocol.records import Record, amended
+from quorate.transactions.protocol.records import DecisionRecord, amended
 
 EPOCH = 1_700_000_000.0
 
@@ -78,14 +78,14 @@ class Memory(Participant):
     def commit(self, branch: Branch) -> None:
         self._called("commit")
         if self.store.branches.get(branch.gtid.text) != "prepared":
-            raise UnknownBranch("no such branch")
+            raise UnknownBranchError("no such branch")
         self.store.branches[branch.gtid.text] = "committed"
         self._done("commit")
 
     def rollback(self, branch: Branch) -> None:
         self._called("rollback")
         if self.store.branches.get(branch.gtid.text) not in ("prepared", "active"):
-            raise UnknownBranch("no such branch")
+            raise UnknownBranchError("no such branch")
         self.store.branches[branch.gtid.text] = "rolled back"
         self._done("rollback")
 
@@ -123,7 +123,7 @@ class OnePhaseMemory(Memory):
         self._called("one phase")
         if self.vote is Vote.NO:
             self.store.branches[branch.gtid.text] = "rolled back"
-            raise VotedNo("no")
+            raise VotedNoError("no")
         self.store.branches[branch.gtid.text] = "committed"
         self._done("one phase")
 
@@ -132,7 +132,7 @@ class MemoryLog:
     """``loses``: how many answers of ``decide`` are lost, after it was written ("after") or before."""
 
     def __init__(self) -> None:
-        self.kept: dict[str, Record] = {}
+        self.kept: dict[str, DecisionRecord] = {}
         self.horizon = 0.0
         self.loses: list[str] = []
         self.calls: list[str] = []
@@ -146,13 +146,13 @@ class MemoryLog:
         if self.down:
             raise ParticipantError("the log is down")
 
-    def decide(self, record: Record, riding: Any = None) -> Record:
+    def decide(self, record: DecisionRecord, attached_writes: Any = None) -> DecisionRecord:
         self._called("decide")
         lost = self.loses.pop(0) if self.loses else ""
         if lost == "before":
             raise ParticipantError("no answer")
-        if riding is not None and record.gtid.text not in self.kept:
-            riding()
+        if attached_writes is not None and record.gtid.text not in self.kept:
+            attached_writes()
         if record.gtid.text not in self.kept and record.gtid.deadline < self.horizon:
             return presumed_abort(record.gtid, record.at, record.by)
         stands = self.kept.setdefault(record.gtid.text, amended(record))
@@ -160,18 +160,18 @@ class MemoryLog:
             raise ParticipantError("no answer")
         return amended(stands)
 
-    def read(self, gtid: Gtid) -> Record | None:
+    def read(self, gtid: Gtid) -> DecisionRecord | None:
         self._called("read")
         found = self.kept.get(gtid.text)
         if found is None and gtid.deadline < self.horizon:
             return presumed_abort(gtid, 0.0, "recovery")
         return None if found is None else amended(found)
 
-    def records(self) -> list[Record]:
+    def records(self) -> list[DecisionRecord]:
         self._called("records")
         return [amended(record) for record in self.kept.values()]
 
-    def amend(self, records: Sequence[Record]) -> None:
+    def amend(self, records: Sequence[DecisionRecord]) -> None:
         self._called("amend")
         for record in records:
             stands = self.kept.get(record.gtid.text)
@@ -231,7 +231,7 @@ class World:
                 except Exception as raised:
                     results.append(Failed(raised))
                 if step.seconds is not None and self.time - started > step.seconds:
-                    results[-1] = Failed(TimeUp("no answer in time"))
+                    results[-1] = Failed(StepTimeoutError("no answer in time"))
             return results
         if isinstance(step, Sleep):
             self.time += step.seconds

@@ -1,6 +1,6 @@
 """A participant as a user writes one: values in memory, and a list of what it was asked."""
 
-from quorate.transactions import Branch, Outcome, Participant, Prepared, UnknownBranch, Vote, VotedNo
+from quorate.transactions import Branch, Outcome, Participant, Prepared, UnknownBranchError, Vote, VotedNoError
 
 
 class Shelf(Participant):
@@ -32,7 +32,7 @@ class Shelf(Participant):
     def _end(self, branch: Branch, outcome: Outcome) -> None:
         self.asked.append(outcome.value)
         if self.prepared.pop(branch.gtid.text, None) is None:
-            raise UnknownBranch("there is no such branch")
+            raise UnknownBranchError("there is no such branch")
         self.outcomes[branch.gtid.text] = outcome
 
     def recover(self) -> list[Prepared]:
@@ -52,4 +52,4 @@ class Shelf(Participant):
         return {"prepared_slots_used": float(len(self.prepared)), "prepared_slots_max": 5.0}
 
 
-NO = VotedNo("out of stock")
+NO = VotedNoError("out of stock")

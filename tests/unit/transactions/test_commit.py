@@ -7,20 +7,20 @@ import pytest
 from tests.unit.transactions.memory import Memory, MemoryLog, OnePhaseMemory, Store, World
 
 from quorate.transactions.errors import (
-    Aborted,
-    ConnectionBroken,
-    HeuristicOutcome,
-    InDoubt,
-    NotYetApplied,
+    AbortedError,
+    ConnectionBrokenError,
+    HeuristicOutcomeError,
+    InDoubtError,
+    NotYetAppliedError,
     ParticipantError,
-    VotedNo,
+    VotedNoError,
 )
-from quorate.transactions.protocol.commit import Part, commit
+from quorate.transactions.protocol.commit import EnlistedBranch, commit
 from quorate.transactions.protocol.participant import Branch, Vote
 from quorate.transactions.protocol.records import Decision
 from quorate.transactions.protocol.recovery import sweep
 
-LOST = ConnectionBroken("lost")
+LOST = ConnectionBrokenError("lost")
 
 
 class Case:
@@ -35,19 +35,19 @@ class Case:
         for participant in (self.a, self.b):
             branch = Branch(self.gtid, participant.name)
             participant.begin(branch)
-            self.parts.append(Part(branch, participant))
+            self.parts.append(EnlistedBranch(branch, participant))
 
     def commit(self, **more: Any) -> str:
         """What the program is told."""
         try:
             self.world.run(commit(self.gtid, self.parts, self.log, "me", **more))
-        except Aborted:
+        except AbortedError:
             return "aborted"
-        except HeuristicOutcome:
+        except HeuristicOutcomeError:
             return "heuristic"
-        except NotYetApplied:
+        except NotYetAppliedError:
             return "committed"
-        except InDoubt:
+        except InDoubtError:
             return "in doubt"
         return "committed"
 
@@ -88,7 +88,7 @@ def test_what_only_holds_locks_is_committed_after_the_others() -> None:
 
 
 FAILING = [
-    *itertools.product(["prepare"], ["before", "after"], [LOST, ValueError("odd"), VotedNo("no")]),
+    *itertools.product(["prepare"], ["before", "after"], [LOST, ValueError("odd"), VotedNoError("no")]),
     *itertools.product(["commit"], ["before", "after"], [LOST, ValueError("odd")]),
 ]
 
@@ -160,10 +160,10 @@ def test_the_deadline_is_looked_at_before_the_decision_and_not_after() -> None:
 
 def test_a_condition_that_does_not_hold_is_a_no() -> None:
     def refused() -> None:
-        raise VotedNo("changed meanwhile")
+        raise VotedNoError("changed meanwhile")
 
     case = Case()
-    assert case.commit(riding=refused) == "aborted"
+    assert case.commit(attached_writes=refused) == "aborted"
     assert case.ends() == ("rolled back", "rolled back")
 
 
@@ -174,7 +174,7 @@ def test_a_branch_that_was_committed_by_hand_while_it_was_aborted_is_told_and_wr
     """The vote of ``b`` is no; an operator was faster with ``a``."""
     case = Case((Vote.YES, Vote.NO))
     case.a.hook = lambda method: case.a.store.by_hand(case.gtid, "committed") if method == "rollback" else None
-    with pytest.raises(HeuristicOutcome, match="decided to abort, but a committed") as told:
+    with pytest.raises(HeuristicOutcomeError, match="decided to abort, but a committed") as told:
         case.world.run(commit(case.gtid, case.parts, case.log, "me"))
     assert told.value.recorded
     (record,) = case.log.kept.values()
@@ -186,7 +186,7 @@ def test_a_branch_that_was_committed_by_hand_while_it_was_aborted_is_told_and_wr
 def test_a_branch_that_was_rolled_back_by_hand_is_told_and_written_down_at_once() -> None:
     case = Case()
     case.a.hook = lambda method: case.a.store.by_hand(case.gtid, "rolled back") if method == "commit" else None
-    with pytest.raises(HeuristicOutcome, match="decided to commit, but a rolled back"):
+    with pytest.raises(HeuristicOutcomeError, match="decided to commit, but a rolled back"):
         case.world.run(commit(case.gtid, case.parts, case.log, "me"))
     (record,) = case.log.kept.values()
     assert (record.decision, record.heuristic) == (Decision.COMMIT, {"a": "rolled back"})
@@ -201,7 +201,7 @@ def test_what_cannot_be_written_down_is_told_all_the_same() -> None:
             case.log.down = True
 
     case.a.hook = strike
-    with pytest.raises(HeuristicOutcome, match="the decision log could not be told") as told:
+    with pytest.raises(HeuristicOutcomeError, match="the decision log could not be told") as told:
         case.world.run(commit(case.gtid, case.parts, case.log, "me"))
     assert not told.value.recorded
 
@@ -251,7 +251,7 @@ class Single:
         self.one.begin(self.branch)
 
     def commit(self) -> None:
-        self.world.run(commit(self.gtid, [Part(self.branch, self.one)], self.log, "me"))
+        self.world.run(commit(self.gtid, [EnlistedBranch(self.branch, self.one)], self.log, "me"))
 
 
 def test_one_participant_commits_in_one_phase() -> None:
@@ -269,11 +269,11 @@ def test_an_error_after_a_commit_in_one_phase_is_not_taken_for_an_abort(error: E
     assert single.one.store.branches[single.gtid.text] == "committed"
 
 
-@pytest.mark.parametrize("error", [ValueError("odd"), ParticipantError("refused"), VotedNo("no")])
+@pytest.mark.parametrize("error", [ValueError("odd"), ParticipantError("refused"), VotedNoError("no")])
 def test_an_error_before_it_rolls_back(error: Exception) -> None:
     single = Single()
     single.one.fails["one phase"] = error
-    with pytest.raises(Aborted):
+    with pytest.raises(AbortedError):
         single.commit()
     assert single.one.store.branches[single.gtid.text] == "rolled back"
     assert single.world.time < single.gtid.deadline
@@ -283,14 +283,14 @@ def test_a_lost_answer_in_one_phase_is_asked_for() -> None:
     single = Single()
     single.one.fails["one phase"] = LOST
     single.one.hook = lambda method: single.one.store.branches.update({single.gtid.text: "rolled back"})
-    with pytest.raises(Aborted):
+    with pytest.raises(AbortedError):
         single.commit()
 
 
 def test_an_outcome_that_cannot_be_told_is_in_doubt() -> None:
     single = Single()
     single.one.fails["one phase"] = LOST
-    with pytest.raises(InDoubt):
+    with pytest.raises(InDoubtError):
         single.commit()
 
 
@@ -305,5 +305,5 @@ def test_who_asks_for_an_outcome_after_a_long_sleep_does_not_believe_an_abort() 
             single.one.store.branches[single.gtid.text] = "forgotten"
 
     single.one.hook = sleeps
-    with pytest.raises(InDoubt):
+    with pytest.raises(InDoubtError):
         single.commit()

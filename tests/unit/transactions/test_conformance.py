@@ -19,8 +19,8 @@ from examples.folder import ABORTED, COMMITTED, COMMITTING, PREPARED, Folder
 from tests.support.powerfail import PowerFailures
 
 from quorate.errors import UsageError
-from quorate.transactions import Branch, Outcome, Prepared, UnknownBranch, Vote, VotedNo
-from quorate.transactions.conformance import RULES, Broken, Conformance, Harness, broken, hold
+from quorate.transactions import Branch, Outcome, Prepared, UnknownBranchError, Vote, VotedNoError
+from quorate.transactions.conformance import RULES, BrokenRuleError, Conformance, Harness, broken, hold
 from quorate.transactions.gtid import new, parse
 from quorate.transactions.protocol.flow import Flow, call
 
@@ -54,7 +54,7 @@ class FolderHarness(Harness):
     def work(self, participant: Any, branch: Branch, key: str) -> None:
         self.files(participant, branch).write(f"some/{key}", key.encode())
 
-    def look(self, participant: Any, branch: Branch) -> None:
+    def read(self, participant: Any, branch: Branch) -> None:
         assert self.files(participant, branch).read("nothing") is None
 
     def spoil(self, participant: Any, branch: Branch) -> None:
@@ -77,7 +77,7 @@ class FolderHarness(Harness):
         return FOREIGN
 
     @contextmanager
-    def lose_answer(self, participant: Any, method: str) -> Iterator[None]:
+    def lose_response(self, participant: Any, method: str) -> Iterator[None]:
         """The disk makes a state durable, and says that it could not."""
         self.power.failing = lambda path: path.name == "states"
         try:
@@ -189,7 +189,7 @@ class TakesUnknownForDone(Folder):
     def commit(self, branch: Branch) -> None:
         try:
             super().commit(branch)
-        except UnknownBranch:
+        except UnknownBranchError:
             return
 
 
@@ -197,7 +197,7 @@ class TakesUnknownForAborted(Folder):
     def rollback(self, branch: Branch) -> None:
         try:
             super().rollback(branch)
-        except UnknownBranch:
+        except UnknownBranchError:
             return
 
 
@@ -318,7 +318,7 @@ class ListsNothingWhenItIsDown(Folder):
 class HasNoBranchesWhenItIsDown(Folder):
     def commit(self, branch: Branch) -> None:
         if not self.states.exists():
-            raise UnknownBranch("there is no such branch")
+            raise UnknownBranchError("there is no such branch")
         super().commit(branch)
 
 
@@ -368,7 +368,7 @@ class ForgetsToReadTheVote(Folder):
     def prepare(self, branch: Branch) -> Vote:
         try:
             return super().prepare(branch)
-        except VotedNo:
+        except VotedNoError:
             return Vote.YES
 
 
@@ -442,7 +442,7 @@ class SaysNoWhenItDoesNotKnow(Folder):
         try:
             super().commit_one_phase(branch)
         except Exception as error:
-            raise VotedNo(str(error)) from error
+            raise VotedNoError(str(error)) from error
 
 
 class OnePhaseIsNotDurable(Folder):
@@ -508,9 +508,9 @@ DEFECTS: list[tuple[type[Folder], str]] = [
     (FencesByRollingBack, "a_prepared_branch_ends_only_by_commit_or_rollback"),
     (GuessesThatWorkIsAborted, "the_outcome_is_not_known_while_it_is_at_work"),
     (GuessesThatWhatIsGoneIsCommitted, "commit_of_a_branch_that_never_was_is_refused"),
-    (TellsOutcomesToItsOwnProcess, "the_outcome_is_told_to_every_process"),
+    (TellsOutcomesToItsOwnProcess, "every_process_can_read_the_outcome"),
     (CommitsTwice, "commit_again_commits_once"),
-    (CommitsOnlyOnce, "the_outcome_is_told_to_every_process"),
+    (CommitsOnlyOnce, "every_process_can_read_the_outcome"),
     (ListsItsOwnProcess, "recover_lists_what_is_prepared_and_nothing_else"),
     (ListsItsOwnProcess, "another_process_ends_it_while_its_owner_lives"),
     (ListsOthersAsItsOwn, "recover_leaves_other_participants_branches_alone"),
@@ -524,7 +524,7 @@ DEFECTS: list[tuple[type[Folder], str]] = [
     (WritesAtOnce, "rollback_before_prepare"),
     (CommitsWhenItPrepares, "work_is_not_seen_before_the_commit"),
     (CommitsWhenItPrepares, "rollback_of_a_prepared_branch"),
-    (CutsNames, "the_longest_names_are_told_apart"),
+    (CutsNames, "the_longest_names_are_distinguished"),
     (VotesTrue, "the_vote_is_a_vote"),
     (ForgetsToReadTheVote, "a_branch_that_cannot_commit_votes_no"),
     (VotesReadOnlyForAll, "the_vote_is_a_vote"),
@@ -533,21 +533,21 @@ DEFECTS: list[tuple[type[Folder], str]] = [
     (RollsBackNothing, "a_rollback_does_not_become_a_commit_by_a_restart"),
     (RollsBackNothing, "rollback_again_rolls_back_once"),
     (RollsBackNothing, "a_prepared_branch_can_be_rolled_back_after_a_restart"),
-    (RollsBackNothing, "prepare_whose_answer_was_lost_can_be_rolled_back"),
+    (RollsBackNothing, "prepare_with_a_lost_response_can_be_rolled_back"),
     (RollsBackForGood, "rollback_of_a_committed_branch_is_refused"),
     (RollsBackWhatIsLetGo, "a_prepared_branch_ends_only_by_commit_or_rollback"),
     (EndsOnlyWhatIsItsOwn, "another_process_ends_it_when_its_owner_has_died"),
     (TidiesAll, "a_prepared_branch_ends_only_by_commit_or_rollback"),
-    (TidiesAll, "tidy_keeps_what_may_be_asked_for"),
-    (TidiesOtherSpaces, "tidy_keeps_what_may_be_asked_for"),
-    (TidiesTooEarly, "tidy_keeps_what_may_be_asked_for"),
-    (SaysNoWhenItDoesNotKnow, "one_phase_whose_answer_was_lost_is_no_no"),
+    (TidiesAll, "tidy_keeps_outcomes_that_are_still_needed"),
+    (TidiesOtherSpaces, "tidy_keeps_outcomes_that_are_still_needed"),
+    (TidiesTooEarly, "tidy_keeps_outcomes_that_are_still_needed"),
+    (SaysNoWhenItDoesNotKnow, "one_phase_with_a_lost_response_is_not_reported_as_rolled_back"),
     (OnePhaseIsNotDurable, "one_phase_commits"),
     (OnePhaseDoesNotLook, "one_phase_of_a_branch_that_cannot_commit_is_refused"),
     (CommitsHalf, "all_of_the_work_is_committed"),
-    (CommitsOnlyOnce, "commit_whose_answer_was_lost_is_repeated"),
+    (CommitsOnlyOnce, "commit_with_a_lost_response_can_be_repeated"),
     (OneTransactionAtATime, "recover_leaves_other_participants_branches_alone"),
-    (MixesUpBranches, "branches_are_told_apart_side_by_side"),
+    (MixesUpBranches, "concurrent_branches_are_independent"),
     (HasAnotherNameInEachProcess, "it_is_a_participant_and_has_its_name"),
 ]
 UNBROKEN = {"a_fence_can_be_set_again_and_for_what_never_was"}
@@ -561,7 +561,7 @@ def harness_of(kind: type[Folder]) -> type[FolderHarness]:
 @pytest.mark.parametrize(("kind", "rule"), DEFECTS, ids=lambda value: getattr(value, "__name__", value))
 def test_it_finds_the_defect(kind: type[Folder], rule: str) -> None:
     (found,) = [one for one in RULES if one.name == rule]
-    with pytest.raises(Broken) as told:
+    with pytest.raises(BrokenRuleError) as told:
         hold(found, harness_of(kind))
     assert told.value.rule == rule
     assert str(told.value).startswith(f"{rule}: ")

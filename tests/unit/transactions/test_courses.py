@@ -6,8 +6,8 @@ from pathlib import Path
 from tests.unit.transactions.memory import EPOCH, Memory, MemoryLog, Store, World
 
 from quorate.errors import QuorateError
-from quorate.transactions.errors import ConnectionBroken, TransactionError
-from quorate.transactions.protocol.commit import Part, commit
+from quorate.transactions.errors import ConnectionBrokenError, TransactionError
+from quorate.transactions.protocol.commit import EnlistedBranch, commit
 from quorate.transactions.protocol.participant import Branch, Vote
 from quorate.transactions.protocol.recovery import sweep
 
@@ -28,7 +28,7 @@ class Course:
         for name, participant in self.one.items():
             branch = Branch(self.gtid, name)
             participant.begin(branch)
-            self.parts.append(Part(branch, participant))
+            self.parts.append(EnlistedBranch(branch, participant))
 
     def run(self, line: str) -> list[str]:
         self.world.points.clear()
@@ -40,7 +40,7 @@ class Course:
             case ["log", state]:
                 self.log.down = state == "down"
             case ["fail", name, method]:
-                self.one[name].fails[method] = ConnectionBroken("lost")
+                self.one[name].fails[method] = ConnectionBrokenError("lost")
             case ["heal", name]:
                 self.one[name].fails.clear()
             case ["pass", seconds]:

@@ -14,8 +14,8 @@ from tests.unit.transactions.memory import Memory, MemoryLog, Store
 from quorate.errors import QuorateError, UsageError
 from quorate.transactions import Branch, Vote
 from quorate.transactions.aio import Coordinator as AsyncCoordinator
-from quorate.transactions.drivers.session import Modes
-from quorate.transactions.errors import Aborted, ConnectionBroken
+from quorate.transactions.drivers.session import BranchOptions
+from quorate.transactions.errors import AbortedError, ConnectionBrokenError
 from quorate.transactions.gtid import parse
 from quorate.transactions.protocol.flow import Flow, call
 from quorate.transactions.sync import Coordinator
@@ -131,7 +131,7 @@ def test_a_no_aborts(pair: Pair) -> None:
 
 def test_not_applied_yet_is_committed(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.transactions.protocol.commit.APPLY_SECONDS", -60.0)
-    pair.b.fails["commit"] = ConnectionBroken("lost")
+    pair.b.fails["commit"] = ConnectionBrokenError("lost")
     assert pair.transact() == "committed"
     assert counts(pair) == (1, 0, 0, 1, 0)
 
@@ -212,7 +212,7 @@ def test_hooks_are_called_where_it_is_committed_and_nowhere_else(pair: Pair, mon
     pair.log.down = False
     assert called == []
     monkeypatch.setattr("quorate.transactions.protocol.commit.APPLY_SECONDS", -60.0)
-    pair.b.fails["commit"] = ConnectionBroken("lost")
+    pair.b.fails["commit"] = ConnectionBrokenError("lost")
     assert pair.transact(hooked) == "committed"
     assert called == ["committed"]
 
@@ -388,7 +388,7 @@ def test_ctrl_c_in_a_commit_is_in_doubt_and_recovery_ends_it(at: str) -> None:
 
     pair.a.hook = pair.log.hook = strike
     tx = pair.coordinator.transaction(timeout=0.001)
-    tx._work.gtid.deadline += 5.0
+    tx._txn.gtid.deadline += 5.0
     tx.enlist("a")
     tx.enlist("b")
     with pytest.raises(Interrupted):
@@ -464,7 +464,7 @@ class Bound(Memory):
         self.bound_to_session = bound
         self.held: dict[str, Session] = {}
 
-    def begin_on(self, branch: Branch, session: Session, seconds: float, modes: Modes) -> Flow[None]:
+    def begin_on(self, branch: Branch, session: Session, seconds: float, modes: BranchOptions) -> Flow[None]:
         yield from call("begin", lambda: None)
         self.store.branches[branch.gtid.text] = "active"
         self.held[branch.gtid.text] = session
@@ -495,7 +495,7 @@ def test_a_connection_of_the_callers_is_his_when_the_commit_returns(bound: bool)
     log = MemoryLog()
     coordinator = Coordinator(log, [participant, other], sweep_every=None, acknowledge="decided")
     tx = coordinator.transaction()
-    coordinator.shell.run(tx._work.begin(participant, Session("mine")))  # type: ignore[arg-type]  # as small as it can be
+    coordinator.executor.run(tx._txn.begin(participant, Session("mine")))  # type: ignore[arg-type]  # as small as it can be
     tx.enlist("b")
     tx.commit()
     assert participant.held == {}
@@ -513,7 +513,7 @@ def test_of_a_transaction_that_never_ended_nothing_is_kept() -> None:
     coordinator = Coordinator(MemoryLog(), [participant], sweep_every=None)
     for _ in range(10):
         tx = coordinator.transaction()
-        coordinator.shell.run(tx._work.begin(participant, Session("mine")))  # type: ignore[arg-type]  # as small as it can be
+        coordinator.executor.run(tx._txn.begin(participant, Session("mine")))  # type: ignore[arg-type]  # as small as it can be
         tx.rollback()
     assert participant.held == {}
     coordinator.close()
@@ -524,10 +524,10 @@ class Numbered(Memory):
 
     def prepare(self, branch: Branch) -> Vote:
         branch.token = "7"
-        raise ConnectionBroken("lost")
+        raise ConnectionBrokenError("lost")
 
     def rollback(self, branch: Branch) -> None:
-        raise ConnectionBroken("lost")
+        raise ConnectionBrokenError("lost")
 
 
 def test_a_number_that_may_be_given_again_is_not_kept() -> None:
@@ -537,7 +537,7 @@ def test_a_number_that_may_be_given_again_is_not_kept() -> None:
         tx = coordinator.transaction()
         tx.enlist("a")
         tx.enlist("b")
-        with pytest.raises(Aborted):
+        with pytest.raises(AbortedError):
             tx.commit()
     (record,) = log.kept.values()
     assert [(branch.participant, branch.token) for branch in record.branches] == [("a", "")]

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from quorate.transactions.drivers.ensemble import Ensemble, EnsembleError, Refused, check, replace, why_not
-from quorate.transactions.drivers.zookeeper import Address
+from quorate.transactions.drivers.ensemble import Ensemble, EnsembleError, Rejection, check, describe_rejection, replace
+from quorate.transactions.drivers.zookeeper import OwnConnection
 from quorate.zookeeper.client import Reply, Unsent
 
 NEWER = -999
@@ -17,7 +17,7 @@ NEWER = -999
 class Answers:
     name, chroot = "there", ""
 
-    def ask(self, requests: Sequence[object], seconds: float) -> Sequence[Reply]:
+    def request(self, requests: Sequence[object], seconds: float) -> Sequence[Reply]:
         return [Reply(NEWER) for _ in requests]
 
     def close(self) -> None:
@@ -26,8 +26,8 @@ class Answers:
 
 def test_an_error_that_we_do_not_know_is_told_by_its_number() -> None:
     with pytest.raises(EnsembleError, match=r"^ZooKeeper at there: error -999$"):
-        Ensemble(Answers(), 1.0).ask(check("/a"))
-    assert why_not(check("/a"), Refused(NEWER)) == "znode /a: error -999"
+        Ensemble(Answers(), 1.0).request(check("/a"))
+    assert describe_rejection(check("/a"), Rejection(NEWER)) == "znode /a: error -999"
 
 
 class Flaps(threading.Event):
@@ -42,19 +42,19 @@ def test_a_batch_of_which_some_was_sent_is_not_sent_again() -> None:
     sent: list[Any] = []
 
     class Full:
-        def ask(self, request: Any, done: Any) -> None:
+        def request(self, request: Any, done: Any) -> None:
             if len(sent) % 2:
                 sent.append(None)
                 raise Unsent("many requests wait for their replies")
             sent.append(request)
 
-    address = Address("zookeeper://127.0.0.1:1")
+    address = OwnConnection("zookeeper://127.0.0.1:1")
     client, address._client = address._client, Full()  # type: ignore[assignment]  # as much of one as is used
     address._connected = Flaps()
     threading.Event.set(address._connected)
     try:
         with pytest.raises(EnsembleError, match="many requests wait"):
-            address.ask([replace("/a", b"1", 0), replace("/b", b"1", 0)], 0.5)
+            address.request([replace("/a", b"1", 0), replace("/b", b"1", 0)], 0.5)
         assert len(sent) == 2
     finally:
         address._client = client

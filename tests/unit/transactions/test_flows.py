@@ -12,25 +12,25 @@ from typing import Any
 import pytest
 
 from quorate.errors import UsageError
-from quorate.transactions.errors import ConnectionBroken, TimeUp
+from quorate.transactions.errors import ConnectionBrokenError, StepTimeoutError
 from quorate.transactions.executors import aio, blocking
-from quorate.transactions.protocol.flow import Done, Failed, Flow, call, now, side_by_side, sleep
+from quorate.transactions.protocol.flow import Done, Failed, Flow, call, gather, now, sleep
 
 Run = Callable[..., Any]
 """Carries a flow out; ``watch``: as the shells' own."""
 PATIENCE = 30.0
 
 
-def on_a_loop(flow: Flow[Any], watch: Any = aio._nobody) -> Any:
+def on_a_loop(flow: Flow[Any], watch: Any = aio.no_hook) -> Any:
     async def main() -> Any:
-        return await aio.Shell(watch).run(flow)
+        return await aio.AsyncExecutor(watch).run(flow)
 
     return asyncio.run(main())
 
 
-def in_a_thread(flow: Flow[Any], watch: Any = aio._nobody) -> Any:
+def in_a_thread(flow: Flow[Any], watch: Any = aio.no_hook) -> Any:
     with ThreadPoolExecutor(8) as threads:
-        return blocking.Shell(watch, threads).run(flow)
+        return blocking.BlockingExecutor(watch, threads).run(flow)
 
 
 @pytest.fixture(params=[on_a_loop, in_a_thread])
@@ -55,7 +55,7 @@ class Request:
         self.left -= len(self.ours.recv(1))
         return self.left <= 0
 
-    def answer(self) -> str:
+    def result(self) -> str:
         self.answered = True
         if self.error is not None:
             raise self.error
@@ -216,11 +216,11 @@ def test_results_come_in_the_order_of_the_flows(run: Run) -> None:
         return number
 
     def flow() -> Flow[list[Any]]:
-        return (yield from side_by_side([one(number) for number in range(5)], 60.0))
+        return (yield from gather([one(number) for number in range(5)], 60.0))
 
     found = run(flow())
     assert [result.value if isinstance(result, Done) else str(result.error) for result in found] == [0, 1, "two", 3, 4]
-    assert run(side_by_side([])) == []
+    assert run(gather([])) == []
 
 
 def test_what_blocks_runs_side_by_side_too(run: Run) -> None:
@@ -228,7 +228,7 @@ def test_what_blocks_runs_side_by_side_too(run: Run) -> None:
     meet = threading.Barrier(4)
 
     def flow() -> Flow[list[Any]]:
-        return (yield from side_by_side([call("meet", meet.wait, PATIENCE, blocks=True) for _ in range(4)]))
+        return (yield from gather([call("meet", meet.wait, PATIENCE, blocks=True) for _ in range(4)]))
 
     found = run(flow())
     assert sorted(result.value for result in found) == [0, 1, 2, 3]
@@ -243,13 +243,13 @@ def test_whoever_takes_too_long_fails_with_time_up_and_can_go_on(run: Run) -> No
     def cleans(name: str, function: Any, blocks: bool = False) -> Flow[str]:
         try:
             yield from call(name, function, blocks=blocks)
-        except TimeUp:
+        except StepTimeoutError:
             cleaned.append((yield from call("clean up", lambda: name)))
             raise
         return "in time"
 
     def flow() -> Flow[list[Any]]:
-        found = yield from side_by_side(
+        found = yield from gather(
             [
                 cleans("request", lambda: request),
                 cleans("blocks", lambda: gate.wait(PATIENCE), blocks=True),
@@ -263,7 +263,7 @@ def test_whoever_takes_too_long_fails_with_time_up_and_can_go_on(run: Run) -> No
 
     found = run(flow())
     assert [type(result.error).__name__ if isinstance(result, Failed) else result.value for result in found] == [
-        "TimeUp", "TimeUp", "TimeUp", "quick",
+        "StepTimeoutError", "StepTimeoutError", "StepTimeoutError", "quick",
     ]  # fmt: skip
     assert sorted(cleaned) == ["blocks", "inner", "nested", "request"]
     assert not request.answered
@@ -279,9 +279,7 @@ def test_an_answer_that_comes_after_the_time_was_up_disturbs_nobody(run: Run) ->
         return "too late"
 
     def flow() -> Flow[list[Any]]:
-        (blocked, asked) = yield from side_by_side(
-            [call("late", late, blocks=True), call("asked", lambda: request)], 0.05
-        )
+        (blocked, asked) = yield from gather([call("late", late, blocks=True), call("asked", lambda: request)], 0.05)
         assert isinstance(blocked, Failed)
         assert isinstance(asked, Failed)
         gate.set()
@@ -296,10 +294,10 @@ def test_the_outer_limit_holds_within(run: Run) -> None:
     request = Request()
 
     def inner() -> Flow[list[Any]]:
-        return (yield from side_by_side([call("request", lambda: request), call("other", lambda: 1)], PATIENCE))
+        return (yield from gather([call("request", lambda: request), call("other", lambda: 1)], PATIENCE))
 
     def flow() -> Flow[list[Any]]:
-        return (yield from side_by_side([inner(), call("other", lambda: 2)], 0.05))
+        return (yield from gather([inner(), call("other", lambda: 2)], 0.05))
 
     (within, _) = run(flow())
     (asked, other) = within.value
@@ -328,7 +326,7 @@ def test_what_ends_the_program_ends_the_flows_and_they_let_go(run: Run) -> None:
 
     def flow() -> Flow[None]:
         try:
-            yield from side_by_side(
+            yield from gather(
                 [holds("waits", lambda: request), holds("outer", lambda: holds("strikes", strikes))], PATIENCE
             )
         finally:
@@ -350,8 +348,8 @@ def test_a_task_that_is_cancelled_ends_its_flows() -> None:
         "sleep": lambda: sleep(PATIENCE),
         "coroutine": lambda: call("coroutine", asyncio.sleep, PATIENCE),
         "blocks": lambda: call("blocks", gate.wait, PATIENCE, blocks=True),
-        "side by side": lambda: side_by_side([sleep(PATIENCE), call("request", lambda: request)]),
-        "limited": lambda: side_by_side([call("coroutine", asyncio.sleep, PATIENCE)], PATIENCE),
+        "side by side": lambda: gather([sleep(PATIENCE), call("request", lambda: request)]),
+        "limited": lambda: gather([call("coroutine", asyncio.sleep, PATIENCE)], PATIENCE),
     }
 
     async def cancelled(name: str) -> bool:
@@ -364,7 +362,7 @@ def test_a_task_that_is_cancelled_ends_its_flows() -> None:
             finally:
                 let_go = True
 
-        task = asyncio.create_task(aio.Shell().run(flow()))
+        task = asyncio.create_task(aio.AsyncExecutor().run(flow()))
         for _ in range(5):
             await asyncio.sleep(0)
         task.cancel()
@@ -389,7 +387,7 @@ def test_a_descriptor_that_the_driver_closes_is_free_at_once() -> None:
             number = self.fileno()
             self.ours.close()
             asyncio.get_running_loop().call_soon(connect, number)
-            raise ConnectionBroken("the server hung up")
+            raise ConnectionBrokenError("the server hung up")
 
     def connect(number: int) -> None:
         os.dup2(request.theirs.fileno(), number)
@@ -400,8 +398,8 @@ def test_a_descriptor_that_the_driver_closes_is_free_at_once() -> None:
             connected.set()
 
     async def main() -> None:
-        with pytest.raises(ConnectionBroken, match="hung up"):
-            await aio.Shell().run(call("ask", lambda: request))
+        with pytest.raises(ConnectionBrokenError, match="hung up"):
+            await aio.AsyncExecutor().run(call("ask", lambda: request))
         await asyncio.wait_for(connected.wait(), PATIENCE)
 
     request = Closing()

@@ -16,7 +16,7 @@ from quorate.transactions.logs import local
 from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.protocol.decision_log import TOO_LATE
 from quorate.transactions.protocol.participant import Branch
-from quorate.transactions.protocol.records import Decision, Record
+from quorate.transactions.protocol.records import Decision, DecisionRecord
 
 NOW = 1_700_000_000.0
 PAGE = 4096
@@ -26,9 +26,9 @@ def gtid(number: int, at: float = NOW) -> Gtid:
     return new("unit", at, 5.0, number)
 
 
-def record(number: int, decision: Decision = Decision.COMMIT, reason: str = "") -> Record:
+def record(number: int, decision: Decision = Decision.COMMIT, reason: str = "") -> DecisionRecord:
     named = gtid(number)
-    return Record(named, decision, [Branch(named, "a", "1"), Branch(named, "b")], NOW, "me", reason)
+    return DecisionRecord(named, decision, [Branch(named, "a", "1"), Branch(named, "b")], NOW, "me", reason)
 
 
 @pytest.fixture
@@ -159,7 +159,7 @@ def test_a_child_of_a_fork_takes_turns_with_its_parent(path: Path) -> None:
 
 def test_a_child_that_was_forked_while_a_thread_had_the_lock_can_go_on(path: Path) -> None:
     log = LocalLog(path)
-    with log._turn():
+    with log._locked():
         child = os.fork()
         if not child:
             os._exit(0 if log._lock.acquire(timeout=5.0) else 1)
@@ -242,7 +242,7 @@ def test_pages_that_were_not_flushed_come_in_any_order_and_none_is_believed(path
     log = LocalLog(path)
     log.decide(record(0))
     flushed = entries(path)[-1]
-    with log._turn():
+    with log._locked():
         for number in range(1, 60):
             log._append([(local._RECORD, record(number).pack(), None)])
     gap = (flushed // PAGE + 1) * PAGE
@@ -262,7 +262,7 @@ def test_the_same_after_the_gap_is_filled_to_the_byte(path: Path) -> None:
     log = LocalLog(path)
     log.decide(record(0))
     flushed = entries(path)[-1]
-    with log._turn():
+    with log._locked():
         log._append([(local._RECORD, record(1).pack(), None)])
         boundary = log._at
         log._append([(local._RECORD, record(2).pack(), None)])
@@ -397,7 +397,7 @@ def fill(log: LocalLog, count: int, name: str = "me", first: int = 0) -> None:
     """Decided and forgotten."""
     for start in range(first, first + count, 50):
         numbers = range(start, min(start + 50, first + count))
-        with log._turn():
+        with log._locked():
             log._catch_up()
             for number in numbers:
                 log._append([(local._RECORD, record(number, reason=name).pack(), None)])

@@ -10,15 +10,15 @@ from quorate.errors import CorruptionError, StorageError
 from quorate.transactions.gtid import Gtid, new
 from quorate.transactions.logs.local import LocalLog
 from quorate.transactions.protocol.participant import Branch
-from quorate.transactions.protocol.records import Decision, Record
+from quorate.transactions.protocol.records import Decision, DecisionRecord
 
 NOW = 1_700_000_000.0
 
 
-def record(number: int, tokens: int = 1) -> Record:
+def record(number: int, tokens: int = 1) -> DecisionRecord:
     gtid = new("log", NOW + number, 5.0, number)
     branches = [Branch(gtid, f"part-{index}", "7" * (number % 40)) for index in range(tokens)]
-    return Record(gtid, Decision.COMMIT, branches, NOW, "test")
+    return DecisionRecord(gtid, Decision.COMMIT, branches, NOW, "test")
 
 
 def names(log: LocalLog) -> set[str]:
@@ -30,7 +30,7 @@ def test_each_sees_what_others_wrote_since_its_last_turn(tmp_path: Path, seed: i
     """Few and many, short and long, so that every way to end a read is met: in an entry's head, in its body, right behind it."""
     chance = random.Random(seed)
     one, other = LocalLog(tmp_path / "log"), LocalLog(tmp_path / "log")
-    written: dict[str, Record] = {}
+    written: dict[str, DecisionRecord] = {}
     number = 0
     for _ in range(20):
         writer, reader = chance.choice([(one, other), (other, one)])
@@ -40,7 +40,7 @@ def test_each_sees_what_others_wrote_since_its_last_turn(tmp_path: Path, seed: i
             written[made.gtid.text] = made
             assert writer.decide(made) is made
         gtid = chance.choice(list(written.values())).gtid
-        found = reader.decide(Record(gtid, Decision.ABORT, [], NOW, "too late"))
+        found = reader.decide(DecisionRecord(gtid, Decision.ABORT, [], NOW, "too late"))
         assert found.decision is Decision.COMMIT
         assert names(reader) == set(written)
     one.close()
@@ -53,14 +53,14 @@ def test_each_sees_what_others_wrote_since_its_last_turn(tmp_path: Path, seed: i
 def test_threads_that_decide_at_once(tmp_path: Path) -> None:
     """Half of them contend for the same transactions: one record stands for each, and all are told of that one, by whichever of two logs."""
     logs = [LocalLog(tmp_path / "log"), LocalLog(tmp_path / "log")]
-    answers: list[tuple[int, Record]] = []
+    answers: list[tuple[int, DecisionRecord]] = []
     start = threading.Barrier(12)
 
     def work(worker: int) -> None:
         start.wait()
         for number in range(15):
             mine = number if worker % 2 else 1000 * (worker + 1) + number
-            proposed = Record(record(mine).gtid, Decision.COMMIT, [], NOW, f"worker {worker}")
+            proposed = DecisionRecord(record(mine).gtid, Decision.COMMIT, [], NOW, f"worker {worker}")
             answers.append((mine, logs[worker % 3 % 2].decide(proposed)))
 
     threads = [threading.Thread(target=work, args=(worker,)) for worker in range(12)]
@@ -131,7 +131,7 @@ def test_what_was_not_flushed_may_be_on_the_disk_in_part(tmp_path: Path, hole: i
     gtids = fill(tmp_path / "log", 60)
     log = LocalLog(tmp_path / "log")
     flushed = len((tmp_path / "log").read_bytes().rstrip(b"\0"))
-    log.amend([Record(one.gtid, one.decision, one.branches, one.at, one.by, "", True) for one in log.records()])
+    log.amend([DecisionRecord(one.gtid, one.decision, one.branches, one.at, one.by, "", True) for one in log.records()])
     log.close()
     data = bytearray((tmp_path / "log").read_bytes())
     data[flushed + 1000 : flushed + 1000 + hole] = bytes(hole)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from tests.unit.transactions.shelf import NO, Shelf
 
-from quorate.transactions import Aborted, Branch
+from quorate.transactions import AbortedError, Branch
 from quorate.transactions import gtid as gtids
 from quorate.transactions.sync import Coordinator
 
@@ -38,7 +38,7 @@ def test_every_end_is_one_line(lines: pytest.LogCaptureFixture, tmp_path: Path) 
 
     with Coordinator(tmp_path / "decisions", [one, other, against], sweep_every=None) as coordinator:
         move(one, other)
-        with pytest.raises(Aborted):
+        with pytest.raises(AbortedError):
             move(one, against)
         with pytest.raises(ZeroDivisionError):
             move(other, fails=True)

@@ -9,7 +9,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from tests.unit.transactions.shelf import NO, Shelf
 
-from quorate.transactions import Aborted, HeuristicOutcome, Outcome
+from quorate.transactions import AbortedError, HeuristicOutcomeError, Outcome
 from quorate.transactions.metrics import BOUNDS, Metrics
 from quorate.transactions.protocol.recovery import SweepReport
 from quorate.transactions.sync import Coordinator
@@ -50,12 +50,12 @@ def test_transactions_are_counted_and_their_phases_measured(tmp_path: Path) -> N
     with Coordinator(tmp_path / "decisions", [one, other, against], sweep_every=None) as coordinator:
         for _ in range(3):
             move(coordinator, one, other)
-        with pytest.raises(Aborted):
+        with pytest.raises(AbortedError):
             move(coordinator, one, against)
         with pytest.raises(ZeroDivisionError):
             move(coordinator, one, fails=True)
         one.commit = _commits_otherwise(one)  # type: ignore[assignment]  # an operator was there first
-        with pytest.raises(HeuristicOutcome):
+        with pytest.raises(HeuristicOutcomeError):
             move(coordinator, one, other)
         found = scraped(coordinator.metrics)
     assert found["begun_total"] == {(): 6}
@@ -168,7 +168,7 @@ def test_a_sweep_tells_of_participants(tmp_path: Path) -> None:
             tx.enlist(other)
             other.vote = NO
             one.rollback = _unheard  # type: ignore[method-assign]  # it is out of reach just then
-            with pytest.raises(Aborted):
+            with pytest.raises(AbortedError):
                 tx.commit()
         coordinator.sweep()
         found = scraped(coordinator.metrics)

@@ -9,7 +9,7 @@ from quorate.errors import RemoteProtocolError, UsageError
 from quorate.transactions import gtid as gtids
 from quorate.transactions.gtid import Gtid, new, parse
 from quorate.transactions.protocol.participant import Branch
-from quorate.transactions.protocol.records import Decision, Record, amended, unpack
+from quorate.transactions.protocol.records import Decision, DecisionRecord, amended, unpack
 
 NOW = 1_700_000_000.125
 
@@ -61,9 +61,9 @@ def test_names_of_participants_and_spaces(name: str) -> None:
             check(name)
 
 
-def record(**more: Any) -> Record:
+def record(**more: Any) -> DecisionRecord:
     gtid = new("shop", NOW, 5.0, 1)
-    return Record(gtid, Decision.COMMIT, [Branch(gtid, "a", "17"), Branch(gtid, "b")], NOW, "me", **more)
+    return DecisionRecord(gtid, Decision.COMMIT, [Branch(gtid, "a", "17"), Branch(gtid, "b")], NOW, "me", **more)
 
 
 def test_a_record_comes_back_as_it_was() -> None:

@@ -8,9 +8,9 @@ from tests.unit.transactions.memory import EPOCH, Memory, MemoryLog, Store, Worl
 from quorate.errors import QuorateError, RemoteProtocolError
 from quorate.transactions.errors import TransactionError
 from quorate.transactions.gtid import Gtid, new
-from quorate.transactions.protocol.commit import Part, commit
+from quorate.transactions.protocol.commit import EnlistedBranch, commit
 from quorate.transactions.protocol.participant import Branch, Vote
-from quorate.transactions.protocol.records import Decision, Record
+from quorate.transactions.protocol.records import Decision, DecisionRecord
 from quorate.transactions.protocol.recovery import KEEP_SECONDS, SweepReport, sweep
 
 
@@ -29,8 +29,8 @@ class Scene:
         for name in names:
             self.stores[name].branches[gtid.text] = "prepared"
 
-    def decided(self, gtid: Gtid, decision: Decision = Decision.COMMIT, names: str = "ab") -> Record:
-        record = Record(gtid, decision, [Branch(gtid, name, "7") for name in names], self.world.time, "dead")
+    def decided(self, gtid: Gtid, decision: Decision = Decision.COMMIT, names: str = "ab") -> DecisionRecord:
+        record = DecisionRecord(gtid, decision, [Branch(gtid, name, "7") for name in names], self.world.time, "dead")
         self.log.kept[gtid.text] = record
         return record
 
@@ -47,7 +47,7 @@ class Scene:
 
     def commits(self, gtid: Gtid) -> str:
         """A coordinator that has all prepared comes to its decision now."""
-        parts = [Part(Branch(gtid, name, "7"), view) for name, view in self.views().items()]
+        parts = [EnlistedBranch(Branch(gtid, name, "7"), view) for name, view in self.views().items()]
         for part in parts:
             part.participant.prepare = lambda branch: Vote.YES
         try:
@@ -237,7 +237,7 @@ def test_a_coordinator_that_slept_loses_against_recovery(scene: Scene) -> None:
     scene.world.time += 10.0
     scene.sweep()
     scene.world.time = EPOCH
-    assert scene.commits(gtid) == "Aborted"
+    assert scene.commits(gtid) == "AbortedError"
     assert scene.state(gtid) == "rolled back rolled back"
 
 
@@ -250,7 +250,7 @@ def test_and_so_it_does_when_all_of_it_is_forgotten(scene: Scene) -> None:
     scene.sweep()
     assert scene.log.kept == {}
     scene.world.time = EPOCH
-    assert scene.commits(gtid) == "Aborted"
+    assert scene.commits(gtid) == "AbortedError"
     assert scene.log.kept == {}
 
 
@@ -455,7 +455,7 @@ def test_a_record_that_cannot_be_read_stops_nobody_elses_recovery(scene: Scene) 
     scene.world.time += 10.0
     genuine = scene.log.read
 
-    def read(gtid: Gtid) -> Record | None:
+    def read(gtid: Gtid) -> DecisionRecord | None:
         if gtid == bad:
             raise RemoteProtocolError("no decision record: b'hello'")
         return genuine(gtid)

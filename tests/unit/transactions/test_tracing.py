@@ -14,7 +14,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from tests.unit.transactions.shelf import NO, Shelf
 
 from quorate import transactions
-from quorate.transactions import Aborted, Vote, sync, tracing
+from quorate.transactions import AbortedError, Vote, sync, tracing
 
 EXPORTER = InMemorySpanExporter()
 
@@ -115,7 +115,7 @@ def test_the_same_on_an_event_loop_side_by_side(exporter: InMemorySpanExporter, 
 def test_errors_are_recorded(exporter: InMemorySpanExporter, tmp_path: Path) -> None:
     one, against = Shelf("one"), Shelf("against", NO)
     with sync.Coordinator(tmp_path / "decisions", [one, against], sweep_every=None) as coordinator:
-        with pytest.raises(Aborted):
+        with pytest.raises(AbortedError):
             _move(coordinator, one, against)
         found = {span.name: span for span in exporter.get_finished_spans()}
         assert tree(exporter.get_finished_spans()) == [
@@ -126,7 +126,7 @@ def test_errors_are_recorded(exporter: InMemorySpanExporter, tmp_path: Path) -> 
             ("transaction", "", "aborted"),
         ]
         assert not found["prepare against"].status.is_ok
-        assert found["prepare against"].status.description == "VotedNo: out of stock"
+        assert found["prepare against"].status.description == "VotedNoError: out of stock"
         (event,) = found["prepare against"].events
         assert (event.attributes or {})["exception.message"] == "out of stock"
         assert "out of stock" in (found["transaction"].status.description or "")

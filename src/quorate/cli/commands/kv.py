@@ -13,7 +13,7 @@ from typing import Any
 from quorate.cli import tls
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.client import records
-from quorate.kv.client.errors import Conflict
+from quorate.kv.client.errors import ConflictError
 from quorate.kv.client.records import Event, Item
 from quorate.kv.client.sync import Client
 from quorate.kv.protocol.commands import Condition, Write
@@ -81,7 +81,7 @@ def run(arguments: argparse.Namespace) -> int:
     with Client(arguments.address, timeout=arguments.timeout, tls=tls.context(arguments)) as client:
         try:
             return action(client, arguments)
-        except Conflict as error:
+        except ConflictError as error:
             if arguments.json:
                 _print_json(
                     {

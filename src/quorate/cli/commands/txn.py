@@ -108,7 +108,7 @@ def _operator(coordinator: Coordinator) -> Operator:
 
 def _list(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
     engine = coordinator.engine
-    found = coordinator.shell.run(survey(engine.participants, engine.log, engine.space))
+    found = coordinator.executor.run(survey(engine.participants, engine.log, engine.space))
     if arguments.json:
         _print_json(txn_format.survey_json(found, arguments.all))
     else:
@@ -118,7 +118,7 @@ def _list(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
 
 def _show(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
     operator = _operator(coordinator)
-    examined = coordinator.shell.run(operator.examine(operator.gtid(arguments.gtid), locks=True))
+    examined = coordinator.executor.run(operator.examine(operator.gtid(arguments.gtid), locks=True))
     if examined.nothing and not examined.unreachable:
         raise QuorateError(
             f"nobody knows of transaction {examined.gtid}: it never was, or it is finished and its record is forgotten"
@@ -135,14 +135,14 @@ def _resolve(coordinator: Coordinator, arguments: argparse.Namespace) -> int:
     gtid = operator.gtid(arguments.gtid)
     reason = " ".join(arguments.reason.split())
     if arguments.acknowledge:
-        record = coordinator.shell.run(operator.acknowledge(gtid, reason))
+        record = coordinator.executor.run(operator.acknowledge(gtid, reason))
         if arguments.json:
             _print_json(txn_format.acknowledged_json(record))
         else:
             outcomes = ", ".join(f"{name} {what}" for name, what in sorted(record.heuristic.items()))
             sys.stdout.write(f"transaction {gtid} is closed: {outcomes}; acknowledged by {operator.by}\n")
         return 0
-    carried = coordinator.shell.run(operator.commit(gtid) if arguments.commit else operator.abort(gtid, reason))
+    carried = coordinator.executor.run(operator.commit(gtid) if arguments.commit else operator.abort(gtid, reason))
     if arguments.json:
         _print_json(txn_format.carried_json(carried))
     else:

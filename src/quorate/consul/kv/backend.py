@@ -13,7 +13,7 @@ from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands, validation, wire
 from quorate.kv.protocol.commands import LOCKED
 from quorate.kv.protocol.results import Result, unpack_result
-from quorate.kv.server.server import Front
+from quorate.kv.server.server import KvServer
 from quorate.kv.server.service import KvService
 from quorate.kv.server.watches import Watch
 from quorate.kv.store.intents import Intent
@@ -29,7 +29,7 @@ _ROUNDS = 50
 class Backend:
     """``node``: this member's name. ``agent``: that of the node whose agent the members are together, where a registry runs beside the store."""
 
-    def __init__(self, env: Environment, front: Front, forwarder: Forwarder, node: str, agent: str = "") -> None:
+    def __init__(self, env: Environment, front: KvServer, forwarder: Forwarder, node: str, agent: str = "") -> None:
         self.env = env
         self.front = front
         self.node = node

@@ -8,9 +8,9 @@ from quorate.consul.errors import NO_LEADER, Refusal
 from quorate.consul.kv.forwarder import Forwarder
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands, intent_resolver, wire
-from quorate.kv.protocol.intent_resolver import Look, Pause, Settle, Submit, Work
+from quorate.kv.protocol.intent_resolver import Get, Pause, Settle, Submit, Work
 from quorate.kv.protocol.results import Locker, Result, unpack_result
-from quorate.kv.server.server import Front
+from quorate.kv.server.server import KvServer
 from quorate.kv.server.service import KvService
 from quorate.kv.store.intents import Intent
 
@@ -23,7 +23,7 @@ Attempt = Callable[[Told[Result]], None]
 
 
 class Settler:
-    def __init__(self, env: Environment, front: Front, forwarder: Forwarder, by: str) -> None:
+    def __init__(self, env: Environment, front: KvServer, forwarder: Forwarder, by: str) -> None:
         self._env = env
         self._front = front
         self._forwarder = forwarder
@@ -39,7 +39,7 @@ class Settler:
                 result = locked(result.lockers)
             told(result)
 
-        work = intent_resolver.carried_out(kind, body, service.replica.group, WAIT_SECONDS, first=first)
+        work = intent_resolver.execute(kind, body, service.replica.group, WAIT_SECONDS, first=first)
         self.run(work, ended, again=again)
 
     def settle(self, found: Sequence[tuple[KvService, Intent]], told: Told[bool]) -> None:
@@ -75,7 +75,7 @@ class Settler:
             else:
                 self.run(work, told, answer, again)
 
-        if isinstance(step, Look):
+        if isinstance(step, Get):
             self._look(step.key, done)
         elif isinstance(step, Settle):
             self.run(intent_resolver.settle(step.locker, step.group, self.by), done)

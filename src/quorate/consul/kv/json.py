@@ -11,7 +11,7 @@ from quorate.consul.errors import Refusal
 from quorate.consul.http.responses import JSON, headers
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.items import StoredItem
-from quorate.kv.store.state_machine import CHOSEN_ELSEWHERE, Lease
+from quorate.kv.store.state_machine import CHOSEN_ELSEWHERE, StoredLease
 from quorate.net.http.message import Response
 
 BEHAVIOURS = {"release": commands.RELEASE_LOCKS, "delete": commands.DELETE_LOCKED}
@@ -31,7 +31,7 @@ def named(key: bytes) -> str:
     return key.decode("utf-8", "replace")
 
 
-def item_shape(item: StoredItem, leases: dict[int, Lease], *, value: bool = True) -> dict[str, Any]:
+def item_shape(item: StoredItem, leases: dict[int, StoredLease], *, value: bool = True) -> dict[str, Any]:
     shape: dict[str, Any] = {
         "LockIndex": item.lock_index,
         "Key": named(item.key),
@@ -47,7 +47,9 @@ def item_shape(item: StoredItem, leases: dict[int, Lease], *, value: bool = True
     return shape
 
 
-def items_answer(items: Iterable[tuple[StoredItem, dict[int, Lease]]], index: int, leaderless_ms: int) -> Response:
+def items_answer(
+    items: Iterable[tuple[StoredItem, dict[int, StoredLease]]], index: int, leaderless_ms: int
+) -> Response:
     """The items, each with its shard's leases. Base64 needs no escapes, so large values skip the JSON encoder."""
     pieces: list[bytes] = []
     for item, leases in items:
@@ -89,7 +91,7 @@ def known_lease_of(session: str) -> int:
     return number if number >= CHOSEN_ELSEWHERE else NO_LEASE
 
 
-def session_meta(lease: Lease) -> dict[str, Any] | None:
+def session_meta(lease: StoredLease) -> dict[str, Any] | None:
     """None for a lease that is not a session: clients of the store choose its meta freely."""
     try:
         found = json.loads(lease.meta) if lease.meta.startswith(b"{") else None
@@ -98,13 +100,13 @@ def session_meta(lease: Lease) -> dict[str, Any] | None:
     return found if isinstance(found, dict) and lease_of(str(found.get("ID"))) == lease.id != NO_LEASE else None
 
 
-def session_id(lease: Lease) -> str:
+def session_id(lease: StoredLease) -> str:
     """A lease that is not a session may hold a lock, too: its id is made of its number."""
     meta = session_meta(lease)
     return str(UUID(int=lease.id) if meta is None else meta["ID"])
 
 
-def session_shape(lease: Lease) -> dict[str, Any]:
+def session_shape(lease: StoredLease) -> dict[str, Any]:
     meta = session_meta(lease)
     assert meta is not None
     return {
@@ -114,7 +116,7 @@ def session_shape(lease: Lease) -> dict[str, Any]:
     }
 
 
-def sessions_of(leases: Iterable[Lease]) -> list[Lease]:
+def sessions_of(leases: Iterable[StoredLease]) -> list[StoredLease]:
     """The sessions among them, ordered by id."""
     found = [(str(meta["ID"]), lease) for lease in leases if (meta := session_meta(lease)) is not None]
     return [lease for _, lease in sorted(found, key=lambda pair: pair[0])]

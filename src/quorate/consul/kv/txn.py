@@ -21,8 +21,8 @@ from quorate.kv.client.records import prefix_end
 from quorate.kv.protocol import commands, validation
 from quorate.kv.protocol.commands import Condition, Read, Write
 from quorate.kv.protocol.items import StoredItem
-from quorate.kv.protocol.results import Conflicting, Result
-from quorate.kv.store.state_machine import Machine
+from quorate.kv.protocol.results import KeyConflict, Result
+from quorate.kv.store.state_machine import KvStateMachine
 from quorate.net.http.message import Pending, Request, Response
 
 OPERATIONS_MAX = 128
@@ -186,7 +186,7 @@ _WHAT = {
 }
 
 
-def _errors(operations: list[_Operation], result: Result, machine: Machine) -> list[dict[str, object]]:
+def _errors(operations: list[_Operation], result: Result, machine: KvStateMachine) -> list[dict[str, object]]:
     delayed, others = [], []
     for found in result.conflicts:
         operation = operations[found.part]
@@ -204,7 +204,7 @@ def _errors(operations: list[_Operation], result: Result, machine: Machine) -> l
     return delayed or others
 
 
-def _what(operation: _Operation, found: Conflicting, machine: Machine) -> str:
+def _what(operation: _Operation, found: KeyConflict, machine: KvStateMachine) -> str:
     verb, session = operation.verb, operation.session
     key = operation.key.decode()
     if verb not in VERBS:
@@ -225,7 +225,9 @@ def _what(operation: _Operation, found: Conflicting, machine: Machine) -> str:
     )
 
 
-def _results(operations: list[_Operation], result: Result, machine: Machine, rights: Rights) -> list[dict[str, Any]]:
+def _results(
+    operations: list[_Operation], result: Result, machine: KvStateMachine, rights: Rights
+) -> list[dict[str, Any]]:
     shapes: list[dict[str, Any]] = []
     reads = iter(result.items)
     for operation in operations:

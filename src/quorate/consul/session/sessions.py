@@ -28,7 +28,7 @@ from quorate.consul.kv.json import (
 from quorate.consul.kv.settings import TTL_MAX, ConsulSettings
 from quorate.kv.protocol import commands
 from quorate.kv.server.service import KvService
-from quorate.kv.store.state_machine import Lease
+from quorate.kv.store.state_machine import StoredLease
 from quorate.net.http.message import Pending, Request, Response
 
 LIFE = 2
@@ -139,11 +139,11 @@ class SessionFamily:
     def list(self, request: Request, rest: str) -> Pending:
         return self._show(request, lambda lease: True)
 
-    def _show(self, request: Request, wanted: Callable[[Lease], bool]) -> Pending:
+    def _show(self, request: Request, wanted: Callable[[StoredLease], bool]) -> Pending:
         service = self._backend.front.shards.services[0]
         rights = request.rights
 
-        def shown(lease: Lease) -> bool:
+        def shown(lease: StoredLease) -> bool:
             return wanted(lease) and (
                 not rights.limited or rights.may("session", str((session_meta(lease) or {}).get("Node")))
             )

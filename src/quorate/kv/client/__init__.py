@@ -1,14 +1,14 @@
 """Clients of the key-value store: ``aio.Client`` for asyncio, ``sync.Client`` for everyone else; conditions, writes and errors by name."""
 
 from quorate.kv.client.errors import (
-    Compacted,
-    Conflict,
-    DeadlineExceeded,
+    CompactedError,
+    ConflictError,
+    DeadlineExceededError,
     KvError,
-    LeaseExpired,
-    Locked,
-    OutcomeUnknown,
-    Refused,
+    LeaseExpiredError,
+    LockedError,
+    OutcomeUnknownError,
+    RequestRejectedError,
 )
 from quorate.kv.client.records import (
     Committed,
@@ -24,18 +24,34 @@ from quorate.kv.client.records import (
     version_is,
 )
 
+# Earlier names of the exceptions, kept for compatibility.
+Compacted = CompactedError
+Conflict = ConflictError
+DeadlineExceeded = DeadlineExceededError
+LeaseExpired = LeaseExpiredError
+Locked = LockedError
+OutcomeUnknown = OutcomeUnknownError
+Refused = RequestRejectedError
+
 __all__ = [
     "Committed",
     "Compacted",
+    "CompactedError",
     "Conflict",
+    "ConflictError",
     "DeadlineExceeded",
+    "DeadlineExceededError",
     "Event",
     "Item",
     "KvError",
     "LeaseExpired",
+    "LeaseExpiredError",
     "Locked",
+    "LockedError",
     "OutcomeUnknown",
+    "OutcomeUnknownError",
     "Refused",
+    "RequestRejectedError",
     "absent",
     "delete",
     "delete_prefix",

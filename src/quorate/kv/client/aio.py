@@ -25,17 +25,23 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 from quorate.errors import UsageError
-from quorate.kv.client.connection import DECIDES, LOST, Channel, ConnectionLost
-from quorate.kv.client.errors import Compacted, Conflict, DeadlineExceeded, Locked, Refused
-from quorate.kv.client.intent_resolver import Reading, Settler
-from quorate.kv.client.keepalive import Keeper
+from quorate.kv.client.connection import AS_COORDINATOR, LOST, Channel, ConnectionLostError
+from quorate.kv.client.errors import (
+    CompactedError,
+    ConflictError,
+    DeadlineExceededError,
+    LockedError,
+    RequestRejectedError,
+)
+from quorate.kv.client.intent_resolver import GetResponse, IntentResolver
+from quorate.kv.client.keepalive import KeepAlive
 from quorate.kv.client.records import (
     Committed,
     Event,
-    Held,
     Item,
     Key,
     Page,
+    PreparedIntent,
     expected,
     key_bytes,
     prefix_end,
@@ -43,7 +49,7 @@ from quorate.kv.client.records import (
 )
 from quorate.kv.client.routing import Router, parse_addresses
 from quorate.kv.client.sessions import Session
-from quorate.kv.client.transaction import Transaction
+from quorate.kv.client.transaction import AsyncTransaction
 from quorate.kv.protocol import commands, items, results, wire
 from quorate.kv.protocol.commands import Condition, Write, commit_body
 from quorate.kv.protocol.results import Result
@@ -55,7 +61,7 @@ Value = TypeVar("Value")
 
 _STALE = (1 << 63) - 1
 _NOW = wire.GET_HEAD.pack(0, 0)
-_LOSSES_FOR_A_TURN = 3
+_CONFLICTS_BEFORE_TURN = 3
 _BACK_OFF = 0.002
 _BACK_OFF_MAX = 0.25
 _EVENTS_MAX = 10_000
@@ -122,12 +128,12 @@ class Client:
     def _begin(self) -> None:
         self.metrics = Metrics()
         self._sessions: dict[int, Session] = {}
-        self._keeper = Keeper(self._router)
-        self._settler = Settler(self)
+        self._keep_alive = KeepAlive(self._router)
+        self._resolver = IntentResolver(self)
 
     def forked(self) -> None:
         """In the child of a fork: sessions, leases and connections are the parent's, and this client opens its own."""
-        fork.leave_to_parent((self._keeper, self._sessions))
+        fork.leave_to_parent((self._keep_alive, self._sessions))
         self._router.forked()
         self._begin()
 
@@ -141,12 +147,12 @@ class Client:
 
     async def close(self) -> None:
         """Close sessions, as far as that can be done at once, and connections."""
-        await self._keeper.close()
+        await self._keep_alive.close()
         for session in self._sessions.values():
             channel = self._router.leading(self._router.current(session.group)) if session.id else None
             if channel is not None:
                 body = commands.pack_command(commands.CLOSE_SESSIONS, commands.numbers_body([session.id]))
-                with contextlib.suppress(ConnectionLost, TimeoutError):
+                with contextlib.suppress(ConnectionLostError, TimeoutError):
                     deadline = asyncio.get_running_loop().time() + 0.5
                     await channel.request(wire.WRITE, wire.TWO_U32.pack(session.group, 0) + body, deadline)
         await self._router.close()
@@ -177,10 +183,10 @@ class Client:
             channel = router.leading(router.shard_of(data))
             if channel is not None:
                 try:
-                    status, answer = await channel.request(wire.GET, _NOW + data, deadline)
-                    if status == wire.DONE and not answer[8] & wire.CONCERNED:
-                        return Item(items.unpack_item(answer, 9)[0]) if answer[8] & wire.FOUND else None
-                except (ConnectionLost, TimeoutError):
+                    status, response = await channel.request(wire.GET, _NOW + data, deadline)
+                    if status == wire.DONE and not response[8] & wire.HAS_INTENT:
+                        return Item(items.unpack_item(response, 9)[0]) if response[8] & wire.FOUND else None
+                except (ConnectionLostError, TimeoutError):
                     """Asked again below."""
         item = (await self.read(data, revision, deadline, seconds, staleness)).item
         return None if item is None else Item(item)
@@ -193,19 +199,19 @@ class Client:
         seconds: float,
         staleness: float = 0.0,
         leader: bool = False,
-    ) -> Reading:
+    ) -> GetResponse:
         """The key, after what was decided about it. ``leader``: ask the leader even if any member would do."""
         group = await self.group_of(key, deadline)
         while True:
             found = await self.read_once("get", group, key, revision, deadline, seconds, staleness, leader)
-            if not found.lockers or not await self._settler.settle("get", group, found.lockers, deadline, seconds):
+            if not found.lockers or not await self._resolver.settle("get", group, found.lockers, deadline, seconds):
                 return found
             # a member that lags behind may not know yet
             staleness = 0.0
 
     async def read_once(
         self,
-        what: str,
+        operation: str,
         group: int,
         key: bytes,
         revision: int,
@@ -213,13 +219,13 @@ class Client:
         seconds: float,
         staleness: float = 0.0,
         leader: bool = False,
-    ) -> Reading:
+    ) -> GetResponse:
         """What there is, whatever may have been decided about it."""
         # what was at a revision that somebody has seen stays so: there is nobody to ask
         stale = _STALE if revision else int(staleness * 1e9)
         body = wire.GET_HEAD.pack(stale, revision) + key
-        _, answer = await self._router.call(
-            what,
+        _, response = await self._router.call(
+            operation,
             group,
             wire.GET,
             body,
@@ -228,7 +234,7 @@ class Client:
             write=False,
             leader=leader or not staleness or revision != 0,
         )
-        return Reading(answer)
+        return GetResponse(response)
 
     async def page(
         self,
@@ -249,18 +255,18 @@ class Client:
             body = wire.LIST_HEAD.pack(stale, revision, limit, wire.KEYS_ONLY if keys_only else 0) + wire.pack_range(
                 start, end
             )
-            _, answer = await self._router.call(
+            _, response = await self._router.call(
                 "list", group, wire.LIST, body, deadline, seconds, write=False, leader=leader or not staleness
             )
-            (now,) = wire.U64.unpack_from(answer)
-            (marks,) = wire.U32.unpack_from(answer, 8)
+            (now,) = wire.U64.unpack_from(response)
+            (marks,) = wire.U32.unpack_from(response, 8)
             count = marks & (wire.LIST_PREPARING - 1)
-            items, at = wire.unpack_items(answer, 12, count)
-            following, at = wire.unpack_key(answer, at)
-            if marks & wire.LIST_CONCERNED:
-                (count,) = wire.U32.unpack_from(answer, at)
-                lockers, _ = results.unpack_lockers(answer, at + 4, count)
-                if await self._settler.settle("list", group, lockers, deadline, seconds):
+            items, at = wire.unpack_items(response, 12, count)
+            following, at = wire.unpack_key(response, at)
+            if marks & wire.LIST_HAS_INTENTS:
+                (count,) = wire.U32.unpack_from(response, at)
+                lockers, _ = results.unpack_lockers(response, at + 4, count)
+                if await self._resolver.settle("list", group, lockers, deadline, seconds):
                     staleness = 0.0
                     continue
             return Page([Item(item) for item in items], following, now, bool(marks & wire.LIST_PREPARING))
@@ -322,12 +328,12 @@ class Client:
         router = self._router
         group = router.shard_of(data).group if router.shards else await self.group_of(data, deadline)
         session = self._sessions.get(group) or self._session(group)
-        answer = await session.answer("put", commands.COMMIT, body, deadline, seconds)
-        done = results.unpack_done_one(answer)
+        response = await session.submit("put", commands.COMMIT, body, deadline, seconds)
+        done = results.unpack_done_one(response)
         if done is not None:
             return done[1]
-        result = session.result("put", answer)
-        return (await self._done("put", group, commands.COMMIT, body, result, deadline, seconds)).numbers[0]
+        result = session.result("put", response)
+        return (await self._resolve_result("put", group, commands.COMMIT, body, result, deadline, seconds)).numbers[0]
 
     async def delete(
         self, key: Key, *, version: int | None = None, revision: int | None = None, timeout: float | None = None
@@ -353,83 +359,89 @@ class Client:
         Raises as ``put`` does.
         """
         if not conditions and not writes:
-            raise Refused("a commit without conditions and writes")
+            raise RequestRejectedError("a commit without conditions and writes")
         key = conditions[0].key if conditions else writes[0].key
         return await self._commit("commit", key, conditions, writes, timeout, transaction.encode())
 
     async def _commit(
         self,
-        what: str,
+        operation: str,
         key: bytes,
         conditions: Iterable[Condition],
         writes: Sequence[Write],
         timeout: float | None,
-        mine: bytes = b"",
+        own_intent: bytes = b"",
     ) -> Committed:
         deadline, seconds = self._deadline(timeout)
         group = await self.group_of(key, deadline)
-        return await self._commit_in(what, group, tuple(conditions), writes, deadline, seconds, 0, mine)
+        return await self._commit_in(operation, group, tuple(conditions), writes, deadline, seconds, 0, own_intent)
 
     async def _commit_in(
         self,
-        what: str,
+        operation: str,
         group: int,
         conditions: Sequence[Condition],
         writes: Sequence[Write],
         deadline: float,
         seconds: float,
         turn: int,
-        mine: bytes = b"",
+        own_intent: bytes = b"",
     ) -> Committed:
         if len(self._router.shards) > 1:
             for key in [*[condition.key for condition in conditions], *[write.key for write in writes]]:
                 if self._router.shard_of(key).group != group:
-                    raise Refused(
-                        f"{what}: the keys are in several shards: that takes a transaction (quorate.transactions)"
+                    raise RequestRejectedError(
+                        f"{operation}: the keys are in several shards: that takes a transaction (quorate.transactions)"
                     )
         body = commit_body(conditions, writes)
-        result = await self._session(group).write(what, commands.COMMIT, body, deadline, seconds, turn)
-        result = await self._done(what, group, commands.COMMIT, body, result, deadline, seconds, mine)
+        result = await self._session(group).write(operation, commands.COMMIT, body, deadline, seconds, turn)
+        result = await self._resolve_result(
+            operation, group, commands.COMMIT, body, result, deadline, seconds, own_intent
+        )
         return Committed(result.revision, result.numbers)
 
-    async def _done(
+    async def _resolve_result(
         self,
-        what: str,
+        operation: str,
         group: int,
         kind: int,
         body: bytes,
         result: Result,
         deadline: float,
         seconds: float,
-        mine: bytes = b"",
+        own_intent: bytes = b"",
     ) -> Result:
         """The command's result once nothing is in its way any more; ``result``: of the first time. Raises Conflict, Locked."""
         if result.status == commands.LOCKED:
-            result = await self._settler.carry_out(what, group, kind, body, deadline, seconds, mine=mine, first=result)
+            result = await self._resolver.execute(
+                operation, group, kind, body, deadline, seconds, own_intent=own_intent, first=result
+            )
         if result.status == commands.LOCKED:
-            raise Locked(what, seconds, result.lockers)
+            raise LockedError(operation, seconds, result.lockers)
         if result.status == commands.CONFLICT:
-            raise Conflict(result.conflicts)
+            raise ConflictError(result.conflicts)
         return result
 
-    async def submit(self, what: str, group: int, kind: int, body: bytes, deadline: float, seconds: float) -> Result:
+    async def submit(
+        self, operation: str, group: int, kind: int, body: bytes, deadline: float, seconds: float
+    ) -> Result:
         """A command's result: OK, CONFLICT or LOCKED. Raises DeadlineExceeded, OutcomeUnknown, LeaseExpired, Refused."""
-        before = DECIDES.set(DECIDES.get() or kind in commands.COORDINATORS)
+        before = AS_COORDINATOR.set(AS_COORDINATOR.get() or kind in commands.COORDINATORS)
         try:
-            return await self._session(group).write(what, kind, body, deadline, seconds)
+            return await self._session(group).write(operation, kind, body, deadline, seconds)
         finally:
-            DECIDES.reset(before)
+            AS_COORDINATOR.reset(before)
 
     async def settle(self, group: int, id_: bytes, deadline: float, seconds: float) -> bool:
         """Have an intent finished if its transaction is decided; whether it is finished now."""
         body = wire.U32.pack(group) + id_
-        _, answer = await self._router.call("settle", group, wire.SETTLE, body, deadline, seconds, write=False)
-        return answer == b"\1"
+        _, response = await self._router.call("settle", group, wire.SETTLE, body, deadline, seconds, write=False)
+        return response == b"\1"
 
     def _session(self, group: int) -> Session:
         session = self._sessions.get(group)
         if session is None:
-            session = self._sessions[group] = Session(self._router, self._keeper, group)
+            session = self._sessions[group] = Session(self._router, self._keep_alive, group)
         return session
 
     async def compact(self, revision: int, *, key: Key = b"\0", timeout: float | None = None) -> int:
@@ -448,11 +460,11 @@ class Client:
 
     async def decisions(self, call: str, *arguments: Any, **named: Any) -> Any:
         """``get``, ``list`` or ``commit`` for a coordinator: only so the decisions of transactions are read and changed."""
-        before = DECIDES.set(True)
+        before = AS_COORDINATOR.set(True)
         try:
             return await getattr(self, call)(*arguments, **named)
         finally:
-            DECIDES.reset(before)
+            AS_COORDINATOR.reset(before)
 
     async def groups(self, keys: Sequence[Key] = (), *, timeout: float | None = None) -> Sequence[int]:
         """The shard of each of the keys; without keys all shards."""
@@ -483,7 +495,7 @@ class Client:
         commit = commit_body(conditions, writes)
         body = commands.prepare_body(name, decision.encode(), int(until * 1000), commit, at_once)
         result = await self.submit("prepare", group, commands.PREPARE, body, deadline, seconds)
-        result = await self._done("prepare", group, commands.PREPARE, body, result, deadline, seconds, name)
+        result = await self._resolve_result("prepare", group, commands.PREPARE, body, result, deadline, seconds, name)
         return result.numbers[0], result.numbers[1]
 
     async def finish(
@@ -496,23 +508,23 @@ class Client:
         result = await self.submit("finish", group, commands.FINISH, body, deadline, seconds)
         return result.numbers[0], result.numbers[1]
 
-    async def held(self, group: int, *, timeout: float | None = None) -> Sequence[Held]:
+    async def held(self, group: int, *, timeout: float | None = None) -> Sequence[PreparedIntent]:
         """All that is prepared in this shard."""
         deadline, seconds = self._deadline(timeout)
         await self._router.ready(deadline)
         body = wire.U32.pack(group)
-        _, answer = await self._router.call("intents", group, wire.INTENTS, body, deadline, seconds, write=False)
-        (count,) = wire.U32.unpack_from(answer)
-        lockers, _ = results.unpack_lockers(answer, 4, count)
-        return [Held(group, locker) for locker in lockers]
+        _, response = await self._router.call("intents", group, wire.INTENTS, body, deadline, seconds, write=False)
+        (count,) = wire.U32.unpack_from(response)
+        lockers, _ = results.unpack_lockers(response, 4, count)
+        return [PreparedIntent(group, locker) for locker in lockers]
 
     async def outcome(self, group: int, id_: str, *, timeout: float | None = None) -> tuple[int, int]:
         """As ``finish``, or ``commands.PREPARED``."""
         deadline, seconds = self._deadline(timeout)
         await self._router.ready(deadline)
         body = wire.U32.pack(group) + id_.encode()
-        _, answer = await self._router.call("outcome", group, wire.OUTCOME, body, deadline, seconds, write=False)
-        kind, revision = wire.OUTCOME_ANSWER.unpack(answer)
+        _, response = await self._router.call("outcome", group, wire.OUTCOME, body, deadline, seconds, write=False)
+        kind, revision = wire.OUTCOME_RESPONSE.unpack(response)
         return kind, revision
 
     async def tidy(self, group: int, prefix: str, before: float, *, timeout: float | None = None) -> int:
@@ -524,7 +536,7 @@ class Client:
     # ---- transactions
 
     async def transact(
-        self, function: Callable[[Transaction], Awaitable[Value]], *, timeout: float | None = None
+        self, function: Callable[[AsyncTransaction], Awaitable[Value]], *, timeout: float | None = None
     ) -> Value:
         """Call ``function`` with a transaction and commit what it wrote, again and again until nothing that it read was changed
         meanwhile; what it returned then. It may run several times, so it must not do anything but through the transaction.
@@ -533,12 +545,12 @@ class Client:
         """
         deadline, seconds = self._deadline(timeout)
         metrics = self.metrics
-        losses = 0
+        conflicts = 0
         turn = 0
         while True:
             metrics.attempts += 1
             # after a loss it is known to write, and so to be checked: its reads need not ask a quorum
-            transaction = Transaction(self, deadline, seconds, local=losses > 0)
+            transaction = AsyncTransaction(self, deadline, seconds, local=conflicts > 0)
             try:
                 value = await function(transaction)
                 # what is prepared in the shard may be decided, and may be finished between two reads: then they are checked as well
@@ -554,24 +566,24 @@ class Client:
                     )
                 metrics.committed += 1
                 return value
-            except Compacted:
+            except CompactedError:
                 """What it reads was compacted under it: it begins anew, at the present."""
-            except Conflict:
+            except ConflictError:
                 metrics.conflicts += 1
-            losses += 1
+            conflicts += 1
             loop = asyncio.get_running_loop()
             if loop.time() >= deadline:
                 metrics.given_up += 1
-                raise DeadlineExceeded("transaction", seconds, False, f"it lost {losses} times") from None
+                raise DeadlineExceededError("transaction", seconds, False, f"it lost {conflicts} times") from None
             turn = 0
-            if losses >= _LOSSES_FOR_A_TURN:
+            if conflicts >= _CONFLICTS_BEFORE_TURN:
                 turn = await self._turn(transaction, deadline, seconds)
             if not turn:
                 # full jitter: those that collided are spread over the whole of the pause
-                pause = random.random() * min(_BACK_OFF * 2**losses, _BACK_OFF_MAX)
+                pause = random.random() * min(_BACK_OFF * 2**conflicts, _BACK_OFF_MAX)
                 await asyncio.sleep(min(pause, max(deadline - loop.time(), 0)))
 
-    async def _turn(self, transaction: Transaction, deadline: float, seconds: float) -> int:
+    async def _turn(self, transaction: AsyncTransaction, deadline: float, seconds: float) -> int:
         """Wait for a turn on the transaction's keys. Returns the turn's id, or 0 if there is no turn."""
         keys = transaction.keys()[: commands.PARTS_MAX]
         channel = self._router.leading(self._router.current(transaction.group)) if keys else None
@@ -581,7 +593,7 @@ class Client:
         body = wire.U32.pack(transaction.group) + commands.keys_body(keys)
         try:
             status, _ = await channel.request(wire.TURN, body, deadline, id_)
-        except (ConnectionLost, TimeoutError):
+        except (ConnectionLostError, TimeoutError):
             return 0
         if status != wire.DONE:
             return 0
@@ -598,18 +610,18 @@ class Client:
         sent = asyncio.get_running_loop().time()
         result = await self._session(group).write("lease", commands.GRANT_LEASE, body, deadline, seconds)
         lease = Lease(self, group, result.numbers[0], ttl)
-        self._keeper.hold(group, lease.id, ttl, sent, lease.lost.set)
+        self._keep_alive.track(group, lease.id, ttl, sent, lease.lost.set)
         return lease
 
     async def revoke(self, lease: Lease, timeout: float | None = None) -> None:
         deadline, seconds = self._deadline(timeout)
-        self._keeper.let_go(lease.group, lease.id)
+        self._keep_alive.untrack(lease.group, lease.id)
         body = commands.numbers_body([lease.id])
         await self._session(lease.group).write("revoke", commands.REVOKE_LEASES, body, deadline, seconds)
         lease.lost.set()
 
     def keeps(self, lease: Lease) -> bool:
-        return self._keeper.holds(lease.group, lease.id)
+        return self._keep_alive.tracks(lease.group, lease.id)
 
     # ---- watches
 
@@ -631,7 +643,7 @@ class Client:
         shard = self._router.shard_of(first)
         stop = self._router.shard_end(shard)
         if stop and (not last or last > stop):
-            raise Refused("a watch is of one shard, and this range is in several")
+            raise RequestRejectedError("a watch is of one shard, and this range is in several")
         if after is None:
             deadline, seconds = self._deadline(None)
             after = (await self.page(first, first + b"\0", 1, 0, deadline, seconds)).revision
@@ -646,7 +658,7 @@ class Client:
                     if event is not None:
                         yield event
                     after = max(after, revision)
-            except ConnectionLost:
+            except ConnectionLostError:
                 """Go on after what was told."""
             finally:
                 channel.unwatch(id_)
@@ -660,16 +672,16 @@ class Client:
             channel = await self._router.leader(self._router.current(group))
             id_ = channel.new_id()
             channel.watch(id_, lambda status, body: events.put_nowait((status, body)))
-            status, answer = await channel.request(
+            status, response = await channel.request(
                 wire.WATCH, body, asyncio.get_running_loop().time() + self.timeout, id_
             )
-        except (ConnectionLost, TimeoutError):
+        except (ConnectionLostError, TimeoutError):
             await asyncio.sleep(0.05)
             return None
         if status == wire.COMPACTED:
-            raise Compacted(wire.U64.unpack(answer)[0])
+            raise CompactedError(wire.U64.unpack(response)[0])
         if status == wire.REFUSED:
-            raise Refused(answer.decode("utf-8", "replace"))
+            raise RequestRejectedError(response.decode("utf-8", "replace"))
         if status != wire.DONE:
             channel.unwatch(id_)
             await asyncio.sleep(0.05)
@@ -681,10 +693,10 @@ class Client:
         deadline, seconds = self._deadline(timeout)
         await self._router.ready(deadline)
         group = self._router.shards[0].group
-        _, answer = await self._router.call(
+        _, response = await self._router.call(
             "status", group, wire.STATUS, b"", deadline, seconds, write=False, leader=False
         )
-        found: dict[str, Any] = json.loads(answer)
+        found: dict[str, Any] = json.loads(response)
         return found
 
 
@@ -696,18 +708,18 @@ async def _events(
         if events.qsize() > _EVENTS_MAX:
             channel.pause_reading()
             while not events.empty():
-                for told in _unpack(*events.get_nowait()):
-                    yield told
+                for entry in _unpack(*events.get_nowait()):
+                    yield entry
             channel.resume_reading()
-        for told in _unpack(*await events.get()):
-            yield told
+        for entry in _unpack(*await events.get()):
+            yield entry
 
 
 def _unpack(status: int, body: bytes) -> list[tuple[int, Event | None]]:
     if status == LOST:
-        raise ConnectionLost
+        raise ConnectionLostError
     if status == wire.COMPACTED:
-        raise Compacted(wire.U64.unpack(body)[0])
+        raise CompactedError(wire.U64.unpack(body)[0])
     revision, count = wire.EVENTS_HEAD.unpack_from(body)
     items, _ = wire.unpack_items(body, wire.EVENTS_HEAD.size, count)
     # only the last event of a revision says that all of it was told: what is cut off within one is told again whole

@@ -15,11 +15,11 @@ from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import wire
 from quorate.runtime.process import fork
 
-Events = Callable[[int, bytes], None]
+WatchCallback = Callable[[int, bytes], None]
 """Called with the status and body of each answer to a watch; with (LOST, b"") when the connection is gone."""
 LOST = -1
-ANSWER_MAX = 64 << 20
-DECIDES = ContextVar("quorate-kv-decides", default=False)
+RESPONSE_MAX = 64 << 20
+AS_COORDINATOR = ContextVar("quorate-kv-decides", default=False)
 """Whether what is asked for now is a coordinator's: it may decide transactions."""
 _DECIDING = frozenset((wire.WRITE, wire.GET, wire.LIST))
 GREETING = wire.MAGIC + bytes((wire.VERSION,))
@@ -29,11 +29,11 @@ LOST_SECONDS = 1.0
 """After that without an answer the connection is given up."""
 IDLE_SECONDS = 5.0
 """Instead of SILENT_SECONDS where nothing but watches waits, which may well have nothing to tell."""
-_LOOK_SECONDS = 0.02
-_LOOK_IDLE_SECONDS = 0.5
+_POLL_SECONDS = 0.02
+_POLL_IDLE_SECONDS = 0.5
 
 
-class ConnectionLost(Exception):
+class ConnectionLostError(Exception):
     """The answer will not come over this connection."""
 
 
@@ -45,10 +45,10 @@ class Channel(asyncio.Protocol):
         self.proof: Callable[[], bytes] | None = None
         """Makes what proves to the member that this is a coordinator's connection, where that has to be proved and was not yet."""
         self._lost = lost
-        self._frames = wire.Frames(ANSWER_MAX)
+        self._frames = wire.Frames(RESPONSE_MAX)
         self._transport: asyncio.Transport | None = None
         self._pending: dict[int, asyncio.Future[tuple[int, bytes]]] = {}
-        self._watches: dict[int, Events] = {}
+        self._watches: dict[int, WatchCallback] = {}
         self._next = 0
         self._out: list[bytes] = []
         self._deadlines: list[tuple[float, int]] = []
@@ -56,9 +56,9 @@ class Channel(asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
         self._idle = False
         """The timer looks for silence alone."""
-        self._since = 0.0
+        self._silent_since = 0.0
         """Since when the member is silent: it said something, or was asked for the first time after it had answered all."""
-        self._greeted = False
+        self._ping_sent = False
         """It was asked whether it is there."""
 
     # ---- asyncio.Protocol
@@ -73,8 +73,8 @@ class Channel(asyncio.Protocol):
         except RemoteProtocolError:
             self.close()
             return
-        self._since = self.loop.time()
-        self._greeted = False
+        self._silent_since = self.loop.time()
+        self._ping_sent = False
         pending = self._pending
         for id_, status, body in frames:
             waiting = pending.pop(id_, None)
@@ -91,7 +91,7 @@ class Channel(asyncio.Protocol):
         pending, self._pending = self._pending, {}
         for waiting in pending.values():
             if not waiting.done():
-                waiting.set_exception(ConnectionLost())
+                waiting.set_exception(ConnectionLostError())
                 waiting.exception()  # looked at, in case nobody waits any more
         watches, self._watches = self._watches, {}
         for events in watches.values():
@@ -111,18 +111,18 @@ class Channel(asyncio.Protocol):
         Raises ConnectionLost.
         """
         if not self.open:
-            raise ConnectionLost
-        if op in _DECIDING and DECIDES.get():
+            raise ConnectionLostError
+        if op in _DECIDING and AS_COORDINATOR.get():
             self._prove(deadline)
             op, body = wire.DECISION, bytes((op,)) + body
         id_ = id_ or self.new_id()
-        if not self._pending and not self._greeted:
-            self._since = self.loop.time()
+        if not self._pending and not self._ping_sent:
+            self._silent_since = self.loop.time()
         waiting: asyncio.Future[tuple[int, bytes]] = self.loop.create_future()
         self._pending[id_] = waiting
         heappush(self._deadlines, (deadline, id_))
         if self._timer is None or self._idle:
-            self._look_again()
+            self._schedule_poll()
         if not self._out:
             self.loop.call_soon(self._flush)
         self._out.append(wire.request(id_, op, body))
@@ -142,18 +142,18 @@ class Channel(asyncio.Protocol):
         self.proof = None
         self.request(wire.PROVE, proof, deadline).add_done_callback(proved)
 
-    def watch(self, id_: int, events: Events) -> None:
+    def watch(self, id_: int, events: WatchCallback) -> None:
         """What comes with this id after the first answer goes to ``events``."""
         self._watches[id_] = events
         if self._timer is None:
-            self._look_again()
+            self._schedule_poll()
 
     def unwatch(self, id_: int) -> None:
         if self._watches.pop(id_, None) is not None and self.open:
             cancelled = self.request(wire.CANCEL, wire.U32.pack(id_), self.loop.time() + 10)
             cancelled.add_done_callback(lambda done: done.exception())
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         """Give up those whose time is over."""
         now = self.loop.time()
         deadlines, pending = self._deadlines, self._pending
@@ -166,26 +166,26 @@ class Channel(asyncio.Protocol):
             heapify(self._deadlines)
         self._timer = None
         if self.open and (pending or self._watches):
-            self._listen(now)
-            self._look_again()
+            self._check_liveness(now)
+            self._schedule_poll()
 
-    def _look_again(self) -> None:
+    def _schedule_poll(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
         self._idle = not self._pending
-        self._timer = self.loop.call_later(_LOOK_IDLE_SECONDS if self._idle else _LOOK_SECONDS, self._look)
+        self._timer = self.loop.call_later(_POLL_IDLE_SECONDS if self._idle else _POLL_SECONDS, self._poll)
 
-    def _listen(self, now: float) -> None:
+    def _check_liveness(self, now: float) -> None:
         """Notice a member that has fallen silent."""
-        silent = now - self._since
-        if self._greeted:
+        silent = now - self._silent_since
+        if self._ping_sent:
             if silent >= LOST_SECONDS:
                 self.close()
         elif silent >= (SILENT_SECONDS if self._pending else IDLE_SECONDS):
-            self._since = now
-            self._greeted = True
-            greeted = self.request(wire.HELLO, GREETING, now + 2 * LOST_SECONDS)
-            greeted.add_done_callback(lambda done: done.cancelled() or done.exception())
+            self._silent_since = now
+            self._ping_sent = True
+            ping = self.request(wire.HELLO, GREETING, now + 2 * LOST_SECONDS)
+            ping.add_done_callback(lambda done: done.cancelled() or done.exception())
 
     def _flush(self) -> None:
         out, self._out = self._out, []

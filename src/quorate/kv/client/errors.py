@@ -3,20 +3,20 @@
 from collections.abc import Sequence
 
 from quorate.errors import QuorateError
-from quorate.kv.protocol.results import Conflicting, Locker
+from quorate.kv.protocol.results import KeyConflict, Locker
 
 
 class KvError(QuorateError):
     """Base of the errors of a client."""
 
 
-class Conflict(KvError):
+class ConflictError(KvError):
     """Nothing was written, for some conditions did not hold; ``conflicts`` says which, and the keys' present versions."""
 
     __optimistic_conflict__ = True
     """Known to ``quorate.optimistic`` without an import of this module."""
 
-    def __init__(self, conflicts: Sequence[Conflicting]) -> None:
+    def __init__(self, conflicts: Sequence[KeyConflict]) -> None:
         self.conflicts = list(conflicts)
         shown = ", ".join(
             f"{found.key.decode('utf-8', 'backslashreplace')} is at version {found.version}"
@@ -28,35 +28,35 @@ class Conflict(KvError):
         super().__init__(f"conflict: {shown}{more}")
 
 
-class DeadlineExceeded(KvError):
+class DeadlineExceededError(KvError):
     """The time was up. ``maybe_done``: the write may have been done, or may still be."""
 
-    def __init__(self, what: str, seconds: float, maybe_done: bool, reason: str = "") -> None:
+    def __init__(self, operation: str, seconds: float, maybe_done: bool, reason: str = "") -> None:
         self.maybe_done = maybe_done
         outcome = "; it may be done or not" if maybe_done else ""
         why = f" ({reason})" if reason else ""
-        super().__init__(f"{what}: not answered within {seconds:g} s{why}{outcome}")
+        super().__init__(f"{operation}: not answered within {seconds:g} s{why}{outcome}")
 
 
-class Locked(DeadlineExceeded):
+class LockedError(DeadlineExceededError):
     """The time was up, and keys were still locked by transactions that are not decided, or of which that could not be learned; nothing was done."""
 
-    def __init__(self, what: str, seconds: float, lockers: Sequence[Locker]) -> None:
+    def __init__(self, operation: str, seconds: float, lockers: Sequence[Locker]) -> None:
         self.transactions = list(dict.fromkeys(locker.transaction for locker in lockers))
         shown = ", ".join(self.transactions[:3]) + (", …" if len(self.transactions) > 3 else "")
         elsewhere = "" if all(locker.decision for locker in lockers) else ", whose decision lies elsewhere"
-        super().__init__(what, seconds, False, f"keys are locked by transaction {shown}{elsewhere}")
+        super().__init__(operation, seconds, False, f"keys are locked by transaction {shown}{elsewhere}")
 
 
-class OutcomeUnknown(KvError):
+class OutcomeUnknownError(KvError):
     """The write was sent, and cannot be asked about any more: the session that named it is gone."""
 
 
-class LeaseExpired(KvError):
+class LeaseExpiredError(KvError):
     """The lease is gone, and its keys with it."""
 
 
-class Compacted(KvError):
+class CompactedError(KvError):
     """The past up to ``revision`` is not kept any more."""
 
     def __init__(self, revision: int) -> None:
@@ -64,5 +64,5 @@ class Compacted(KvError):
         super().__init__(f"revisions before {revision} are compacted")
 
 
-class Refused(KvError):
+class RequestRejectedError(KvError):
     """The store says why."""

@@ -6,16 +6,16 @@ import time
 from collections.abc import Sequence
 from typing import Protocol
 
-from quorate.kv.client.errors import DeadlineExceeded, Locked
+from quorate.kv.client.errors import DeadlineExceededError, LockedError
 from quorate.kv.protocol import intent_resolver, items, results, wire
 from quorate.kv.protocol.intent_resolver import Pause, Settle, Submit, Value, Work
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import Locker, Result
 
-_ANSWER_SECONDS = 0.5
+_RESERVE_SECONDS = 0.5
 """The end of a call's time, at most a quarter of it, in which a write to a locked key is not sent again.
 
-An attempt that the deadline cuts short would turn ``Locked`` (not done) into ``DeadlineExceeded`` (may be done).
+An attempt that the deadline cuts short would turn ``LockedError`` (not done) into ``DeadlineExceededError`` (may be done).
 """
 
 
@@ -25,39 +25,41 @@ class CommandClient(Protocol):
     async def settle(self, group: int, id_: bytes, deadline: float, seconds: float) -> bool: ...
 
     async def submit(
-        self, what: str, group: int, kind: int, body: bytes, deadline: float, seconds: float
+        self, operation: str, group: int, kind: int, body: bytes, deadline: float, seconds: float
     ) -> Result: ...
 
 
-class Settler:
+class IntentResolver:
     def __init__(self, client: CommandClient) -> None:
         self._client = client
 
-    async def settle(self, what: str, group: int, lockers: Sequence[Locker], deadline: float, seconds: float) -> bool:
+    async def settle(
+        self, operation: str, group: int, lockers: Sequence[Locker], deadline: float, seconds: float
+    ) -> bool:
         """Whether one of them was finished, so that what was read may not be what there is now."""
         work = intent_resolver.settle_all(lockers, group)
-        left = await self.run(what, work, lockers, deadline, seconds)
+        left = await self.run(operation, work, lockers, deadline, seconds)
         return len(left) < len(lockers)
 
-    async def carry_out(
+    async def execute(
         self,
-        what: str,
+        operation: str,
         group: int,
         kind: int,
         body: bytes,
         deadline: float,
         seconds: float,
         *,
-        mine: bytes = b"",
+        own_intent: bytes = b"",
         first: Result | None = None,
     ) -> Result:
         """LOCKED if the time was up before all that was in the way was finished."""
         left = max(deadline - asyncio.get_running_loop().time(), 0.0)
-        work = intent_resolver.carried_out(kind, body, group, left - min(left / 4, _ANSWER_SECONDS), mine, first)
-        return await self.run(what, work, [] if first is None else first.lockers, deadline, seconds)
+        work = intent_resolver.execute(kind, body, group, left - min(left / 4, _RESERVE_SECONDS), own_intent, first)
+        return await self.run(operation, work, [] if first is None else first.lockers, deadline, seconds)
 
     async def run(
-        self, what: str, work: Work[Value], lockers: Sequence[Locker], deadline: float, seconds: float
+        self, operation: str, work: Work[Value], lockers: Sequence[Locker], deadline: float, seconds: float
     ) -> Value:
         """``deadline``: in the loop's time; ``lockers``: those that are in the way. Raises Locked if it cannot be learned in time what became of them."""
         value: object = None
@@ -73,32 +75,32 @@ class Settler:
                 if isinstance(step, Settle):
                     value = await self._client.settle(step.group, step.locker.id, deadline, seconds)
                 elif isinstance(step, Submit):
-                    value = await self._client.submit(what, step.group, step.kind, step.body, deadline, seconds)
+                    value = await self._client.submit(operation, step.group, step.kind, step.body, deadline, seconds)
                 elif isinstance(step, Pause):
                     # full jitter, but not so short that it is none
                     await asyncio.sleep(step.seconds * (0.5 + random.random() / 2))
                 else:
                     value = time.time()
-            except DeadlineExceeded as raised:
+            except DeadlineExceededError as raised:
                 # what the caller wants done may be; what is done about others is not his concern
-                error = raised if isinstance(step, Submit) else Locked(what, seconds, lockers)
+                error = raised if isinstance(step, Submit) else LockedError(operation, seconds, lockers)
             except Exception as raised:
                 error = raised
 
 
-class Reading:
+class GetResponse:
     """What a GET told. ``preparing``: something is prepared in the shard; ``lockers``: what concerns the key."""
 
     __slots__ = ("item", "lockers", "preparing", "revision")
 
-    def __init__(self, answer: bytes) -> None:
-        (self.revision,) = wire.U64.unpack_from(answer)
-        marks = answer[8]
+    def __init__(self, response: bytes) -> None:
+        (self.revision,) = wire.U64.unpack_from(response)
+        marks = response[8]
         at = 9
         self.item: StoredItem | None = None
         if marks & wire.FOUND:
-            self.item, at = items.unpack_item(answer, at)
+            self.item, at = items.unpack_item(response, at)
         self.preparing = bool(marks & wire.PREPARING)
         self.lockers: list[Locker] = []
-        if marks & wire.CONCERNED:
-            self.lockers, _ = results.unpack_lockers(answer, at, 1)
+        if marks & wire.HAS_INTENT:
+            self.lockers, _ = results.unpack_lockers(response, at, 1)

@@ -16,98 +16,98 @@ from quorate.kv.protocol import commands, wire
 
 log = logging.getLogger(__name__)
 
-CERTAIN = 0.99
+SAFE_TTL_FRACTION = 0.99
 """Of a TTL: the clocks of client and store may differ by the rest."""
 _ROUNDS = 3
 """Renewals in a TTL."""
 
 
-class Held:
-    """``ttl`` is seconds, ``until`` the loop's time; ``over`` is called once, unless it was let go."""
+class TrackedLease:
+    """``ttl`` is seconds, ``until`` the loop's time; ``on_lost`` is called once, unless it was let go."""
 
-    __slots__ = ("group", "id", "over", "ttl", "until")
+    __slots__ = ("group", "id", "on_lost", "ttl", "until")
 
-    def __init__(self, group: int, id_: int, ttl: float, sent: float, over: Callable[[], None]) -> None:
+    def __init__(self, group: int, id_: int, ttl: float, sent: float, on_lost: Callable[[], None]) -> None:
         self.group = group
         self.id = id_
         self.ttl = ttl
-        self.until = sent + CERTAIN * ttl
-        self.over = over
+        self.until = sent + SAFE_TTL_FRACTION * ttl
+        self.on_lost = on_lost
 
 
-class Keeper:
+class KeepAlive:
     def __init__(self, router: Router) -> None:
         self._router = router
-        self._held: dict[tuple[int, int], Held] = {}
+        self._leases: dict[tuple[int, int], TrackedLease] = {}
         """By group and id."""
         self._task: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
 
-    def hold(self, group: int, id_: int, ttl: float, sent: float, over: Callable[[], None]) -> None:
+    def track(self, group: int, id_: int, ttl: float, sent: float, on_lost: Callable[[], None]) -> None:
         """Renew it from now on. ``sent``: when it was asked for, in the loop's time."""
-        held = self._held[group, id_] = Held(group, id_, ttl, sent, over)
-        asyncio.get_running_loop().call_at(held.until, self._check, held)
+        lease = self._leases[group, id_] = TrackedLease(group, id_, ttl, sent, on_lost)
+        asyncio.get_running_loop().call_at(lease.until, self._check, lease)
         self._changed.set()
         if self._task is None:
-            self._task = asyncio.create_task(self._keep())
+            self._task = asyncio.create_task(self._renew_forever())
 
-    def let_go(self, group: int, id_: int) -> None:
-        self._held.pop((group, id_), None)
+    def untrack(self, group: int, id_: int) -> None:
+        self._leases.pop((group, id_), None)
 
-    def holds(self, group: int, id_: int) -> bool:
-        return (group, id_) in self._held
+    def tracks(self, group: int, id_: int) -> bool:
+        return (group, id_) in self._leases
 
     async def close(self) -> None:
         """Nothing is renewed any more, and nothing told."""
-        self._held.clear()
+        self._leases.clear()
         if self._task is not None:
             self._task.cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 await self._task
 
-    def _over(self, held: Held) -> None:
-        if self._held.get((held.group, held.id)) is held:
-            del self._held[held.group, held.id]
-            held.over()
+    def _expire(self, lease: TrackedLease) -> None:
+        if self._leases.get((lease.group, lease.id)) is lease:
+            del self._leases[lease.group, lease.id]
+            lease.on_lost()
 
-    def _check(self, held: Held) -> None:
+    def _check(self, lease: TrackedLease) -> None:
         loop = asyncio.get_running_loop()
-        if loop.time() >= held.until:
-            self._over(held)
-        elif self._held.get((held.group, held.id)) is held:
-            loop.call_at(held.until, self._check, held)
+        if loop.time() >= lease.until:
+            self._expire(lease)
+        elif self._leases.get((lease.group, lease.id)) is lease:
+            loop.call_at(lease.until, self._check, lease)
 
-    async def _keep(self) -> None:
+    async def _renew_forever(self) -> None:
         loop = asyncio.get_running_loop()
         began = loop.time()
         while True:
-            shortest = min((held.ttl for held in self._held.values()), default=float("inf"))
+            shortest = min((lease.ttl for lease in self._leases.values()), default=float("inf"))
             # what is new may make the next round earlier, never later
             due = began + shortest / _ROUNDS
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout_at(due if self._held else None):
+                async with asyncio.timeout_at(due if self._leases else None):
                     await self._changed.wait()
                 self._changed.clear()
                 continue
             began = loop.time()
-            groups = {held.group for held in self._held.values()}
+            groups = {lease.group for lease in self._leases.values()}
             # side by side: a group that does not answer holds up no other
             await asyncio.gather(*[self._renew(group, shortest / _ROUNDS) for group in groups])
 
     async def _renew(self, group: int, seconds: float) -> None:
-        asked = [held for held in self._held.values() if held.group == group]
+        leases = [lease for lease in self._leases.values() if lease.group == group]
         sent = asyncio.get_running_loop().time()
-        body = wire.U32.pack(group) + commands.numbers_body([held.id for held in asked])
+        body = wire.U32.pack(group) + commands.numbers_body([lease.id for lease in leases])
         try:
-            _, answer = await self._router.call(
+            _, response = await self._router.call(
                 "keep-alive", group, wire.KEEP_ALIVE, body, sent + seconds, seconds, write=False
             )
         except KvError as error:
             log.info("keep-alive of group %d: %s", group, error)
             return
-        gone = set(commands.numbers_of(answer))
-        for held in asked:
-            if held.id in gone:
-                self._over(held)
+        gone = set(commands.numbers_of(response))
+        for lease in leases:
+            if lease.id in gone:
+                self._expire(lease)
             else:
-                held.until = sent + CERTAIN * held.ttl
+                lease.until = sent + SAFE_TTL_FRACTION * lease.ttl

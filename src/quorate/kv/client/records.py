@@ -91,7 +91,7 @@ class Committed:
         return f"Committed(revision={self.revision}, versions={self.versions})"
 
 
-class Held:
+class PreparedIntent:
     """An intent: what a transaction over shards has prepared. ``id``: ``<transaction>/<participant>``; ``decision``: the key of its decision, "" if that lies
     in no store of ours; ``deadline``: seconds since 1970; ``group``: the shard's."""
 
@@ -104,7 +104,7 @@ class Held:
         self.deadline = locker.deadline_ms / 1000
 
     def __repr__(self) -> str:
-        return f"Held({self.id!r}, group={self.group}, deadline={self.deadline})"
+        return f"PreparedIntent({self.id!r}, group={self.group}, deadline={self.deadline})"
 
 
 # ---- conditions and writes, by name

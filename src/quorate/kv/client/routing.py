@@ -17,9 +17,9 @@ from functools import partial
 
 from quorate.common.address import is_host_port, is_loopback, split_host_port
 from quorate.errors import UsageError
-from quorate.kv.client.connection import GREETING, Channel, ConnectionLost
+from quorate.kv.client.connection import GREETING, Channel, ConnectionLostError
 from quorate.kv.client.credentials import proof_from
-from quorate.kv.client.errors import Compacted, DeadlineExceeded, Refused
+from quorate.kv.client.errors import CompactedError, DeadlineExceededError, RequestRejectedError
 from quorate.kv.protocol import wire
 from quorate.runtime.net import resolver
 from quorate.runtime.process import fork
@@ -56,7 +56,7 @@ def parse_addresses(addresses: str | Sequence[str]) -> list[tuple[str, int]]:
 
 
 def _reason(error: Exception) -> str:
-    if isinstance(error, ConnectionLost):
+    if isinstance(error, ConnectionLostError):
         return "it closed the connection without a greeting, expected the port for the store's clients"
     # asyncio puts words of its own in the place of the system's
     number = getattr(error, "errno", None) or 0
@@ -110,7 +110,7 @@ class Router:
 
     async def _connect(self, address: tuple[str, int]) -> Channel:
         if self._closed:
-            raise Refused("this client is closed")
+            raise RequestRejectedError("this client is closed")
         loop = asyncio.get_running_loop()
         failed = self._failed.get(address)
         again = failed is not None and loop.time() - failed < _JUST_NOW_SECONDS
@@ -129,19 +129,19 @@ class Router:
                 connected = await resolver.connect(host, attempt)
                 channel = connected[1]
                 status, body = await channel.request(wire.HELLO, GREETING, loop.time() + seconds)
-        except (OSError, TimeoutError, ConnectionLost) as error:
+        except (OSError, TimeoutError, ConnectionLostError) as error:
             self._failed[address] = loop.time()
             if channel is not None:
                 channel.close()
-            raise ConnectionLost(f"{address[0]}:{address[1]}: {_reason(error)}") from None
+            raise ConnectionLostError(f"{address[0]}:{address[1]}: {_reason(error)}") from None
         if status != wire.DONE:
             channel.close()
-            raise Refused(body.decode("utf-8", "replace"))
-        told = json.loads(body)
-        if "challenge" in told:
-            named = told.get("key", "") if is_loopback(address[0]) else ""
-            channel.proof = partial(proof_from, self._key, named, bytes.fromhex(told["challenge"]))
-        self._learn(told)
+            raise RequestRejectedError(body.decode("utf-8", "replace"))
+        hello = json.loads(body)
+        if "challenge" in hello:
+            named = hello.get("key", "") if is_loopback(address[0]) else ""
+            channel.proof = partial(proof_from, self._key, named, bytes.fromhex(hello["challenge"]))
+        self._update_topology(hello)
         self._channels[address] = channel
         self._failed.pop(address, None)
         return channel
@@ -153,9 +153,9 @@ class Router:
             if self.members.get(shard.leader) == address:
                 shard.leader = 0
 
-    def _learn(self, told: dict[str, list[dict[str, object]]]) -> None:
+    def _update_topology(self, hello: dict[str, list[dict[str, object]]]) -> None:
         members: dict[int, tuple[str, int]] = {}
-        for member in told["members"]:
+        for member in hello["members"]:
             address = member.get("client")
             if isinstance(address, str):
                 members[int(str(member["id"]))] = parse_addresses(address)[0]
@@ -167,7 +167,7 @@ class Router:
                 int(str(shard["group"])),
                 int(str(shard["leader"])) or known.get(int(str(shard["group"])), 0),
             )
-            for shard in told["shards"]
+            for shard in hello["shards"]
         ]
         self._starts = [shard.start for shard in self.shards]
         self._groups = {shard.group: shard for shard in self.shards}
@@ -195,9 +195,11 @@ class Router:
         while not self.shards:
             try:
                 await self._any()
-            except ConnectionLost as error:
+            except ConnectionLostError as error:
                 if asyncio.get_running_loop().time() >= deadline:
-                    raise DeadlineExceeded("no member can be reached", round(seconds, 1), False, str(error)) from None
+                    raise DeadlineExceededError(
+                        "no member can be reached", round(seconds, 1), False, str(error)
+                    ) from None
                 await asyncio.sleep(pause)
                 pause = min(pause * 2, _PAUSE_MAX)
 
@@ -230,14 +232,14 @@ class Router:
         if address is not None:
             try:
                 return await self.channel(address)
-            except ConnectionLost:
+            except ConnectionLostError:
                 shard.leader = 0
                 raise
         return await self.channel(self._candidate())
 
     async def call(
         self,
-        what: str,
+        operation: str,
         group: int,
         op: int,
         body: bytes,
@@ -257,24 +259,24 @@ class Router:
         reason = ""
         while True:
             shard = self.current(group)
-            status, answer = wire.UNAVAILABLE, b""
+            status, response = wire.UNAVAILABLE, b""
             try:
                 channel = await (self.leader(shard) if leader else self._any())
                 waiting = channel.request(op, body, deadline)
                 sent = True
-                status, answer = await waiting
-            except ConnectionLost as error:
+                status, response = await waiting
+            except ConnectionLostError as error:
                 reason = str(error) or "the connection was lost"
             except TimeoutError:
-                raise DeadlineExceeded(what, seconds, write, "no answer") from None
+                raise DeadlineExceededError(operation, seconds, write, "no answer") from None
             if status == wire.DONE:
-                return status, answer
+                return status, response
             if status == wire.REFUSED:
-                raise Refused(answer.decode("utf-8", "replace"))
+                raise RequestRejectedError(response.decode("utf-8", "replace"))
             if status == wire.COMPACTED:
-                raise Compacted(wire.U64.unpack(answer)[0])
+                raise CompactedError(wire.U64.unpack(response)[0])
             if status == wire.NOT_LEADER:
-                before, shard.leader = shard.leader, wire.U16.unpack(answer)[0]
+                before, shard.leader = shard.leader, wire.U16.unpack(response)[0]
                 reason = "nobody leads"
                 if shard.leader and shard.leader != before:
                     if shard.leader not in self.members:
@@ -283,7 +285,7 @@ class Router:
             elif status in (wire.UNKNOWN, wire.BUSY):
                 reason = "the leader changed" if status == wire.UNKNOWN else "too much is under way"
             if asyncio.get_running_loop().time() + pause >= deadline:
-                raise DeadlineExceeded(what, seconds, write and sent, reason)
+                raise DeadlineExceededError(operation, seconds, write and sent, reason)
             await asyncio.sleep(pause * (0.5 + random.random() / 2))
             pause = min(pause * 2, _PAUSE_MAX)
 
@@ -295,8 +297,8 @@ class Router:
                     status, body = await channel.request(
                         wire.HELLO, GREETING, asyncio.get_running_loop().time() + CONNECT_SECONDS
                     )
-                except (ConnectionLost, TimeoutError):
+                except (ConnectionLostError, TimeoutError):
                     continue
                 if status == wire.DONE:
-                    self._learn(json.loads(body))
+                    self._update_topology(json.loads(body))
                 return

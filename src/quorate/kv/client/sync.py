@@ -17,9 +17,9 @@ from types import TracebackType
 from typing import Any, TypeVar
 
 from quorate.kv.client import aio
-from quorate.kv.client.errors import Refused
-from quorate.kv.client.records import Committed, Event, Held, Item, Key
-from quorate.kv.client.transaction import Transaction as AsyncTransaction
+from quorate.kv.client.errors import RequestRejectedError
+from quorate.kv.client.records import Committed, Event, Item, Key, PreparedIntent
+from quorate.kv.client.transaction import AsyncTransaction
 from quorate.kv.protocol.commands import Condition, Write
 from quorate.runtime.loop_thread import LoopThread
 
@@ -85,7 +85,7 @@ class Client:
         key: str | os.PathLike[str] = "",
     ) -> None:
         self._inner = aio.Client(addresses, timeout=timeout, tls=tls, key=key)
-        self._thread = LoopThread("quorate-kv-client", partial(Refused, "this client is closed"))
+        self._thread = LoopThread("quorate-kv-client", partial(RequestRejectedError, "this client is closed"))
 
     def __enter__(self) -> "Client":
         return self
@@ -167,7 +167,7 @@ class Client:
     ) -> tuple[int, int]:
         return self.run(self._inner.finish(group, id_, commit, until, timeout=timeout))
 
-    def held(self, group: int, *, timeout: float | None = None) -> Sequence[Held]:
+    def held(self, group: int, *, timeout: float | None = None) -> Sequence[PreparedIntent]:
         return self.run(self._inner.held(group, timeout=timeout))
 
     def outcome(self, group: int, id_: str, *, timeout: float | None = None) -> tuple[int, int]:
@@ -197,7 +197,7 @@ class Client:
         try:
             while True:
                 if os.getpid() != process:
-                    raise Refused(
+                    raise RequestRejectedError(
                         "this watch was begun by the process that this one was forked from; begin another one"
                     )
                 try:

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from quorate.errors import UsageError
-from quorate.kv.client.intent_resolver import Reading
+from quorate.kv.client.intent_resolver import GetResponse
 from quorate.kv.client.records import Item, Key, Page, delete, key_bytes, prefix_end, put
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Condition, Write
@@ -25,7 +25,7 @@ class ReadClient(Protocol):
 
     async def read(
         self, key: bytes, revision: int, deadline: float, seconds: float, staleness: float, *, leader: bool
-    ) -> Reading: ...
+    ) -> GetResponse: ...
 
     async def page(
         self,
@@ -41,7 +41,7 @@ class ReadClient(Protocol):
     ) -> Page: ...
 
 
-class Transaction:
+class AsyncTransaction:
     """Given to the function of ``transact``; nothing is written until that returns."""
 
     def __init__(self, client: ReadClient, deadline: float, seconds: float, local: bool = False) -> None:

@@ -77,7 +77,7 @@ DELETE_KEYS, RELEASE_LOCKS, DELETE_LOCKED = range(3)
 OK: Final = 0
 CONFLICT: Final = 1
 NO_SESSION: Final = 2
-ANSWERED: Final = 3
+ALREADY_ACKED: Final = 3
 TOO_MANY: Final = 4
 NO_LEASE: Final = 5
 LEASE_EXISTS: Final = 6
@@ -96,7 +96,7 @@ MESSAGES: Final = {
     OTHER_INTENT: "something else is prepared here under the same name",
     TOO_LARGE: f"what the commit reads is too large: at most {READ_MAX >> 20} MiB can be read, and nothing was written",
     NO_SESSION: "there is no such session: it was closed, or expired",
-    ANSWERED: "the command was answered before, and the answer is not kept any more",
+    ALREADY_ACKED: "the command was answered before, and the answer is not kept any more",
     TOO_MANY: "the session has too many commands under way",
     NO_LEASE: "there is no such lease: it was revoked, or expired",
     LEASE_EXISTS: "there is a lease of this number already",
@@ -113,7 +113,7 @@ RESERVED: Final = b"quorate/txn/"
 RESERVED_END: Final = b"quorate/txn0"
 SESSION_CHOSEN: Final = 1 << 62
 """The number of a session that its client has chosen is this or greater. The store chooses smaller ones, so that no two clients share a session."""
-INTENTS_TOLD_MAX: Final = 64
+INTENTS_LISTED_MAX: Final = 64
 """Intents listed in one LOCKED. A client that has resolved these meets the others the next time."""
 
 COUNTS: Final = Struct(">HHH")

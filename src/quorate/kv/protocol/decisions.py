@@ -36,7 +36,7 @@ def key_of(prefix: str, gtid: str) -> str:
     return f"{prefix}d/{gtid}"
 
 
-class Place:
+class DecisionKeys:
     """Where a transaction's decision lies, and the horizon that goes with it."""
 
     __slots__ = ("gtid", "horizon", "key")
@@ -47,7 +47,7 @@ class Place:
         self.horizon = f"{prefix}horizon".encode()
 
 
-def place_of(locker: Locker) -> Place | None:
+def decision_keys_of(locker: Locker) -> DecisionKeys | None:
     """None if the decision lies in no store of ours."""
     try:
         decision, gtid = locker.decision.decode(), locker.transaction
@@ -56,7 +56,7 @@ def place_of(locker: Locker) -> Place | None:
     space, between, name = decision.removeprefix(ROOT).partition("/d/")
     if not decision.startswith(ROOT) or not between or not space or "/" in space or name != gtid:
         return None
-    return Place(prefix_of(space), gtid)
+    return DecisionKeys(prefix_of(space), gtid)
 
 
 def horizon_of(item: StoredItem | None) -> tuple[int, float]:
@@ -67,11 +67,11 @@ def horizon_of(item: StoredItem | None) -> tuple[int, float]:
         raise RemoteProtocolError(f"{item and item.key!r}: {item and item.value[:40]!r} is no horizon") from None
 
 
-def undecided(place: Place, horizon_revision: int) -> list[Condition]:
+def undecided(keys: DecisionKeys, horizon_revision: int) -> list[Condition]:
     """On which a decision may be written."""
     return [
-        Condition(commands.VERSION, place.key, 0),
-        Condition(commands.MODIFIED, place.horizon, horizon_revision),
+        Condition(commands.VERSION, keys.key, 0),
+        Condition(commands.MODIFIED, keys.horizon, horizon_revision),
     ]
 
 
@@ -86,17 +86,15 @@ def is_commit(item: StoredItem) -> bool:
         raise RemoteProtocolError(f"{item.key!r} holds no decision of version {RECORD_VERSION}") from None
 
 
-def abort(place: Place, at: float, by: str) -> Write:
+def abort(keys: DecisionKeys, at: float, by: str) -> Write:
     """The record of an abort by a client or member that an intent kept waiting."""
     found = {
         "v": RECORD_VERSION,
-        "gtid": place.gtid,
+        "gtid": keys.gtid,
         "decision": "abort",
         "branches": {},
         "at": round(at, 3),
         "by": by,
         "reason": "undecided, and its time is up",
     }
-    return Write(
-        commands.PUT, place.key, json.dumps(found, separators=(",", ":")).encode(), options=commands.KEEP_FLAGS
-    )
+    return Write(commands.PUT, keys.key, json.dumps(found, separators=(",", ":")).encode(), options=commands.KEEP_FLAGS)

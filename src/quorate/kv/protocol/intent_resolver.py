@@ -28,11 +28,11 @@ Value = TypeVar("Value")
 
 PAUSE_SECONDS = 0.002
 PAUSE_SECONDS_MAX = 0.1
-GIVE_WAY_SECONDS = 0.1
+WAIT_DIE_SECONDS = 0.1
 """So long a transaction waits for an older one, which most often is about to be finished."""
 
 
-class Look:
+class Get:
     """For a key; answered with its StoredItem or None, which is not older than the question, whatever intent is on it."""
 
     __slots__ = ("key",)
@@ -79,12 +79,12 @@ class Clock:
     __slots__ = ()
 
 
-Step = Look | Submit | Settle | Pause | Clock
+Step = Get | Submit | Settle | Pause | Clock
 Work = Generator[Step, object, Value]
 
 
-def _look(key: bytes) -> Work[StoredItem | None]:
-    found = yield Look(key)
+def _get(key: bytes) -> Work[StoredItem | None]:
+    found = yield Get(key)
     assert found is None or isinstance(found, StoredItem)
     return found
 
@@ -104,32 +104,32 @@ def _clock() -> Work[float]:
 def settle(locker: Locker, group: int, by: str) -> Work[bool]:
     """Whether the intent, in this group, is finished now. ``by``: who writes an abort, if one has to be written. Raises RemoteProtocolError for what is no
     decision."""
-    place = decisions.place_of(locker)
-    if place is None:
+    keys = decisions.decision_keys_of(locker)
+    if keys is None:
         return False
-    committed = yield from _decision(place, locker.deadline_ms / 1000, by)
+    committed = yield from _decision(keys, locker.deadline_ms / 1000, by)
     if committed is None:
         return False
     yield from _submit(commands.FINISH, commands.finish_body(locker.id, committed, locker.deadline_ms), group)
     return True
 
 
-def _decision(place: decisions.Place, deadline: float, by: str) -> Work[bool | None]:
+def _decision(keys: decisions.DecisionKeys, deadline: float, by: str) -> Work[bool | None]:
     """Whether the transaction is committed, None if nothing is decided."""
     while True:
-        record = yield from _look(place.key)
+        record = yield from _get(keys.key)
         if record is not None:
             return decisions.is_commit(record)
         time = yield from _clock()
         if time <= deadline + decisions.GRACE_SECONDS:
             return None
-        revision, horizon = decisions.horizon_of((yield from _look(place.horizon)))
+        revision, horizon = decisions.horizon_of((yield from _get(keys.horizon)))
         if deadline < horizon:
             # what there is now is all that there will be
-            record = yield from _look(place.key)
+            record = yield from _get(keys.key)
             return record is not None and decisions.is_commit(record)
-        body = commands.commit_body(decisions.undecided(place, revision), [decisions.abort(place, time, by)])
-        result = yield from _submit(commands.COMMIT, body, 0, place.key)
+        body = commands.commit_body(decisions.undecided(keys, revision), [decisions.abort(keys, time, by)])
+        result = yield from _submit(commands.COMMIT, body, 0, keys.key)
         if result.status != CONFLICT:
             return False
 
@@ -143,12 +143,12 @@ def settle_all(lockers: Sequence[Locker], group: int) -> Work[list[Locker]]:
     return left
 
 
-def carried_out(
-    kind: int, body: bytes, group: int, seconds: float, mine: bytes = b"", first: Result | None = None
+def execute(
+    kind: int, body: bytes, group: int, seconds: float, own_intent: bytes = b"", first: Result | None = None
 ) -> Work[Result]:
     """The command's result, after what is in its way; LOCKED with those that cannot be finished if that took longer than ``seconds``.
 
-    ``mine``: the id of the intent that it is to prepare, or to decide about: it gives way to older ones. ``first``: what came of it the first time.
+    ``own_intent``: the id of the intent that it is to prepare, or to decide about: it gives way to older ones. ``first``: what came of it the first time.
     """
     began = yield from _clock()
     pause = PAUSE_SECONDS
@@ -161,8 +161,8 @@ def carried_out(
         left = yield from settle_all(result.lockers, group)
         if left:
             waited = (yield from _clock()) - began
-            young = mine and any(mine > locker.id for locker in left)
-            if waited + pause > (min(seconds, GIVE_WAY_SECONDS) if young else seconds):
+            young = own_intent and any(own_intent > locker.id for locker in left)
+            if waited + pause > (min(seconds, WAIT_DIE_SECONDS) if young else seconds):
                 result.lockers = left
                 return result
             yield Pause(pause)

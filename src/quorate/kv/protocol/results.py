@@ -5,7 +5,7 @@ from struct import Struct
 from typing import Final
 
 from quorate.errors import RemoteProtocolError
-from quorate.kv.protocol.commands import CONFLICT, INTENTS_TOLD_MAX, LOCKED, OK, U16, U32, U64
+from quorate.kv.protocol.commands import CONFLICT, INTENTS_LISTED_MAX, LOCKED, OK, U16, U32, U64
 from quorate.kv.protocol.items import StoredItem, pack_item, unpack_item
 
 _DONE: Final = Struct(">BQH")
@@ -36,7 +36,7 @@ class Cursor:
         return int(struct.unpack(self.take(struct.size, what))[0])
 
 
-class Conflicting:
+class KeyConflict:
     """What kept a commit from being done: ``part`` counts conditions, then writes, in a sequence its commits; ``version``, ``modified`` and
     ``holder`` as they are, 0 if the key does not exist."""
 
@@ -50,7 +50,7 @@ class Conflicting:
         self.holder = holder
 
     def __repr__(self) -> str:
-        return f"Conflicting({self.part}, {self.key!r}, version={self.version}, modified={self.modified})"
+        return f"KeyConflict({self.part}, {self.key!r}, version={self.version}, modified={self.modified})"
 
 
 class Locker:
@@ -99,7 +99,7 @@ class Result:
         revision: int,
         numbers: Sequence[int] = (),
         items: Sequence[list[StoredItem]] = (),
-        conflicts: Sequence[Conflicting] = (),
+        conflicts: Sequence[KeyConflict] = (),
     ) -> None:
         self.lockers: list[Locker] = []
         self.status = status
@@ -127,7 +127,7 @@ def pack_done(revision: int, numbers: Sequence[int], items: Sequence[Sequence[St
     return b"".join(pieces)
 
 
-def pack_conflicts(revision: int, conflicts: Sequence[Conflicting]) -> bytes:
+def pack_conflicts(revision: int, conflicts: Sequence[KeyConflict]) -> bytes:
     pieces = [_DONE.pack(CONFLICT, revision, len(conflicts))]
     for found in conflicts:
         pieces += (_CONFLICT.pack(found.part, len(found.key), found.version, found.modified, found.holder), found.key)
@@ -135,8 +135,8 @@ def pack_conflicts(revision: int, conflicts: Sequence[Conflicting]) -> bytes:
 
 
 def pack_locked(revision: int, lockers: Sequence[Locker]) -> bytes:
-    told = lockers[:INTENTS_TOLD_MAX]
-    return b"".join([_DONE.pack(LOCKED, revision, len(told)), *[pack_locker(locker) for locker in told]])
+    listed = lockers[:INTENTS_LISTED_MAX]
+    return b"".join([_DONE.pack(LOCKED, revision, len(listed)), *[pack_locker(locker) for locker in listed]])
 
 
 def pack_error(status: int, revision: int) -> bytes:
@@ -168,7 +168,7 @@ def unpack_result(data: bytes) -> Result:
     elif status == CONFLICT:
         for _ in range(count):
             part, size, *numbers = _CONFLICT.unpack(cursor.take(_CONFLICT.size, "a conflict"))
-            result.conflicts.append(Conflicting(part, cursor.take(size, "a key"), *numbers))
+            result.conflicts.append(KeyConflict(part, cursor.take(size, "a key"), *numbers))
     elif status == LOCKED:
         result.lockers, _ = unpack_lockers(data, cursor.at, count)
     return result

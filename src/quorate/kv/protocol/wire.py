@@ -75,9 +75,9 @@ BUSY: Final = 7
 number of the member that leads, 0 if unknown. UNKNOWN: the write may be done or not. COMPACTED: ``u64`` the oldest revision there is. REFUSED: a sentence.
 UNAVAILABLE: nobody leads. BUSY: too much is under way here."""
 
-FOUND, CONCERNED, PREPARING = 1, 2, 4
+FOUND, HAS_INTENT, PREPARING = 1, 2, 4
 """Marks of a GET's answer: there is such a key; an intent may be about to change it; and something, of whatever keys, is prepared in the shard."""
-LIST_CONCERNED, LIST_PREPARING = 1 << 31, 1 << 30
+LIST_HAS_INTENTS, LIST_PREPARING = 1 << 31, 1 << 30
 """The same of a LIST's, beside its count."""
 KEYS_ONLY: Final = 1
 """Flag of LIST: items without values."""
@@ -92,7 +92,7 @@ GET_HEAD: Final = Struct(">QQ")
 LIST_HEAD: Final = Struct(">QQIB")
 WATCH_HEAD: Final = Struct(">IQ")
 EVENTS_HEAD: Final = Struct(">QI")
-OUTCOME_ANSWER: Final = Struct(">BQ")
+OUTCOME_RESPONSE: Final = Struct(">BQ")
 _OVERHEAD: Final = 5
 
 

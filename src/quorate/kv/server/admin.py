@@ -44,11 +44,11 @@ PREFIX = "/quorate/v1/"
 SNAPSHOT = "snapshot"
 """The last word of the path that gives away all data."""
 STATUS = f"{PREFIX}status"
-_PATIENCE = 30_000 * MILLISECOND
+_CHANGE_TIMEOUT = 30_000 * MILLISECOND
 _DAY_MS = 86_400_000
 
 
-class Administration:
+class AdminApi:
     """A router."""
 
     def __init__(self, host: Host) -> None:
@@ -106,8 +106,8 @@ class Administration:
             service = group.service
             assert isinstance(service, KvService)
 
-            def fresh(is_so: bool) -> None:
-                if is_so:
+            def fresh(has_leader: bool) -> None:
+                if has_leader:
                     group.back_up(lambda index: pending.respond(json_response({"index": index})))
                 else:
                     pending.respond(error_response(503, f"group {number} has no leader"))
@@ -117,9 +117,11 @@ class Administration:
         if request.method != "GET":
             return method_not_allowed("GET, PUT")
         try:
-            asked = REQUEST.pack(int(request.argument("index") or ""), int(request.argument("offset") or ""))
+            chunk_request = REQUEST.pack(int(request.argument("index") or ""), int(request.argument("offset") or ""))
             group.read_snapshot(
-                0, asked, lambda chunk: pending.respond(Response(200, b"".join(chunk), "application/octet-stream"))
+                0,
+                chunk_request,
+                lambda chunk: pending.respond(Response(200, b"".join(chunk), "application/octet-stream")),
             )
         except (ValueError, struct.error):
             return error_response(400, "expected index=NUMBER&offset=NUMBER")
@@ -130,9 +132,9 @@ class Administration:
     def _members(self, request: Request, group: int, sid: int) -> Response | Pending:
         host = self._host
         text = request.argument("timeout_ms") or ""
-        patience = min(int(text), _DAY_MS) * MILLISECOND if _is_number(text) else _PATIENCE
+        timeout = min(int(text), _DAY_MS) * MILLISECOND if _is_number(text) else _CHANGE_TIMEOUT
         if request.method == "DELETE":
-            return self._change(group, lambda ended: host.remove_member(group, sid, patience, ended))
+            return self._change(group, lambda ended: host.remove_member(group, sid, timeout, ended))
         if request.method != "PUT":
             return method_not_allowed("DELETE, PUT")
         try:
@@ -142,7 +144,7 @@ class Administration:
             fits = False
         if not fits or not all(is_host_port(value) for value in addresses.values()):
             return error_response(400, f'expected an object of addresses: {{"{PEER}": "host:port", …}}')
-        return self._change(group, lambda ended: host.add_member(group, PaxosMember(sid, addresses), patience, ended))
+        return self._change(group, lambda ended: host.add_member(group, PaxosMember(sid, addresses), timeout, ended))
 
     def _change(self, group: int, begin: Callable[[Callable[[QuorateError | None], None]], None]) -> Response | Pending:
         pending = Pending()

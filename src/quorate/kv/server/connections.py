@@ -30,7 +30,7 @@ LARGE: Final = 32 << 10
 STALLED_SECONDS: Final = 60
 """A client that takes nothing of what waits for it for so long is dropped, or adds nothing to a request that is not whole, or says nothing at
 first; it may take twice as long to notice."""
-UNDER_WAY_MAX: Final = 4096
+IN_FLIGHT_MAX: Final = 4096
 """Requests of one connection that wait for their answers; it is not read from meanwhile."""
 
 
@@ -51,21 +51,21 @@ class Connections:
     def opened(self, connection: "ClientConnection") -> None:
         self._connections[connection] = None
         if self._sweep is None:
-            self._look_later()
+            self._schedule_sweep()
 
     def gone(self, connection: "ClientConnection") -> None:
         self._connections.pop(connection, None)
         self._dirty.pop(connection, None)
-        self.goes_on(connection)
+        self.resumed(connection)
 
     def stalled(self, connection: "ClientConnection") -> None:
         self._stalled[connection] = -1
 
-    def goes_on(self, connection: "ClientConnection") -> None:
+    def resumed(self, connection: "ClientConnection") -> None:
         if self._stalled.pop(connection, None) is not None:
             self.backlog.unread(connection, 0)
 
-    def _look_later(self) -> None:
+    def _schedule_sweep(self) -> None:
         self._sweep = self.env.call_at(self.env.now() + STALLED_SECONDS * 1000 * MILLISECOND, self._drop_late)
 
     def _drop_late(self) -> None:
@@ -81,7 +81,7 @@ class Connections:
             if connection.is_late():
                 connection.drop(f"no whole request has come from it for {STALLED_SECONDS} s")
         if self._connections:
-            self._look_later()
+            self._schedule_sweep()
 
     def touch(self, connection: "ClientConnection") -> None:
         """It has something to write."""
@@ -118,21 +118,21 @@ class ClientConnection:
         "_connections",
         "_frames",
         "_held",
+        "_in_flight",
         "_in_turn",
-        "_looked_at",
+        "_last_progress",
         "_out",
         "_paused",
+        "_reading_paused",
         "_requests",
         "_shares",
         "_size",
-        "_under_way",
-        "_unread",
     )
 
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
         self._frames = wire.Frames()
-        self._looked_at = (-1, 0)
+        self._last_progress = (-1, 0)
         """What had come at the last look: whole requests, and bytes of the next one."""
         self._connection: Connection | None = None
         self._out: list[bytes] = []
@@ -146,10 +146,10 @@ class ClientConnection:
         """The first of them has its turn soon."""
         self._requests: deque[tuple[int, int, bytes]] = deque()
         """Received, and handled once the client takes more, or others have had their turn."""
-        self._under_way = 0
+        self._in_flight = 0
         self._paused = False
         """The client does not take what it was sent."""
-        self._unread = False
+        self._reading_paused = False
         """We do not read from it."""
 
     # ---- runtime.environment.Handler
@@ -164,19 +164,19 @@ class ClientConnection:
             self._requests.extend(requests)
         else:
             self._handle(deque(requests))
-        self._pace()
+        self._update_flow_control()
 
     def writing_paused(self) -> None:
         self._paused = True
         self._connections.stalled(self)
-        self._pace()
+        self._update_flow_control()
 
     def writing_resumed(self) -> None:
         self._paused = False
-        self._connections.goes_on(self)
-        self._connections.env.call_soon(self._go_on)
+        self._connections.resumed(self)
+        self._connections.env.call_soon(self._resume)
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         """The client takes more. Requests come before watches, which may have much to tell: sessions and leases are kept alive by requests."""
         if self._requests and not self._paused and self._connection is not None:
             requests, self._requests = self._requests, deque()
@@ -186,7 +186,7 @@ class ClientConnection:
                 self.drop(str(error))
         self._next_held()
         self._catch_up()
-        self._pace()
+        self._update_flow_control()
 
     def closed(self, reason: str) -> None:
         self._connection = None
@@ -209,9 +209,9 @@ class ClientConnection:
 
     def is_late(self) -> bool:
         """Whether nothing has come since the last look though the client has to say something: its first request, or the rest of one."""
-        frames, before = self._frames, self._looked_at
-        self._looked_at = frames.count, len(frames.rest)
-        return self._looked_at == before and not self._unread and (bool(frames.rest) or not frames.count)
+        frames, before = self._frames, self._last_progress
+        self._last_progress = frames.count, len(frames.rest)
+        return self._last_progress == before and not self._reading_paused and (bool(frames.rest) or not frames.count)
 
     # ---- what the requests are
 
@@ -225,10 +225,10 @@ class ClientConnection:
 
     # ---- answers
 
-    def answer(self, id_: int, status: int, body: bytes = b"") -> None:
+    def respond(self, id_: int, status: int, body: bytes = b"") -> None:
         if self._connection is None:
             return
-        self._under_way -= 1
+        self._in_flight -= 1
         if not self._out:
             self._connections.touch(self)
         self._out.append(wire.reply(id_, status, body))
@@ -236,9 +236,9 @@ class ClientConnection:
         if self._size >= FLUSH_BYTES:
             self.flush()
 
-    def _answer_pieces(self, id_: int, status: int, pieces: Sequence[bytes]) -> None:
+    def _respond_pieces(self, id_: int, status: int, pieces: Sequence[bytes]) -> None:
         """The same, of a body that is not put together: its large pieces are shared with the store."""
-        self._under_way -= 1
+        self._in_flight -= 1
         self._send_pieces(id_, status, pieces)
 
     def _send_pieces(self, id_: int, status: int, pieces: Sequence[bytes]) -> None:
@@ -262,9 +262,9 @@ class ClientConnection:
         """
         log.exception("a request failed")
         if changes:
-            self.answer(id_, wire.UNKNOWN)
+            self.respond(id_, wire.UNKNOWN)
         else:
-            self.answer(id_, wire.REFUSED, b"an internal error: the member's log tells more")
+            self.respond(id_, wire.REFUSED, b"an internal error: the member's log tells more")
 
     def flush(self) -> None:
         connection = self._connection
@@ -282,28 +282,28 @@ class ClientConnection:
                     self.drop("it does not read its answers")
                     return
                 self._connections.backlog.unread(self, queued)
-        self._pace()
+        self._update_flow_control()
 
-    def _pace(self) -> None:
+    def _update_flow_control(self) -> None:
         connection = self._connection
-        stop = self._paused or self._under_way > UNDER_WAY_MAX or bool(self._requests)
-        if connection is not None and stop != self._unread:
-            self._unread = stop
+        stop = self._paused or self._in_flight > IN_FLIGHT_MAX or bool(self._requests)
+        if connection is not None and stop != self._reading_paused:
+            self._reading_paused = stop
             if stop:
                 connection.pause_reading()
             else:
                 connection.resume_reading()
 
-    def _hold(self, answer: Callable[[], None]) -> None:
-        self._held.append(answer)
+    def _hold(self, send_response: Callable[[], None]) -> None:
+        self._held.append(send_response)
         self._next_held()
 
     def _next_held(self) -> None:
         if self._held and not self._in_turn and not self._paused:
             self._in_turn = True
-            self._connections.backlog.run(self._answer_held)
+            self._connections.backlog.run(self._run_held)
 
-    def _answer_held(self) -> None:
+    def _run_held(self) -> None:
         self._in_turn = False
         if self._held and not self._paused:
             self._held.popleft()()

@@ -8,17 +8,17 @@ from heapq import heapify, heappop, heappush
 from typing import Final
 
 from quorate.kv.protocol import commands
-from quorate.kv.store.state_machine import DELAY, LEASE, SESSION, Machine, Timed
+from quorate.kv.store.state_machine import DELAY, LEASE, SESSION, KvStateMachine, Timed
 
 _MS: Final = 1_000_000
 
 
-class Expiry:
+class ExpiryTracker:
     """Times are nanoseconds."""
 
     __slots__ = ("_begun", "_deadlines", "_heap", "_leading", "_machine", "_proposed", "_queued")
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: KvStateMachine) -> None:
         self._machine = machine
         self._leading = False
         self._begun: dict[Timed, int] = {}
@@ -42,7 +42,7 @@ class Expiry:
             changed((SESSION, session.id), session.ttl_ms)
         for key, ms in machine.delays.items():
             changed((DELAY, key), ms)
-        self.look(now)
+        self.start_timers(now)
 
     def end(self) -> None:
         self._leading = False
@@ -51,7 +51,7 @@ class Expiry:
         self._heap.clear()
 
     def _changed(self, item: Timed, ms: int) -> None:
-        """See ``Machine.timed``. What ends and begins again is another one, also if both come at once."""
+        """See ``KvStateMachine.timed``. What ends and begins again is another one, also if both come at once."""
         if self._leading:
             self._deadlines.pop(item, None)
             self._proposed.pop(item, None)
@@ -60,7 +60,7 @@ class Expiry:
             else:
                 self._begun.pop(item, None)
 
-    def look(self, now: int) -> None:
+    def start_timers(self, now: int) -> None:
         """Something was applied: what is new has its time from now on."""
         if self._begun:
             begun, self._begun = self._begun, {}

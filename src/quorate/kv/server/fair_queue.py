@@ -33,7 +33,7 @@ class Turn:
         """Commits of others, to be decided after it."""
 
 
-class Turns:
+class FairQueue:
     def __init__(self) -> None:
         self._of_key: dict[bytes, deque[Turn]] = {}
         self._waiting = 0
@@ -41,7 +41,7 @@ class Turns:
     def __bool__(self) -> bool:
         return bool(self._of_key)
 
-    def ask(self, now: int, owner: object, keys: Sequence[bytes], begin: Callable[[], None]) -> bool:
+    def enqueue(self, now: int, owner: object, keys: Sequence[bytes], begin: Callable[[], None]) -> bool:
         """False if too many wait."""
         if self._waiting >= WAITING_MAX:
             return False

@@ -10,7 +10,7 @@ from quorate.common import internal_errors
 from quorate.common.metrics import CONTENT_TYPE, Family, encode, labelled, process_families
 from quorate.common.process_usage import ProcessUsage
 from quorate.consensus.paxos.host import Host
-from quorate.kv.server.server import Front
+from quorate.kv.server.server import KvServer
 from quorate.kv.server.service import KvService
 from quorate.net.http.message import Request, Response, method_not_allowed
 
@@ -28,9 +28,9 @@ class Syncs(Protocol):
 class Metrics:
     """A router for PATH."""
 
-    def __init__(self, host: Host, front: Front, syncs: Syncs, usage: Callable[[], ProcessUsage]) -> None:
+    def __init__(self, host: Host, server: KvServer, syncs: Syncs, usage: Callable[[], ProcessUsage]) -> None:
         self._host = host
-        self._front = front
+        self._server = server
         self._syncs = syncs
         self._usage = usage
 
@@ -40,10 +40,10 @@ class Metrics:
         return Response(200, encode([*self.collect(), *process_families(self._usage())]), CONTENT_TYPE)
 
     def collect(self) -> Iterator[Family]:
-        services = self._front.shards.services
+        services = self._server.shards.services
         yield from self._groups()
         yield from self._store(services)
-        yield labelled("quorate_kv_connections", "Clients connected", "gauge", [({}, self._front.connections)])
+        yield labelled("quorate_kv_connections", "Clients connected", "gauge", [({}, self._server.connections)])
         yield internal_errors.metric()
         syncs = self._syncs
         yield labelled("quorate_journal_segments", "Files of the journal", "gauge", [({}, self._host.journal.segments)])

@@ -16,14 +16,14 @@ from quorate.kv.protocol import commands, coordinator_auth, items, results, vali
 from quorate.kv.protocol.commands import COMMIT, LOCKED, PREPARE, SEQUENCE, Command
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.validation import Range
-from quorate.kv.server.connections import LARGE, UNDER_WAY_MAX, ClientConnection, Connections
+from quorate.kv.server.connections import IN_FLIGHT_MAX, LARGE, ClientConnection, Connections
 from quorate.kv.server.service import KvService
 from quorate.kv.server.watches import Watch
 from quorate.kv.store.intents import Intent
 from quorate.net.backlog import Backlog
 
 WATCHES_MAX = 10_000
-_OLD = (
+_OLD_PROTOCOL = (
     b"a transaction over shards is about to change what was asked for, which version 1 of the protocol cannot be told: "
     b"try again, or use a newer client"
 )
@@ -67,7 +67,7 @@ class Shards:
         return found
 
 
-class Front(Connections):
+class KvServer(Connections):
     """``describe()`` gives what HELLO tells of the members. ``accept`` makes a handler for each connection. ``keys``: the cluster's, from ``key_file``."""
 
     settle: Settle
@@ -89,8 +89,8 @@ class Front(Connections):
     def serve(self, services: Sequence[KvService]) -> None:
         self.shards = Shards(services)
 
-    def accept(self) -> "Requests":
-        return Requests(self)
+    def accept(self) -> "RequestHandler":
+        return RequestHandler(self)
 
     def status(self) -> dict[str, Any]:
         shards = [
@@ -118,16 +118,16 @@ class Front(Connections):
         }
 
 
-class Requests(ClientConnection):
+class RequestHandler(ClientConnection):
     """Those of one client."""
 
-    __slots__ = ("_challenge", "_decides", "_front", "_turns", "_version", "_watches")
+    __slots__ = ("_challenge", "_is_coordinator", "_server", "_turns", "_version", "_watches")
 
-    def __init__(self, front: Front) -> None:
-        super().__init__(front)
-        self._front = front
+    def __init__(self, server: KvServer) -> None:
+        super().__init__(server)
+        self._server = server
         self._version = wire.VERSIONS[0]
-        self._decides = not any(front.keys())
+        self._is_coordinator = not any(server.keys())
         """It may decide transactions."""
         self._challenge = b""
         self._watches: dict[int, tuple[KvService, Watch]] = {}
@@ -139,8 +139,8 @@ class Requests(ClientConnection):
         for service, watch in self._watches.values():
             service.watches.remove(watch)
         self._watches.clear()
-        now = self._front.env.now()
-        for service in self._front.shards.services:
+        now = self._server.env.now()
+        for service in self._server.shards.services:
             for owner in self._turns.values():
                 service.turns.forget(now, owner)
         self._turns.clear()
@@ -152,12 +152,12 @@ class Requests(ClientConnection):
             if watch.behind:
                 # the next time another one is the first
                 self._watches[id_] = self._watches.pop(id_)
-                service.goes_on(watch)
+                service.resume_watch(watch)
 
     def _handle(self, requests: deque[tuple[int, int, bytes]]) -> None:
         while requests:
             id_, op, body = requests.popleft()
-            self._under_way += 1
+            self._in_flight += 1
             try:
                 if op == wire.WRITE:
                     self._write(id_, body)
@@ -167,9 +167,9 @@ class Requests(ClientConnection):
                     self._decision(id_, body)
                 else:
                     self._other(id_, op, body)
-                    if requests and not self._paused and self._front.arrivals.full():
+                    if requests and not self._paused and self._server.arrivals.full():
                         self._requests = requests
-                        self._front.arrivals.wait(self._go_on)
+                        self._server.arrivals.wait(self._resume)
                         return
             except RemoteProtocolError:
                 raise
@@ -181,8 +181,8 @@ class Requests(ClientConnection):
 
     def _decision(self, id_: int, body: bytes) -> None:
         """Of a coordinator or a member."""
-        if not self._decides:
-            self.answer(id_, wire.REFUSED, _COORDINATORS)
+        if not self._is_coordinator:
+            self.respond(id_, wire.REFUSED, _COORDINATORS)
             return
         op, body = body[:1], body[1:]
         if op == bytes((wire.WRITE,)):
@@ -195,7 +195,7 @@ class Requests(ClientConnection):
             raise RemoteProtocolError(f"a request of unknown kind {op!r} about decisions")
 
     def _write(self, id_: int, body: bytes, decides: bool = False) -> None:
-        group, turn = wire.TWO_U32.unpack_from(body) if len(body) >= wire.TWO_U32.size else _short(body)
+        group, turn = wire.TWO_U32.unpack_from(body) if len(body) >= wire.TWO_U32.size else _raise_too_short(body)
         command = body[wire.TWO_U32.size :]
         put = commands.put_at(command, 0, len(command))
         if put is None or put[1] != len(command):
@@ -204,33 +204,33 @@ class Requests(ClientConnection):
         read, _ = put
         key = read[4][0]
         if not decides and key.startswith(commands.RESERVED):
-            self.answer(id_, wire.REFUSED, _DECISIONS)
+            self.respond(id_, wire.REFUSED, _DECISIONS)
         else:
-            self._submit(id_, self._front.shards.of_key(key), turn, [key], command, read)
+            self._submit(id_, self._server.shards.of_key(key), turn, [key], command, read)
 
     def _write_checked(self, id_: int, group: int, turn: int, command: bytes, decides: bool) -> None:
         """A command of any kind."""
         kind, keys, ranges = validation.check(command)
         if not decides and (ranges or keys) and validation.concerns_decisions(command, kind, keys, ranges):
-            self.answer(id_, wire.REFUSED, _DECISIONS)
+            self.respond(id_, wire.REFUSED, _DECISIONS)
             return
-        if kind in commands.COORDINATORS and not self._decides:
-            self.answer(id_, wire.REFUSED, _COORDINATORS)
+        if kind in commands.COORDINATORS and not self._is_coordinator:
+            self.respond(id_, wire.REFUSED, _COORDINATORS)
             return
-        shards = self._front.shards
+        shards = self._server.shards
         service = shards.of_group(group) if group else None
         # a member has a range deleted in one shard after the other
         if kind in (COMMIT, SEQUENCE, PREPARE) and (keys or (ranges and not (decides and group))):
             service = shards.of_keys(keys, ranges)
             if service is None:
-                self.answer(
+                self.respond(
                     id_,
                     wire.REFUSED,
                     b"the keys are in several shards, and a commit is of one: use a transaction (quorate.transactions)",
                 )
                 return
         if service is None:
-            self.answer(id_, wire.REFUSED, f"there is no group {group}".encode())
+            self.respond(id_, wire.REFUSED, f"there is no group {group}".encode())
         else:
             self._submit(id_, service, turn, keys, command, commands.batch_of(command)[0])
 
@@ -239,54 +239,54 @@ class Requests(ClientConnection):
     ) -> None:
         """``read``: the same command, as it was read."""
         if not service.replica.leading:
-            self.answer(id_, wire.NOT_LEADER, wire.U16.pack(service.leader))
+            self.respond(id_, wire.NOT_LEADER, wire.U16.pack(service.leader))
             return
         if service.busy:
-            self.answer(id_, wire.BUSY)
+            self.respond(id_, wire.BUSY)
             return
         session = read[1]
         if session:
-            service.expiry.keep_session(self._front.env.now(), session)
-        answer = partial(self._written, id_)
+            service.expiry.keep_session(self._server.env.now(), session)
+        callback = partial(self._written, id_)
         if service.turns:
             owner = self._turns.pop(turn, None)
-            service.submit_in_turn(owner, commands.is_conditional(command), keys, command, answer)
+            service.submit_in_turn(owner, commands.is_conditional(command), keys, command, callback)
         else:
-            service.submit(command, answer, read)
+            service.submit(command, callback, read)
 
     def _written(self, id_: int, result: bytes | None) -> None:
         try:
             if result is None:
-                self.answer(id_, wire.UNKNOWN)
+                self.respond(id_, wire.UNKNOWN)
             elif result[0] == LOCKED and self._version < 2:
-                self.answer(id_, wire.REFUSED, _OLD)
+                self.respond(id_, wire.REFUSED, _OLD_PROTOCOL)
             else:
-                self.answer(id_, wire.DONE, result)
+                self.respond(id_, wire.DONE, result)
         except Exception:
             self._failed(id_, changes=True)
 
     def _get(self, id_: int, body: bytes, decides: bool = False) -> None:
         if len(body) < wire.GET_HEAD.size:
-            _short(body)
+            _raise_too_short(body)
         staleness, revision = wire.GET_HEAD.unpack_from(body)
         key = body[wire.GET_HEAD.size :]
         if not 1 <= len(key) <= commands.KEY_MAX:
             raise RemoteProtocolError(f"a key of {len(key)} bytes, expected 1 to {commands.KEY_MAX}")
         if not decides and key.startswith(commands.RESERVED):
-            self.answer(id_, wire.REFUSED, _DECISIONS)
+            self.respond(id_, wire.REFUSED, _DECISIONS)
             return
-        service = self._front.shards.of_key(key)
+        service = self._server.shards.of_key(key)
 
         def ready(fresh: bool) -> None:
             if not fresh:
-                self.answer(id_, wire.UNAVAILABLE)
+                self.respond(id_, wire.UNAVAILABLE)
                 return
             if self._paused:
-                self._hold(answer)
+                self._hold(send_response)
             else:
-                answer()
+                send_response()
 
-        def answer() -> None:
+        def send_response() -> None:
             try:
                 store = service.machine.store
                 if revision and not self._readable(id_, service, revision):
@@ -295,54 +295,54 @@ class Requests(ClientConnection):
                 head = wire.U64.pack(store.revision)
                 locks = service.machine.locks
                 if locks.intents:
-                    concerned = () if revision else locks.changing(key, None)
-                    self._answer_get(id_, head, item, concerned)
+                    intents = () if revision else locks.changing(key, None)
+                    self._respond_get(id_, head, item, intents)
                 elif item is None:
-                    self.answer(id_, wire.DONE, head + b"\0")
+                    self.respond(id_, wire.DONE, head + b"\0")
                 elif len(item.value) < LARGE:
-                    self.answer(id_, wire.DONE, b"".join((head, b"\1", *items.pieces_of(item))))
+                    self.respond(id_, wire.DONE, b"".join((head, b"\1", *items.pieces_of(item))))
                 else:
-                    self._answer_pieces(id_, wire.DONE, (head, b"\1", *items.pieces_of(item)))
+                    self._respond_pieces(id_, wire.DONE, (head, b"\1", *items.pieces_of(item)))
             except Exception:
                 self._failed(id_)
 
         service.read(ready, staleness)
 
-    def _read(self, id_: int, service: KvService, answer: Callable[[], None], staleness: int = 0) -> None:
-        """Have ``answer``, which may be large, called when the member may read, and the client takes what it was sent."""
+    def _read(self, id_: int, service: KvService, send_response: Callable[[], None], staleness: int = 0) -> None:
+        """Have ``send_response``, which may be large, called when the member may read, and the client takes what it was sent."""
 
         def guarded() -> None:
             try:
-                answer()
+                send_response()
             except Exception:
                 self._failed(id_)
 
-        service.read(lambda fresh: self._hold(guarded) if fresh else self.answer(id_, wire.UNAVAILABLE), staleness)
+        service.read(lambda fresh: self._hold(guarded) if fresh else self.respond(id_, wire.UNAVAILABLE), staleness)
 
-    def _answer_get(self, id_: int, head: bytes, item: StoredItem | None, concerned: Sequence[Intent]) -> None:
+    def _respond_get(self, id_: int, head: bytes, item: StoredItem | None, intents: Sequence[Intent]) -> None:
         """Where something is prepared in the shard."""
         marks = wire.PREPARING
         pieces: list[bytes] = []
         if self._version < 2:
-            if concerned:
-                self.answer(id_, wire.REFUSED, _OLD)
+            if intents:
+                self.respond(id_, wire.REFUSED, _OLD_PROTOCOL)
                 return
             marks = 0
         if item is not None:
             marks |= wire.FOUND
             pieces += items.pieces_of(item)
-        if concerned:
-            marks |= wire.CONCERNED
-            pieces.append(results.pack_locker(concerned[0]))
-        self._answer_pieces(id_, wire.DONE, (head, bytes((marks,)), *pieces))
+        if intents:
+            marks |= wire.HAS_INTENT
+            pieces.append(results.pack_locker(intents[0]))
+        self._respond_pieces(id_, wire.DONE, (head, bytes((marks,)), *pieces))
 
     def _readable(self, id_: int, service: KvService, revision: int) -> bool:
         """Whether there is such a revision; if not it is answered."""
         store = service.machine.store
         if revision < store.compacted:
-            self.answer(id_, wire.COMPACTED, wire.U64.pack(store.compacted))
+            self.respond(id_, wire.COMPACTED, wire.U64.pack(store.compacted))
         elif revision > store.revision:
-            self.answer(id_, wire.REFUSED, f"the store is at revision {store.revision}, before {revision}".encode())
+            self.respond(id_, wire.REFUSED, f"the store is at revision {store.revision}, before {revision}".encode())
         else:
             return True
         return False
@@ -354,11 +354,11 @@ class Requests(ClientConnection):
             self._watch(id_, body)
         elif op == wire.CANCEL:
             if len(body) != 4:
-                _short(body)
+                _raise_too_short(body)
             found = self._watches.pop(wire.U32.unpack(body)[0], None)
             if found is not None:
                 found[0].watches.remove(found[1])
-            self.answer(id_, wire.DONE)
+            self.respond(id_, wire.DONE)
         elif op == wire.KEEP_ALIVE:
             self._keep_alive(id_, body)
         elif op == wire.TURN:
@@ -372,7 +372,7 @@ class Requests(ClientConnection):
         elif op == wire.PROVE:
             self._prove(id_, body)
         elif op == wire.STATUS:
-            self.answer(id_, wire.DONE, json.dumps(self._front.status()).encode())
+            self.respond(id_, wire.DONE, json.dumps(self._server.status()).encode())
         elif op == wire.HELLO:
             self._hello(id_, body)
         else:
@@ -383,44 +383,44 @@ class Requests(ClientConnection):
             raise RemoteProtocolError(f"no client of this store: it greets with {body[:8]!r}")
         if body[3] not in wire.VERSIONS:
             spoken = ", ".join(str(version) for version in wire.VERSIONS)
-            self.answer(id_, wire.REFUSED, f"version {body[3]} is not spoken here, expected one of {spoken}".encode())
+            self.respond(id_, wire.REFUSED, f"version {body[3]} is not spoken here, expected one of {spoken}".encode())
             return
         self._version = body[3]
         shards = [
             {"start": service.start.hex(), "group": service.replica.group, "leader": service.leader}
-            for service in self._front.shards.services
+            for service in self._server.shards.services
         ]
-        told = {**self._front.describe(), "shards": shards}
-        if not self._decides:
-            self._challenge = self._challenge or self._front.env.secret(coordinator_auth.CHALLENGE_SIZE)
-            told["challenge"] = self._challenge.hex()
+        hello = {**self._server.describe(), "shards": shards}
+        if not self._is_coordinator:
+            self._challenge = self._challenge or self._server.env.secret(coordinator_auth.CHALLENGE_SIZE)
+            hello["challenge"] = self._challenge.hex()
             if self._connection is not None and is_loopback(self._connection.peer[0]):
-                told["key"] = self._front.key_file
-        self.answer(id_, wire.DONE, json.dumps(told).encode())
+                hello["key"] = self._server.key_file
+        self.respond(id_, wire.DONE, json.dumps(hello).encode())
 
     def _prove(self, id_: int, body: bytes) -> None:
-        if not self._decides:
-            if not self._challenge or not coordinator_auth.is_proof(body, self._front.keys(), self._challenge):
-                self.answer(id_, wire.REFUSED, b"this is not the proof of a coordinator that has this cluster's key")
+        if not self._is_coordinator:
+            if not self._challenge or not coordinator_auth.is_proof(body, self._server.keys(), self._challenge):
+                self.respond(id_, wire.REFUSED, b"this is not the proof of a coordinator that has this cluster's key")
                 return
-            self._decides = True
-        self.answer(id_, wire.DONE)
+            self._is_coordinator = True
+        self.respond(id_, wire.DONE)
 
     def _list(self, id_: int, body: bytes, decides: bool = False) -> None:
         if len(body) < wire.LIST_HEAD.size:
-            _short(body)
+            _raise_too_short(body)
         staleness, revision, limit, flags = wire.LIST_HEAD.unpack_from(body)
         start, end = wire.unpack_range(body, wire.LIST_HEAD.size)
-        service = self._front.shards.of_key(start)
+        service = self._server.shards.of_key(start)
         hidden = not decides and validation.overlaps_decisions(start, end)
 
-        def answer() -> None:
+        def send_response() -> None:
             if not revision or self._readable(id_, service, revision):
-                self._answer_list(id_, service, revision, limit, flags, start, end, hidden)
+                self._respond_list(id_, service, revision, limit, flags, start, end, hidden)
 
-        self._read(id_, service, answer, staleness)
+        self._read(id_, service, send_response, staleness)
 
-    def _answer_list(
+    def _respond_list(
         self,
         id_: int,
         service: KvService,
@@ -462,83 +462,83 @@ class Requests(ClientConnection):
         tail = [wire.U16.pack(len(following)), following]
         locks = service.machine.locks
         if locks.intents:
-            concerned = () if revision else locks.changing(start, stop)
+            intents = () if revision else locks.changing(start, stop)
             if self._version < 2:
-                if concerned:
-                    self.answer(id_, wire.REFUSED, _OLD)
+                if intents:
+                    self.respond(id_, wire.REFUSED, _OLD_PROTOCOL)
                     return
             else:
                 marks |= wire.LIST_PREPARING
-            if concerned:
-                marks |= wire.LIST_CONCERNED
-                tail += [wire.U32.pack(len(concerned)), *[results.pack_locker(intent) for intent in concerned]]
-        self._answer_pieces(id_, wire.DONE, (wire.U64.pack(store.revision), wire.U32.pack(marks), *pieces, *tail))
+            if intents:
+                marks |= wire.LIST_HAS_INTENTS
+                tail += [wire.U32.pack(len(intents)), *[results.pack_locker(intent) for intent in intents]]
+        self._respond_pieces(id_, wire.DONE, (wire.U64.pack(store.revision), wire.U32.pack(marks), *pieces, *tail))
 
     def _intents(self, id_: int, body: bytes) -> None:
         if len(body) != 4:
-            _short(body)
+            _raise_too_short(body)
         service = self._of_group(id_, wire.U32.unpack(body)[0])
         if service is None:
             return
 
-        def answer() -> None:
+        def send_response() -> None:
             found = service.machine.locks.intents.values()
             pieces = [wire.U32.pack(len(found)), *[results.pack_locker(intent) for intent in found]]
-            self.answer(id_, wire.DONE, b"".join(pieces))
+            self.respond(id_, wire.DONE, b"".join(pieces))
 
-        self._read(id_, service, answer)
+        self._read(id_, service, send_response)
 
     def _outcome(self, id_: int, body: bytes) -> None:
         if not 5 <= len(body) <= 4 + commands.ID_MAX:
-            _short(body)
+            _raise_too_short(body)
         service = self._of_group(id_, wire.U32.unpack_from(body)[0])
         if service is None:
             return
 
-        def answer() -> None:
-            self.answer(id_, wire.DONE, wire.OUTCOME_ANSWER.pack(*service.machine.outcome(body[4:])))
+        def send_response() -> None:
+            self.respond(id_, wire.DONE, wire.OUTCOME_RESPONSE.pack(*service.machine.outcome(body[4:])))
 
-        self._read(id_, service, answer)
+        self._read(id_, service, send_response)
 
     def _settle(self, id_: int, body: bytes) -> None:
         if not 5 <= len(body) <= 4 + commands.ID_MAX:
-            _short(body)
+            _raise_too_short(body)
         service = self._of_group(id_, wire.U32.unpack_from(body)[0])
         if service is None:
             return
 
         def settled(finished: object) -> None:
             if isinstance(finished, bool):
-                self.answer(id_, wire.DONE, bytes((finished,)))
+                self.respond(id_, wire.DONE, bytes((finished,)))
             else:
-                self.answer(id_, wire.UNAVAILABLE)
+                self.respond(id_, wire.UNAVAILABLE)
 
-        def answer() -> None:
+        def send_response() -> None:
             intent = service.machine.locks.intents.get(body[4:])
             if intent is None:
                 settled(True)
             else:
-                self._front.settle([(service, intent)], settled)
+                self._server.settle([(service, intent)], settled)
 
-        self._read(id_, service, answer)
+        self._read(id_, service, send_response)
 
     def _of_group(self, id_: int, group: int) -> KvService | None:
         """The shard of this group. If there is none, the request is refused."""
-        service = self._front.shards.of_group(group)
+        service = self._server.shards.of_group(group)
         if service is None:
-            self.answer(id_, wire.REFUSED, f"there is no group {group}".encode())
+            self.respond(id_, wire.REFUSED, f"there is no group {group}".encode())
         return service
 
     def _watch(self, id_: int, body: bytes) -> None:
         if len(body) < wire.WATCH_HEAD.size:
-            _short(body)
+            _raise_too_short(body)
         group, after = wire.WATCH_HEAD.unpack_from(body)
         start, end = wire.unpack_range(body, wire.WATCH_HEAD.size)
-        service = self._of_group(id_, group) if group else self._front.shards.of_key(start)
+        service = self._of_group(id_, group) if group else self._server.shards.of_key(start)
         if service is None:
             return
         if id_ in self._watches or len(self._watches) >= WATCHES_MAX:
-            self.answer(
+            self.respond(
                 id_,
                 wire.REFUSED,
                 f"a connection has at most {WATCHES_MAX} watches, each with an id of its own".encode(),
@@ -547,7 +547,7 @@ class Requests(ClientConnection):
         store = service.machine.store
         if after > store.revision:
             # this member lags behind the one that told of that revision
-            self.answer(id_, wire.UNAVAILABLE)
+            self.respond(id_, wire.UNAVAILABLE)
             return
 
         def deliver(revision: int, changes: Sequence[StoredItem]) -> bool:
@@ -561,29 +561,29 @@ class Requests(ClientConnection):
 
         def ended(compacted: int) -> None:
             self._watches.pop(id_, None)
-            self._under_way += 1
-            self.answer(id_, wire.COMPACTED, wire.U64.pack(compacted))
+            self._in_flight += 1
+            self.respond(id_, wire.COMPACTED, wire.U64.pack(compacted))
 
         if after < store.compacted:
-            self.answer(id_, wire.COMPACTED, wire.U64.pack(store.compacted))
+            self.respond(id_, wire.COMPACTED, wire.U64.pack(store.compacted))
             return
         watch = Watch(start, end, after, deliver, ended)
         self._watches[id_] = (service, watch)
-        self.answer(id_, wire.DONE, wire.U64.pack(store.revision))
+        self.respond(id_, wire.DONE, wire.U64.pack(store.revision))
         service.watch(watch)
 
     def _keep_alive(self, id_: int, body: bytes) -> None:
         if len(body) < 4 or (len(body) - 4) % 8:
-            _short(body)
+            _raise_too_short(body)
         service = self._of_group(id_, wire.U32.unpack_from(body)[0])
         if service is None:
             return
 
         def kept(gone: list[int] | None) -> None:
             if gone is None:
-                self.answer(id_, wire.NOT_LEADER, wire.U16.pack(service.leader))
+                self.respond(id_, wire.NOT_LEADER, wire.U16.pack(service.leader))
             else:
-                self.answer(id_, wire.DONE, commands.numbers_body(gone))
+                self.respond(id_, wire.DONE, commands.numbers_body(gone))
 
         if service.leading:
             service.keep_alive(commands.numbers_of(body[4:]), kept)
@@ -592,29 +592,29 @@ class Requests(ClientConnection):
 
     def _turn(self, id_: int, body: bytes) -> None:
         if len(body) < 4:
-            _short(body)
+            _raise_too_short(body)
         keys = validation.check_keys(body[4:])
         if not 1 <= len(keys) <= commands.PARTS_MAX:
             raise RemoteProtocolError(f"a turn for {len(keys)} keys, expected 1 to {commands.PARTS_MAX}")
-        service = self._front.shards.of_keys(keys)
+        service = self._server.shards.of_keys(keys)
         if service is None:
-            self.answer(id_, wire.REFUSED, b"the keys are in several shards")
+            self.respond(id_, wire.REFUSED, b"the keys are in several shards")
         elif not service.leading:
-            self.answer(id_, wire.NOT_LEADER, wire.U16.pack(service.leader))
-        elif id_ in self._turns or len(self._turns) >= UNDER_WAY_MAX:
-            self.answer(id_, wire.REFUSED, b"a connection's turns have ids of their own")
+            self.respond(id_, wire.NOT_LEADER, wire.U16.pack(service.leader))
+        elif id_ in self._turns or len(self._turns) >= IN_FLIGHT_MAX:
+            self.respond(id_, wire.REFUSED, b"a connection's turns have ids of their own")
         else:
             owner = self._turns[id_] = object()
-            if service.turns.ask(self._front.env.now(), owner, keys, lambda: self.answer(id_, wire.DONE)):
-                service.arm()
+            if service.turns.enqueue(self._server.env.now(), owner, keys, lambda: self.respond(id_, wire.DONE)):
+                service.schedule_timer()
             else:
                 del self._turns[id_]
-                self.answer(id_, wire.BUSY)
+                self.respond(id_, wire.BUSY)
 
 
 def _without_value(of: StoredItem) -> StoredItem:
     return StoredItem(of.key, b"", of.version, of.created, of.modified, of.lease, of.flags, of.lock_index, of.holder)
 
 
-def _short(body: bytes) -> tuple[int, int]:
+def _raise_too_short(body: bytes) -> tuple[int, int]:
     raise RemoteProtocolError(f"a request of {len(body)} bytes is too short for its kind")

@@ -16,38 +16,38 @@ from quorate.consensus.state_machine import LogReplica
 from quorate.consensus.state_machine import Restorer as AnyRestorer
 from quorate.kv.protocol import commands, validation
 from quorate.kv.protocol.commands import Command
-from quorate.kv.server.expiry import Expiry
-from quorate.kv.server.fair_queue import Turns
+from quorate.kv.server.expiry import ExpiryTracker
+from quorate.kv.server.fair_queue import FairQueue
 from quorate.kv.server.watches import Watch, Watches
 from quorate.kv.store.snapshot import Restorer, snapshot
-from quorate.kv.store.state_machine import Machine
+from quorate.kv.store.state_machine import KvStateMachine
 
 log = logging.getLogger(__name__)
 
 PAYLOAD_BYTES: Final = 1 << 20
 """Commands of a batch beyond so many bytes go into another entry."""
-UNDER_WAY_MAX: Final = 64 << 20
+IN_FLIGHT_BYTES_MAX: Final = 64 << 20
 """Bytes of commands that were proposed and are not applied; more are refused until then."""
 
-_READ_MAX = 16
+_PARSED_MAX = 16
 """So many entries are kept as they were read when they came, until they are applied. Of more, the oldest are read again."""
 
-Answer = Callable[[bytes | None], None]
+WriteCallback = Callable[[bytes | None], None]
 """Called with a write's result; with None if this member stopped leading, so that it may be done or not."""
 
 
-Asker = Callable[[bool], None]
+ReadCallback = Callable[[bool], None]
 """A caller that waits for a read: called with True if it can be answered now, with False if no member leads."""
 
 
 class _Batch:
     """An entry that was proposed, and the callers that wait for its commands, in their order."""
 
-    __slots__ = ("answers", "payload")
+    __slots__ = ("callbacks", "payload")
 
-    def __init__(self, payload: bytes, answers: list[Answer]) -> None:
+    def __init__(self, payload: bytes, callbacks: list[WriteCallback]) -> None:
         self.payload = payload
-        self.answers = answers
+        self.callbacks = callbacks
 
 
 class KvService:
@@ -67,10 +67,10 @@ class KvService:
         self.replica = replica
         self.start = start
         self.end = end
-        self.machine = Machine()
-        self.expiry = Expiry(self.machine)
+        self.machine = KvStateMachine()
+        self.expiry = ExpiryTracker(self.machine)
         self.watches = Watches()
-        self.turns = Turns()
+        self.turns = FairQueue()
         self.lease_waiters: dict[object, Callable[[], None]] = {}
         """Called after each change of leases."""
         self.leader = 0
@@ -83,17 +83,17 @@ class KvService:
         self._gathered: list[bytes] = []
         self._commands: list[Command] = []
         """The same, as they were read."""
-        self._answers: list[Answer] = []
+        self._callbacks: list[WriteCallback] = []
         self._gathered_bytes = 0
         self._batching = Batching()
         self._holding: Timer | None = None
         self._holding_until = 0
         self._in_flight = 0
         """Commands that were proposed and are not applied; and their bytes."""
-        self._under_way = 0
+        self._in_flight_bytes = 0
         self._batches: deque[_Batch] = deque()
-        self._read: deque[tuple[bytes, list[Command]]] = deque(maxlen=_READ_MAX)
-        self._reads: dict[int, list[Asker]] = {}
+        self._parsed: deque[tuple[bytes, list[Command]]] = deque(maxlen=_PARSED_MAX)
+        self._reads: dict[int, list[ReadCallback]] = {}
         """By their staleness."""
         self._scheduled = False
         self._timer: Timer | None = None
@@ -115,13 +115,13 @@ class KvService:
     @property
     def busy(self) -> bool:
         """Too much is under way: a write should be refused for now."""
-        return self._under_way > UNDER_WAY_MAX
+        return self._in_flight_bytes > IN_FLIGHT_BYTES_MAX
 
-    def submit(self, command: bytes, answer: Answer, read: Command | None = None) -> None:
+    def submit(self, command: bytes, callback: WriteCallback, read: Command | None = None) -> None:
         """A command that was checked, on the leader. ``read``: the same, if it was read."""
         self._gathered.append(command)
         self._commands.append(read or commands.batch_of(command)[0])
-        self._answers.append(answer)
+        self._callbacks.append(callback)
         self._gathered_bytes += len(command)
         if self._gathered_bytes >= PAYLOAD_BYTES:
             self._propose()
@@ -130,35 +130,35 @@ class KvService:
             self.env.call_soon(self._gather)
 
     def submit_in_turn(
-        self, owner: object, conditional: bool, keys: Sequence[bytes], command: bytes, answer: Answer
+        self, owner: object, conditional: bool, keys: Sequence[bytes], command: bytes, callback: WriteCallback
     ) -> None:
         """Submit a command, but after the turn of another client if the command is conditional and touches that
         turn's keys. It ends the owner's own turn."""
         turns = self.turns
         if not turns:
-            self.submit(command, answer)
+            self.submit(command, callback)
             return
         turn = turns.of(owner)
         if turn is not None and conditional:
 
-            def answered(result: bytes | None) -> None:
-                answer(result)
+            def on_applied(result: bytes | None) -> None:
+                callback(result)
                 # not before it is applied: whoever is next shall read what it wrote
                 turns.end(self.env.now(), turn)
 
-            self.submit(command, answered)
+            self.submit(command, on_applied)
             return
         blocking = turns.blocking(owner, keys) if conditional else None
         if blocking is None:
-            self.submit(command, answer)
+            self.submit(command, callback)
         else:
-            blocking.held.append(lambda: self._submit_held(command, answer))
+            blocking.held.append(lambda: self._submit_held(command, callback))
 
-    def _submit_held(self, command: bytes, answer: Answer) -> None:
+    def _submit_held(self, command: bytes, callback: WriteCallback) -> None:
         if self.leading:
-            self.submit(command, answer)
+            self.submit(command, callback)
         else:
-            answer(None)
+            callback(None)
 
     def _gather(self) -> None:
         self._scheduled = False
@@ -166,8 +166,8 @@ class KvService:
             self._propose_or_hold()
         if self._reads:
             reads, self._reads = self._reads, {}
-            for staleness, askers in reads.items():
-                self.replica.read(_Reads(askers), staleness)
+            for staleness, callbacks in reads.items():
+                self.replica.read(_Reads(callbacks), staleness)
         self._flushed()
 
     def _propose_or_hold(self) -> None:
@@ -190,32 +190,32 @@ class KvService:
         if self._holding is not None:
             self._holding.cancel()
             self._holding = None
-        gathered, read, answers = self._gathered, self._commands, self._answers
-        self._gathered, self._commands, self._answers, self._gathered_bytes = [], [], [], 0
+        gathered, read, callbacks = self._gathered, self._commands, self._callbacks
+        self._gathered, self._commands, self._callbacks, self._gathered_bytes = [], [], [], 0
         if not self.replica.leading:
-            for answer in answers:
-                answer(None)
+            for callback in callbacks:
+                callback(None)
             return
         self.proposed_commands += len(gathered)
         self.proposed_batches += 1
         payload = b"".join(gathered)
-        self._batches.append(_Batch(payload, answers))
-        self._read.append((payload, read))
-        self._in_flight += len(answers)
-        self._under_way += len(payload)
+        self._batches.append(_Batch(payload, callbacks))
+        self._parsed.append((payload, read))
+        self._in_flight += len(callbacks)
+        self._in_flight_bytes += len(payload)
         self.replica.propose(payload)
 
     # ---- reads
 
-    def read(self, asker: Asker, staleness: int = 0) -> None:
-        """``asker`` is called once, when a read of the machine is as fresh as asked for."""
-        self._reads.setdefault(staleness, []).append(asker)
+    def read(self, callback: ReadCallback, staleness: int = 0) -> None:
+        """``callback`` is called once, when a read of the machine is as fresh as asked for."""
+        self._reads.setdefault(staleness, []).append(callback)
         if not self._scheduled:
             self._scheduled = True
             self.env.call_soon(self._gather)
 
-    def keep_alive(self, ids: Sequence[int], told: Callable[[list[int] | None], None]) -> None:
-        """Give leases and sessions their whole time again. ``told`` gets the ids of those that are gone, or None if this member does not lead.
+    def keep_alive(self, ids: Sequence[int], callback: Callable[[list[int] | None], None]) -> None:
+        """Give leases and sessions their whole time again. ``callback`` gets the ids of those that are gone, or None if this member does not lead.
 
         A majority confirms first that it leads: one that slept would renew what the next leader has ended.
         """
@@ -223,19 +223,19 @@ class KvService:
         def ready(fresh: bool) -> None:
             now = self.env.now()
             leads = fresh and self.leading
-            told([id_ for id_ in ids if not self.expiry.keep_alive(now, id_)] if leads else None)
+            callback([id_ for id_ in ids if not self.expiry.keep_alive(now, id_)] if leads else None)
 
         self.read(ready)
 
     # ---- consensus.replicated.StateMachine
 
     def check(self, payload: bytes) -> None:
-        self._read.append((payload, validation.check_batch(payload)))
+        self._parsed.append((payload, validation.check_batch(payload)))
 
     def _commands_of(self, payload: bytes) -> list[Command]:
-        while self._read:
+        while self._parsed:
             # what came before it, and is not applied, was replaced
-            found, read = self._read.popleft()
+            found, read = self._parsed.popleft()
             if found is payload:
                 return read
         return commands.batch_of(payload)
@@ -247,11 +247,11 @@ class KvService:
         batches = self._batches
         if batches and batches[0].payload is payload:
             batch = batches.popleft()
-            self._in_flight -= len(batch.answers)
-            self._under_way -= len(payload)
-            for answer, result in zip(batch.answers, results, strict=True):
+            self._in_flight -= len(batch.callbacks)
+            self._in_flight_bytes -= len(payload)
+            for callback, result in zip(batch.callbacks, results, strict=True):
                 try:
-                    answer(result)
+                    callback(result)
                 except Exception:
                     # it is applied, here as on every member: only telling of it failed
                     log.exception("a write is done, but its result could not be told")
@@ -262,11 +262,11 @@ class KvService:
             for watch in self.watches.clear():
                 watch.ended(store.compacted)
         elif store.revision != before and len(self.watches):
-            self.watches.tell(store.revision, list(store.changes_after(before)))
+            self.watches.publish(store.revision, list(store.changes_after(before)))
         if self.lease_waiters and self.machine.lease_revision != leases_before:
-            self._tell_lease_waiters()
+            self._notify_lease_waiters()
 
-    def _tell_lease_waiters(self) -> None:
+    def _notify_lease_waiters(self) -> None:
         for changed in list(self.lease_waiters.values()):
             changed()
 
@@ -280,26 +280,26 @@ class KvService:
         self.expiry.end()
         self._compacting = 0
         batches, self._batches = self._batches, deque()
-        self._in_flight = self._under_way = 0
+        self._in_flight = self._in_flight_bytes = 0
         if self._gathered:
             self._propose()
         for batch in batches:
-            for answer in batch.answers:
-                answer(None)
+            for callback in batch.callbacks:
+                callback(None)
         for commit in self.turns.clear():
             commit()
 
     def read_ready(self, key: Hashable) -> None:
         assert isinstance(key, _Reads)
-        _tell(key.askers, True)
+        _notify_readers(key.callbacks, True)
 
     def read_failed(self, key: Hashable) -> None:
         assert isinstance(key, _Reads)
-        _tell(key.askers, False)
+        _notify_readers(key.callbacks, False)
 
     def flush(self) -> None:
         if self.replica.leading:
-            self._lead()
+            self._run_leader_tasks()
         self.watches.progress(self.machine.store.revision)
         self._flushed()
 
@@ -317,10 +317,10 @@ class KvService:
             if not watch.behind:
                 watch.after = store.revision
         self.machine = restorer.machine
-        self.expiry = Expiry(self.machine)
+        self.expiry = ExpiryTracker(self.machine)
         for watch in watches:
             self.watches.add(self.machine.store, watch)
-        self._tell_lease_waiters()
+        self._notify_lease_waiters()
         self._flushed()
 
     # ---- watches
@@ -328,18 +328,18 @@ class KvService:
     def watch(self, watch: Watch) -> None:
         self.watches.add(self.machine.store, watch)
 
-    def goes_on(self, watch: Watch) -> None:
+    def resume_watch(self, watch: Watch) -> None:
         """Its connection takes more."""
         if watch.behind:
             self.watches.catch_up(self.machine.store, watch)
 
     # ---- what only a leader does
 
-    def _lead(self) -> None:
+    def _run_leader_tasks(self) -> None:
         now = self.env.now()
-        self.expiry.look(now)
+        self.expiry.start_timers(now)
         for command in self.expiry.due(now):
-            self.submit(command, _nobody)
+            self.submit(command, _ignore_result)
         store = self.machine.store
         if (
             self._history
@@ -348,15 +348,15 @@ class KvService:
         ):
             self._compacting = store.revision - self._history
             body = commands.numbers_body([self._compacting])
-            self.submit(commands.pack_command(commands.COMPACT, body), _nobody)
-        self.arm()
+            self.submit(commands.pack_command(commands.COMPACT, body), _ignore_result)
+        self.schedule_timer()
 
     def age(self, duration: int) -> None:
         """Let time pass for leases, sessions and lock delays."""
         self.expiry.age(duration)
-        self.arm()
+        self.schedule_timer()
 
-    def arm(self) -> None:
+    def schedule_timer(self) -> None:
         """One timer for the earliest end of a lease, session, delay or turn."""
         deadline = min((at for at in (self.expiry.deadline(), self.turns.deadline()) if at >= 0), default=-1)
         if deadline < 0 or (self._timer is not None and self._timer_at <= deadline):
@@ -370,7 +370,7 @@ class KvService:
         self._timer = None
         self.turns.expire(self.env.now())
         if self.replica.leading:
-            self._lead()
+            self._run_leader_tasks()
         self._flushed()
 
     def stop(self) -> None:
@@ -382,20 +382,20 @@ class KvService:
 class _Reads:
     """The key of reads that wait together."""
 
-    __slots__ = ("askers",)
+    __slots__ = ("callbacks",)
 
-    def __init__(self, askers: list[Asker]) -> None:
-        self.askers = askers
+    def __init__(self, callbacks: list[ReadCallback]) -> None:
+        self.callbacks = callbacks
 
 
-def _tell(askers: Sequence[Asker], fresh: bool) -> None:
+def _notify_readers(callbacks: Sequence[ReadCallback], fresh: bool) -> None:
     """A read that fails ends by itself: the other reads and this member go on."""
-    for asker in askers:
+    for callback in callbacks:
         try:
-            asker(fresh)
+            callback(fresh)
         except Exception:
             log.exception("a read failed")
 
 
-def _nobody(result: bytes | None) -> None:
+def _ignore_result(result: bytes | None) -> None:
     """The answer to commands that a leader proposes by itself: no client waits for it."""

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from quorate.kv.protocol.commands import RESERVED
 from quorate.kv.protocol.items import StoredItem
-from quorate.kv.store.mvcc import Store
+from quorate.kv.store.mvcc import MvccStore
 
 PROGRESS = 1000
 """A watch without changes is told of every so manieth revision, so that it can go on from there after a reconnect."""
@@ -44,7 +44,7 @@ class Watches:
     def __len__(self) -> int:
         return len(self._ranges) + sum(len(found) for found in self._keys.values())
 
-    def add(self, store: Store, watch: Watch) -> None:
+    def add(self, store: MvccStore, watch: Watch) -> None:
         if watch.end == watch.start + b"\0":
             self._keys.setdefault(watch.start, {})[watch] = None
         else:
@@ -59,7 +59,7 @@ class Watches:
             if not found:
                 del self._keys[watch.start]
 
-    def catch_up(self, store: Store, watch: Watch) -> None:
+    def catch_up(self, store: MvccStore, watch: Watch) -> None:
         """Deliver the changes that the store has kept, until the client takes no more."""
         while True:
             if watch.after < store.compacted:
@@ -83,9 +83,9 @@ class Watches:
             if upto == store.revision:
                 return
 
-    def tell(self, revision: int, changes: Iterable[StoredItem]) -> None:
+    def publish(self, revision: int, changes: Iterable[StoredItem]) -> None:
         """These were applied, up to ``revision``."""
-        told: dict[Watch, list[StoredItem]] = {}
+        matched: dict[Watch, list[StoredItem]] = {}
         ranges = self._ranges
         for item in changes:
             if _hidden(item):
@@ -93,20 +93,20 @@ class Watches:
             key = item.key
             for watch in self._keys.get(key, ()):
                 if not watch.behind:
-                    told.setdefault(watch, []).append(item)
+                    matched.setdefault(watch, []).append(item)
             for watch in ranges:
                 if not watch.behind and watch.start <= key and (not watch.end or key < watch.end):
-                    told.setdefault(watch, []).append(item)
-        for watch, found in told.items():
-            self._tell(watch, revision, found)
+                    matched.setdefault(watch, []).append(item)
+        for watch, found in matched.items():
+            self._deliver(watch, revision, found)
 
     def progress(self, revision: int) -> None:
         """Tell those that have not heard for long how far the store is."""
-        for watch in [*ranges_of(self._keys.values()), *self._ranges]:
+        for watch in [*_flatten(self._keys.values()), *self._ranges]:
             if not watch.behind and revision - watch.after >= PROGRESS:
-                self._tell(watch, revision, ())
+                self._deliver(watch, revision, ())
 
-    def _tell(self, watch: Watch, revision: int, changes: Sequence[StoredItem]) -> None:
+    def _deliver(self, watch: Watch, revision: int, changes: Sequence[StoredItem]) -> None:
         if watch.deliver(revision, changes):
             watch.after = revision
         else:
@@ -114,7 +114,7 @@ class Watches:
 
     def clear(self) -> list[Watch]:
         """All of them, which are none any more."""
-        found = [*ranges_of(self._keys.values()), *self._ranges]
+        found = [*_flatten(self._keys.values()), *self._ranges]
         self._keys.clear()
         self._ranges.clear()
         return found
@@ -125,5 +125,5 @@ def _hidden(item: StoredItem) -> bool:
     return item.key.startswith(RESERVED)
 
 
-def ranges_of(groups: Iterable[Iterable[Watch]]) -> list[Watch]:
+def _flatten(groups: Iterable[Iterable[Watch]]) -> list[Watch]:
     return [watch for group in groups for watch in group]

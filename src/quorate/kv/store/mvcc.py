@@ -50,7 +50,7 @@ class KeyIndex:
         return self._keys
 
 
-class Store:
+class MvccStore:
     """``revision``: of the last change; ``compacted``: nothing older than this can be read. Ranges are half open; an end of b"" is none."""
 
     __slots__ = ("_changes", "_history", "_index", "_pending", "_pinned", "compacted", "current", "revision")

@@ -20,7 +20,7 @@ from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.kv.protocol.commands import ABORTED, COMMITTED
 from quorate.kv.protocol.items import pack_item, unpack_item
 from quorate.kv.store.intents import Intent
-from quorate.kv.store.state_machine import Lease, Machine, Session
+from quorate.kv.store.state_machine import KvStateMachine, StoredLease, StoredSession
 
 PIECE_BYTES = 64 << 10
 _NUMBERS_END = (1 << 63) + (1 << 62)
@@ -37,7 +37,7 @@ _TIDIED = Struct(">BHQ")
 NUMBERS, LEASE, SESSION, REPLY, DELAY, ITEM, END, INTENT, OUTCOME, TIDIED = range(1, 11)
 
 
-def snapshot(machine: Machine) -> Iterator[bytes]:
+def snapshot(machine: KvStateMachine) -> Iterator[bytes]:
     """The state as of this call, whatever is applied while the pieces are read."""
     store = machine.store
     records = [_NUMBERS.pack(NUMBERS, store.revision, store.compacted, machine.next_id, machine.lease_revision)]
@@ -78,11 +78,11 @@ class Restorer:
     """Implements consensus.replicated.Restorer."""
 
     def __init__(self) -> None:
-        self.machine = Machine()
+        self.machine = KvStateMachine()
         self._count = 0
         self._fed = 0
         self._ended = False
-        self._session: Session | None = None
+        self._session: StoredSession | None = None
 
     def feed(self, piece: bytes) -> None:
         at = 0
@@ -136,11 +136,13 @@ class Restorer:
         elif kind == LEASE:
             _, id_, ttl_ms, behaviour, lock_delay_ms, created, size = _LEASE.unpack_from(piece, at)
             at += _LEASE.size
-            machine.leases[id_] = Lease(id_, ttl_ms, behaviour, lock_delay_ms, self._take(piece, at, size), created)
+            machine.leases[id_] = StoredLease(
+                id_, ttl_ms, behaviour, lock_delay_ms, self._take(piece, at, size), created
+            )
             at += size
         elif kind == SESSION:
             _, id_, ttl_ms, acked = _SESSION.unpack_from(piece, at)
-            self._session = machine.sessions[id_] = Session(id_, ttl_ms)
+            self._session = machine.sessions[id_] = StoredSession(id_, ttl_ms)
             self._session.acked = acked
             at += _SESSION.size
         elif kind == REPLY and self._session is not None:

@@ -14,7 +14,7 @@ from quorate.kv.protocol.commands import (
     ABSENT,
     ABSENT_OR_MODIFIED,
     ACQUIRE,
-    ANSWERED,
+    ALREADY_ACKED,
     CLOSE_SESSIONS,
     COMMIT,
     COMPACT,
@@ -54,10 +54,10 @@ from quorate.kv.protocol.commands import (
     Write,
 )
 from quorate.kv.protocol.items import ITEM_SIZE, StoredItem
-from quorate.kv.protocol.results import Conflicting, pack_conflicts, pack_done, pack_done_one, pack_error, pack_locked
+from quorate.kv.protocol.results import KeyConflict, pack_conflicts, pack_done, pack_done_one, pack_error, pack_locked
 from quorate.kv.store import intents
 from quorate.kv.store.intents import NOTHING, Intent, Locks, Outcomes
-from quorate.kv.store.mvcc import Store
+from quorate.kv.store.mvcc import MvccStore
 
 CHOSEN_ELSEWHERE: Final = 1 << 63
 """The store gives lease ids below this number. Ids from here on are random, and come with the request."""
@@ -65,7 +65,7 @@ REPLIES_MAX: Final = 4096
 """Replies kept for one session: more commands than so many are not under way."""
 
 
-class Session:
+class StoredSession:
     """A client's, for exactly one effect of each command. ``replies`` by seq, for all that may be asked for again."""
 
     __slots__ = ("acked", "id", "replies", "ttl_ms")
@@ -77,7 +77,7 @@ class Session:
         self.replies: dict[int, bytes] = {}
 
 
-class Lease:
+class StoredLease:
     """``keys`` were put with it, ``locks`` are held by it. ``meta`` is its owner's."""
 
     __slots__ = ("behaviour", "created", "id", "keys", "lock_delay_ms", "locks", "meta", "ttl_ms")
@@ -99,7 +99,7 @@ class _View:
 
     __slots__ = ("_size", "_store", "changed")
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: MvccStore) -> None:
         self._store = store
         self._size = 0
         """Bytes that were read."""
@@ -146,15 +146,15 @@ Timed = tuple[int, int | bytes]
 ENDED: Final = -1
 
 
-def _nobody(item: Timed, ms: int) -> None:
+def _ignore_timer(item: Timed, ms: int) -> None:
     """Who does not lead need not know."""
 
 
-class Machine:
+class KvStateMachine:
     def __init__(self) -> None:
-        self.store = Store()
-        self.sessions: dict[int, Session] = {}
-        self.leases: dict[int, Lease] = {}
+        self.store = MvccStore()
+        self.sessions: dict[int, StoredSession] = {}
+        self.leases: dict[int, StoredLease] = {}
         self.delays: dict[bytes, int] = {}
         """Keys whose lock was lost with its lease, and for how many milliseconds no client can take the lock."""
         self.locks = Locks()
@@ -164,7 +164,7 @@ class Machine:
         """Of sessions and leases alike."""
         self.lease_revision = 0
         """Of the last change of leases; watched by those who list them."""
-        self.timed: Callable[[Timed, int], None] = _nobody
+        self.timed: Callable[[Timed, int], None] = _ignore_timer
         """Told of each lease, session and delay that begins, with its milliseconds (0: it lasts until it is ended), and of each that ends, with ENDED."""
 
     # ---- batches
@@ -176,7 +176,7 @@ class Machine:
         results: list[bytes] = []
         once = self._once
         for kind, session, seq, acked, body in batch:
-            results.append(once(kind, body, session, seq, acked) if session else self._carry_out(kind, body))
+            results.append(once(kind, body, session, seq, acked) if session else self._execute(kind, body))
         return results
 
     def _once(self, kind: int, body: bytes | Put, id_: int, seq: int, acked: int) -> bytes:
@@ -190,15 +190,15 @@ class Machine:
             while replies and (first := next(iter(replies))) < acked:
                 del replies[first]
         if seq < session.acked:
-            return pack_error(ANSWERED, self.store.revision)
+            return pack_error(ALREADY_ACKED, self.store.revision)
         reply = replies.get(seq)
         if reply is None:
             if len(replies) >= REPLIES_MAX:
                 return pack_error(TOO_MANY, self.store.revision)
-            reply = replies[seq] = self._carry_out(kind, body)
+            reply = replies[seq] = self._execute(kind, body)
         return reply
 
-    def _carry_out(self, kind: int, body: bytes | Put) -> bytes:
+    def _execute(self, kind: int, body: bytes | Put) -> bytes:
         if not isinstance(body, bytes):
             return self._commit_one(body)
         store = self.store
@@ -217,7 +217,7 @@ class Machine:
             ttl_ms, *chosen = commands.numbers_of(body)
             id_ = sum(chosen) or self._new_id()
             if id_ not in self.sessions:
-                self.sessions[id_] = Session(id_, ttl_ms)
+                self.sessions[id_] = StoredSession(id_, ttl_ms)
                 self.timed((SESSION, id_), ttl_ms)
             return pack_done(store.revision, [id_])
         if kind == CLOSE_SESSIONS:
@@ -263,12 +263,12 @@ class Machine:
         items: list[list[StoredItem]] = []
         if reads and not view.read_all(reads, items):
             return pack_error(TOO_LARGE, store.revision)
-        self._take_over(view)
+        self._install(view)
         return pack_done(store.revision, numbers, items)
 
-    def _conflicts(self, conditions: list[Condition], writes: list[Write], view: "_View") -> list[Conflicting]:
+    def _conflicts(self, conditions: list[Condition], writes: list[Write], view: "_View") -> list[KeyConflict]:
         """What keeps a commit from being done."""
-        conflicts: list[Conflicting] = []
+        conflicts: list[KeyConflict] = []
         for part, condition in enumerate(conditions):
             found = self._conflict(part, condition, view)
             if found is not None:
@@ -298,7 +298,7 @@ class Machine:
         if self.locks.intents and (blocking := self.locks.against(map(commands.commit_of, commits))):
             return pack_locked(store.revision, blocking)
         view = _View(store)
-        conflicts: list[Conflicting] = []
+        conflicts: list[KeyConflict] = []
         numbers: list[int] = []
         items: list[list[StoredItem]] = []
         for part, commit in enumerate(commits):
@@ -314,7 +314,7 @@ class Machine:
                 return pack_error(TOO_LARGE, store.revision)
         if conflicts:
             return pack_conflicts(store.revision, conflicts)
-        self._take_over(view)
+        self._install(view)
         return pack_done(store.revision, numbers, items)
 
     def read_sequence(self, body: bytes) -> bytes:
@@ -405,7 +405,7 @@ class Machine:
         """Carry it out."""
         view = _View(self.store)
         self._write(writes, view)
-        self._take_over(view)
+        self._install(view)
         revision = self.store.revision
         self.outcomes.add(id_, commands.COMMITTED, revision, until_ms)
         return pack_done(revision, [commands.COMMITTED, revision])
@@ -435,7 +435,7 @@ class Machine:
     def _free(self, write: Write, holder: int) -> bool:
         return holder == write.lease or (holder == 0 and write.key not in self.delays)
 
-    def _conflict(self, part: int, condition: Condition, view: "_View") -> Conflicting | None:
+    def _conflict(self, part: int, condition: Condition, view: "_View") -> KeyConflict | None:
         kind = condition.kind
         if kind == UNCHANGED:
             changed = self.store.changed_after(condition.key, condition.value, condition.number)
@@ -443,7 +443,7 @@ class Machine:
             if changed is None and condition.number >= self.store.compacted:
                 return None
             return (
-                Conflicting(part, condition.key, 0, 0) if changed is None else _conflicting(part, changed.key, changed)
+                KeyConflict(part, condition.key, 0, 0) if changed is None else _conflicting(part, changed.key, changed)
             )
         item = view.get(condition.key)
         if kind == VERSION:
@@ -488,7 +488,7 @@ class Machine:
                 numbers.append(item.version)
         return numbers
 
-    def _take_over(self, view: "_View") -> None:
+    def _install(self, view: "_View") -> None:
         """What was changed in the view becomes the store's next revision, if there is anything."""
         store = self.store
         if not view.changed:
@@ -548,7 +548,7 @@ class Machine:
             self.next_id = max(self.next_id, id_ + 1)
         self.store.revision += 1
         self.lease_revision = self.store.revision
-        self.leases[id_] = Lease(id_, ttl_ms, behaviour, lock_delay_ms, meta, self.store.revision)
+        self.leases[id_] = StoredLease(id_, ttl_ms, behaviour, lock_delay_ms, meta, self.store.revision)
         self.timed((LEASE, id_), ttl_ms)
         return pack_done(self.store.revision, [id_])
 
@@ -619,8 +619,8 @@ class Machine:
         return hashed.digest()
 
 
-def _conflicting(part: int, key: bytes, item: StoredItem | None) -> Conflicting:
+def _conflicting(part: int, key: bytes, item: StoredItem | None) -> KeyConflict:
     if item is None:
-        return Conflicting(part, key, 0, 0)
+        return KeyConflict(part, key, 0, 0)
     # a deletion was changed at its revision, and has no version
-    return Conflicting(part, key, item.version, item.modified if item.version else 0, item.holder)
+    return KeyConflict(part, key, item.version, item.modified if item.version else 0, item.holder)

@@ -5,11 +5,17 @@ not at all, and are sent again; a session names each command. What intents it me
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from quorate.kv.client.errors import Conflict, DeadlineExceeded, Locked, OutcomeUnknown, Refused
-from quorate.kv.client.records import Committed, Held, Item, key_bytes, prefix_end
+from quorate.kv.client.errors import (
+    ConflictError,
+    DeadlineExceededError,
+    LockedError,
+    OutcomeUnknownError,
+    RequestRejectedError,
+)
+from quorate.kv.client.records import Committed, Item, PreparedIntent, key_bytes, prefix_end
 from quorate.kv.protocol import commands, intent_resolver, validation
 from quorate.kv.protocol.commands import Condition, Write, commit_body
-from quorate.kv.protocol.intent_resolver import Look, Pause, Settle, Submit, Work
+from quorate.kv.protocol.intent_resolver import Get, Pause, Settle, Submit, Work
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.protocol.results import Locker, Result, unpack_result
 from quorate.kv.server.service import KvService
@@ -88,7 +94,7 @@ class SimKv:
             if found is not None:
                 return found
             if (yield from now()) + pause > until:
-                raise DeadlineExceeded(what, 0.0, write)
+                raise DeadlineExceededError(what, 0.0, write)
             yield from sleep(pause * (0.5 + self._stream.between(0, 100) / 100))
 
     def _submit(self, what: str, kind: int, body: bytes, group: int, until: float) -> Flow[Result]:
@@ -109,9 +115,9 @@ class SimKv:
         result = unpack_result(response)
         if result.status in (commands.OK, commands.CONFLICT, commands.LOCKED):
             return result
-        if result.status in (commands.NO_SESSION, commands.ANSWERED):
-            raise OutcomeUnknown(what)
-        raise Refused(commands.MESSAGES[result.status])
+        if result.status in (commands.NO_SESSION, commands.ALREADY_ACKED):
+            raise OutcomeUnknownError(what)
+        raise RequestRejectedError(commands.MESSAGES[result.status])
 
     # ---- resolving
 
@@ -126,14 +132,14 @@ class SimKv:
             value, error = None, None
             try:
                 value = yield from self._step(step, until)
-            except DeadlineExceeded as raised:
+            except DeadlineExceededError as raised:
                 own = isinstance(step, Submit) and step.own
-                error = raised if own else Locked("resolve", 0.0, lockers)
+                error = raised if own else LockedError("resolve", 0.0, lockers)
             except Exception as raised:
                 error = raised
 
     def _step(self, step: intent_resolver.Step, until: float) -> Flow[object]:
-        if isinstance(step, Look):
+        if isinstance(step, Get):
             return (yield from self._read(step.key, until))[0]
         if isinstance(step, Submit):
             group = step.group or self.group_of(step.key)
@@ -153,13 +159,13 @@ class SimKv:
         if result.status == commands.LOCKED:
             self._world.probe("a writer meets an intent")
             left = until - (yield from now())
-            work = intent_resolver.carried_out(kind, body, group, left, mine, result)
+            work = intent_resolver.execute(kind, body, group, left, mine, result)
             result = yield from self._resolve(work, until, result.lockers)
         if result.status == commands.LOCKED:
             self._world.probe("a writer waits in vain")
-            raise Locked(what, 0.0, result.lockers)
+            raise LockedError(what, 0.0, result.lockers)
         if result.status == commands.CONFLICT:
-            raise Conflict(result.conflicts)
+            raise ConflictError(result.conflicts)
         return result
 
     # ---- what a client does
@@ -255,11 +261,11 @@ class SimKv:
         result = yield from self._submit("finish", commands.FINISH, body, group, limit)
         return result.numbers[0], result.numbers[1]
 
-    def held(self, group: int, *, timeout: float = _TIMEOUT_SECONDS) -> Flow[Sequence[Held]]:
+    def held(self, group: int, *, timeout: float = _TIMEOUT_SECONDS) -> Flow[Sequence[PreparedIntent]]:
         until = (yield from now()) + timeout
         query = _read(lambda service: list(service.machine.locks.intents.values()))
         found = yield from self._request("held", group, query, until)
-        return [Held(group, intent) for intent in found]
+        return [PreparedIntent(group, intent) for intent in found]
 
     def outcome(self, group: int, id_: str, *, timeout: float = _TIMEOUT_SECONDS) -> Flow[tuple[int, int]]:
         until = (yield from now()) + timeout

@@ -4,7 +4,7 @@ import json
 from typing import Any, cast
 
 from quorate.errors import QuorateError
-from quorate.kv.client.errors import Conflict, DeadlineExceeded, OutcomeUnknown
+from quorate.kv.client.errors import ConflictError, DeadlineExceededError, OutcomeUnknownError
 from quorate.kv.client.records import modified_at, put
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.scheduler import SECOND, RandomStream
@@ -13,14 +13,14 @@ from quorate.simulation.shards.client import SimKv
 from quorate.simulation.transactions.executor import VirtualExecutor
 from quorate.transactions import gtid as gtids
 from quorate.transactions.engine import finished
-from quorate.transactions.errors import Aborted, HeuristicOutcome, InDoubt, NotYetApplied
+from quorate.transactions.errors import AbortedError, HeuristicOutcomeError, InDoubtError, NotYetAppliedError
 from quorate.transactions.logs.kv import KvLog
 from quorate.transactions.participants.kv import STORE, Kv
-from quorate.transactions.protocol.commit import Ended, Part, apply, commit
-from quorate.transactions.protocol.flow import Done, Failed, Flow, ask, sleep
+from quorate.transactions.protocol.commit import CommitResult, EnlistedBranch, apply, commit
+from quorate.transactions.protocol.flow import Done, Failed, Flow, call_method, sleep
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.recovery import SweepReport, sweep
-from quorate.transactions.write_set import Rider
+from quorate.transactions.write_set import WriteSet
 from quorate.verification.history import History, Operation
 
 SPACE = "sim"
@@ -139,7 +139,7 @@ class ShardProcess:
         steps = self._draw_steps(self._keys)
         operation = self._invoke(steps)
         gtid = gtids.new(SPACE, self._clock(), options["timeout"] / SECOND, stream.between(0, (1 << 80) - 1))
-        write_set = Rider()
+        write_set = WriteSet()
         lists: dict[str, list[str]] = {}
         seen: Steps = []
         try:
@@ -162,29 +162,31 @@ class ShardProcess:
             try:
                 if not ended.applied:
                     yield from apply(ended.decided, ended.parts, self.log)
-                yield from ask("log: amend", self.log, "amend", [finished(ended.decided)])
-            except HeuristicOutcome as error:
+                yield from call_method("log: amend", self.log, "amend", [finished(ended.decided)])
+            except HeuristicOutcomeError as error:
                 self.world.report_violation(f"heuristic: {error}")
             except QuorateError:
                 self.world.probe("left to others")
         self.store.let_go(Branch(gtid, STORE))
 
-    def _commit(self, gtid: gtids.Gtid, write_set: Rider, operation: Operation, seen: Steps) -> Flow[Ended | None]:
+    def _commit(
+        self, gtid: gtids.Gtid, write_set: WriteSet, operation: Operation, seen: Steps
+    ) -> Flow[CommitResult | None]:
         early = self.stream.chance(self.world.options["early"])
         branch = Branch(gtid, STORE)
         try:
-            decision_writes, more = yield from ask("shards", self.store, "ride", branch, write_set)
-            parts = [Part(branch, self.store)] if more else []
-            ended: Ended = yield from commit(gtid, parts, self.log, self.name, decision_writes, early)
+            decision_writes, more = yield from call_method("shards", self.store, "split_writes", branch, write_set)
+            parts = [EnlistedBranch(branch, self.store)] if more else []
+            ended: CommitResult = yield from commit(gtid, parts, self.log, self.name, decision_writes, early)
             self._end(operation, "ok", seen)
             return ended
-        except Aborted:
+        except AbortedError:
             self._end(operation, "fail")
-        except HeuristicOutcome as error:
+        except HeuristicOutcomeError as error:
             self.world.report_violation(f"heuristic: {error}")
-        except NotYetApplied:
+        except NotYetAppliedError:
             self._end(operation, "ok", seen)
-        except InDoubt:
+        except InDoubtError:
             self._end(operation, "unknown")
         return None
 
@@ -225,10 +227,10 @@ class ShardProcess:
             if mode:
                 yield from self.kv.commit(list(conditions.values()), list(writes.values()))
             self._end(operation, "ok", seen)
-        except (DeadlineExceeded, OutcomeUnknown) as error:
+        except (DeadlineExceededError, OutcomeUnknownError) as error:
             done = getattr(error, "maybe_done", True)
             self._end(operation, "unknown" if done else "fail")
-        except Conflict:
+        except ConflictError:
             self._end(operation, "fail")
 
     def read_all(self) -> Flow[None]:
@@ -245,7 +247,9 @@ class ShardProcess:
         while self.active and not self.world.failure:
             yield from sleep(every)
             try:
-                if (yield from ask("sweep log: claim", self.log, "claim_sweep", self.name, self._clock(), every)):
+                if (
+                    yield from call_method("sweep log: claim", self.log, "claim_sweep", self.name, self._clock(), every)
+                ):
                     yield from self.sweep()
             except QuorateError:
                 continue

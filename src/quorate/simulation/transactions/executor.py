@@ -4,7 +4,7 @@ from collections.abc import Callable, Generator
 from typing import Any
 
 from quorate.simulation.engine.scheduler import SECOND, Scheduler
-from quorate.transactions.errors import TimeUp
+from quorate.transactions.errors import StepTimeoutError
 from quorate.transactions.protocol.flow import All, Call, Done, Failed, Flow, Sleep, Step
 
 ResultCallback = Callable[[Done[Any] | Failed], None]
@@ -136,7 +136,7 @@ class VirtualExecutor:
     def _on_timeout(self, task: FlowTask, wait: int) -> None:
         if self.alive and task.wait == wait:
             task.wait += 1
-            self._resume(task, None, TimeUp("no answer in time"))
+            self._resume(task, None, StepTimeoutError("no answer in time"))
 
     def _handle_step(self, task: FlowTask, step: Step) -> bool:
         """Whether it is answered at once (with the time)."""

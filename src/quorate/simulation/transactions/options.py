@@ -72,6 +72,6 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change("no readers", read_only=0.0)
     change("no effects without a number", effects=0.0)
     change("no commits behind the coordinator's back", ends_itself=0.0)
-    change("nothing rides", riding=0.0)
+    change("nothing rides", attached_writes=0.0)
     change("kept for a minute", keep=60 * SECOND)
     return reductions.found

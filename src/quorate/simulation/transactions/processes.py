@@ -11,13 +11,13 @@ from quorate.simulation.transactions.servers import SimDatabase, SimPostgres, Si
 from quorate.simulation.transactions.world import SPACE, World
 from quorate.transactions import gtid as gtids
 from quorate.transactions.engine import finished
-from quorate.transactions.errors import Aborted, HeuristicOutcome, InDoubt, NotYetApplied
-from quorate.transactions.logs.kv import KvLog, Riding
+from quorate.transactions.errors import AbortedError, HeuristicOutcomeError, InDoubtError, NotYetAppliedError
+from quorate.transactions.logs.kv import KvLog, KvWrites
 from quorate.transactions.participants.mariadb import MariaDBParticipant
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.participants.postgres import LOST, PostgresParticipant
-from quorate.transactions.protocol.commit import Ended, Part, abort, apply, commit
-from quorate.transactions.protocol.flow import Done, Failed, Flow, ask, call, sleep, within
+from quorate.transactions.protocol.commit import CommitResult, EnlistedBranch, abort, apply, commit
+from quorate.transactions.protocol.flow import Done, Failed, Flow, call, call_method, sleep, with_timeout
 from quorate.transactions.protocol.participant import Branch
 from quorate.transactions.protocol.recovery import SweepReport, sweep
 
@@ -123,11 +123,11 @@ class CoordinatorProcess:
         world, options = self.world, self.world.options
         moment = world.seconds() + self.skew
         gtid = gtids.new(SPACE, moment, options["timeout"] / SECOND, stream.between(0, (1 << 80) - 1))
-        parts: list[Part] = []
+        parts: list[EnlistedBranch] = []
         wrote: list[str] = []
         sessions: list[SimSession] = []
         try:
-            yield from within(options["timeout"] / SECOND, self._enlist(stream, gtid, parts, wrote, sessions))
+            yield from with_timeout(options["timeout"] / SECOND, self._enlist(stream, gtid, parts, wrote, sessions))
         except QuorateError:
             yield from self._abort(parts, sessions)
             return
@@ -140,14 +140,19 @@ class CoordinatorProcess:
         write_set = None
         if stream.chance(options["riding"]):
             world.with_write_set.add(gtid.text)
-            write_set = Riding([], [put(f"ride/{gtid.text}", b"")])
+            write_set = KvWrites([], [put(f"ride/{gtid.text}", b"")])
         world.note(self.name, f"commit {gtid.text}")
         yield from self._commit(gtid, parts, write_set, stream.chance(options["early"]))
         for session in sessions:
-            session.hang_up()
+            session.disconnect()
 
     def _enlist(
-        self, stream: RandomStream, gtid: gtids.Gtid, parts: list[Part], wrote: list[str], sessions: list[SimSession]
+        self,
+        stream: RandomStream,
+        gtid: gtids.Gtid,
+        parts: list[EnlistedBranch],
+        wrote: list[str],
+        sessions: list[SimSession],
     ) -> Flow[None]:
         """Begin everywhere, and work."""
         world, options = self.world, self.world.options
@@ -157,7 +162,7 @@ class CoordinatorProcess:
             participant = self.participants[server.name]
             branch = Branch(gtid, server.name)
             yield from participant.begin_on(branch, session, 1.0)
-            parts.append(Part(branch, participant))
+            parts.append(EnlistedBranch(branch, participant))
             postgres = isinstance(server, SimPostgres)
             if not stream.chance(options["read_only"]):
                 work = "effect" if postgres and stream.chance(options["effects"]) else "write"
@@ -168,36 +173,38 @@ class CoordinatorProcess:
                 world.self_committed.setdefault(gtid.text, []).append(server.name)
                 yield from call(f"{server.name}: commit of its own", session.execute, "commit")
 
-    def _abort(self, parts: list[Part], sessions: list[SimSession]) -> Flow[None]:
+    def _abort(self, parts: list[EnlistedBranch], sessions: list[SimSession]) -> Flow[None]:
         yield from abort(parts)
         for part in parts:
             part.participant.let_go(part.branch)
         for session in sessions:
-            session.hang_up()
+            session.disconnect()
 
-    def _commit(self, gtid: gtids.Gtid, parts: list[Part], write_set: Riding | None, early: bool) -> Flow[None]:
+    def _commit(
+        self, gtid: gtids.Gtid, parts: list[EnlistedBranch], write_set: KvWrites | None, early: bool
+    ) -> Flow[None]:
         world = self.world
         reported = "doubt"
-        ended: Ended | None = None
+        ended: CommitResult | None = None
         # a statement of the program's own may have waited beyond the deadline
         slept, due = self.slept, max(gtid.deadline, world.seconds() + self.skew)
         sessions = {part.name: part.participant.session_of(part.branch) for part in parts}
         try:
             ended = yield from commit(gtid, parts, self.log, self.name, write_set, early)
             reported = "committed"
-        except Aborted as error:
+        except AbortedError as error:
             reported = "aborted"
             own = [sessions.get(name) for name in world.self_committed.get(gtid.text, ())]
             broken = any(session is not None and session.broken for session in own)
             # without a vote the error does not name a lost connection
             if LOST in str(error) or ("the time was up before" in str(error) and broken):
                 world.lost.add(gtid.text)
-        except HeuristicOutcome as error:
+        except HeuristicOutcomeError as error:
             self._heuristic(gtid.text, str(error))
             reported = "heuristic"
-        except NotYetApplied:
+        except NotYetAppliedError:
             reported = "committed"
-        except InDoubt:
+        except InDoubtError:
             world.probes["in doubt"] += 1
         late = world.seconds() + self.skew - (self.slept - slept) / SECOND - due
         if late > LATE_SECONDS:
@@ -209,8 +216,8 @@ class CoordinatorProcess:
             if ended is not None and ended.decided is not None:
                 if not ended.applied:
                     yield from apply(ended.decided, ended.parts, self.log)
-                yield from ask("log: amend", self.log, "amend", [finished(ended.decided)])
-        except HeuristicOutcome as error:
+                yield from call_method("log: amend", self.log, "amend", [finished(ended.decided)])
+        except HeuristicOutcomeError as error:
             self._heuristic(gtid.text, str(error))
         except QuorateError:
             world.probes["left to recovery"] += 1
@@ -229,7 +236,7 @@ class CoordinatorProcess:
         while self.world.scheduler.now < until:
             yield from sleep(every)
             try:
-                claimed = yield from ask(
+                claimed = yield from call_method(
                     "sweep log: claim", self.log, "claim_sweep", self.name, self.world.seconds() + self.skew, every
                 )
                 if claimed:

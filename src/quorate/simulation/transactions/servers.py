@@ -12,8 +12,8 @@ from typing import Any
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream, Scheduler
 from quorate.simulation.transactions.executor import PendingResult
 from quorate.transactions.drivers import session as sessions
-from quorate.transactions.drivers.session import Answer, SqlError
-from quorate.transactions.errors import ConnectionBroken
+from quorate.transactions.drivers.session import SqlError, StatementResult
+from quorate.transactions.errors import ConnectionBrokenError
 from quorate.transactions.gtid import parse
 from quorate.transactions.protocol.flow import Done, Failed
 
@@ -104,7 +104,7 @@ class SimDatabase:
 
     def _connected(self, pending: PendingResult) -> None:
         if not self.up:
-            pending.resolve(Failed(ConnectionBroken(f"{self.name} is down")))
+            pending.resolve(Failed(ConnectionBrokenError(f"{self.name} is down")))
             return
         self._issued += 1
         session = SimSession(self, self._issued)
@@ -130,18 +130,20 @@ class SimDatabase:
 
     def _break(self, session: "SimSession", pending: PendingResult) -> None:
         session.broken = True
-        pending.resolve(Failed(ConnectionBroken("the connection was reset")))
+        pending.resolve(Failed(ConnectionBrokenError("the connection was reset")))
         self.end_session(session)
 
     def _arrive(self, session: "SimSession", statement: str, pending: PendingResult, broken: bool) -> None:
         if not self.up or session.id not in self.sessions:
             session.broken = True
-            self.scheduler.after(self._delay(), pending.resolve, Failed(ConnectionBroken("the connection is lost")))
+            self.scheduler.after(
+                self._delay(), pending.resolve, Failed(ConnectionBrokenError("the connection is lost"))
+            )
             return
         result: Done[Any] | Failed
         try:
             result = Done(self.execute(session, statement))
-        except (SqlError, ConnectionBroken) as error:
+        except (SqlError, ConnectionBrokenError) as error:
             result = Failed(error)
         if broken:
             self.scheduler.after(self._delay(), self._break, session, pending)
@@ -151,7 +153,7 @@ class SimDatabase:
     def _replied(self, session: "SimSession", pending: PendingResult, result: Done[Any] | Failed) -> None:
         if session.broken or not self.up:
             session.broken = True
-            result = Failed(ConnectionBroken("the connection is lost"))
+            result = Failed(ConnectionBrokenError("the connection is lost"))
         session.in_flight = False
         pending.resolve(result)
 
@@ -221,7 +223,7 @@ class SimDatabase:
                 return txn
         return None
 
-    def execute(self, session: "SimSession", statement: str) -> Answer:
+    def execute(self, session: "SimSession", statement: str) -> StatementResult:
         raise NotImplementedError
 
     def left(self) -> Sequence[str]:
@@ -250,7 +252,7 @@ class SimSession:
 
     def execute(self, statement: str) -> PendingResult:
         if self.broken:
-            raise ConnectionBroken("the connection is lost")
+            raise ConnectionBrokenError("the connection is lost")
         return self.server.send(self, statement)
 
     def state(self) -> str:
@@ -264,12 +266,12 @@ class SimSession:
     def detach(self) -> None:
         self.attached = False
 
-    def hang_up(self) -> None:
+    def disconnect(self) -> None:
         if not self.broken:
             self.broken = True
             self.server.client_closed(self)
 
-    close = hang_up
+    close = disconnect
 
 
 _GID = re.compile(r"'(q\.[^']+)'")
@@ -304,13 +306,13 @@ class SimPostgres(SimDatabase):
         super().abandoned(txn)
         txn.lock = ""
 
-    def execute(self, session: SimSession, statement: str) -> Answer:
+    def execute(self, session: SimSession, statement: str) -> StatementResult:
         found = self._execute(session, statement)
         txn = self.transaction_of(session)
         session.status = sessions.IDLE if txn is None else sessions.FAILED if txn.failed else sessions.OPEN
         return found
 
-    def _execute(self, session: SimSession, statement: str) -> Answer:
+    def _execute(self, session: SimSession, statement: str) -> StatementResult:
         txn = self.transaction_of(session)
         verb = statement.split(" ", 1)[0]
         if statement.startswith("begin"):
@@ -318,14 +320,14 @@ class SimPostgres(SimDatabase):
             session.lock = statement.partition("pg_advisory_lock_shared(")[2].partition(")")[0]
             session.mark = f"{name} rolled back"
             self.txns[name] = DatabaseTransaction(name, "", session.id)
-            return Answer("SET")
+            return StatementResult("SET")
         if verb == "write" and txn is not None:
             self._number += 1
             txn.wrote, txn.number = True, self._number
-            return Answer("UPDATE 1")
+            return StatementResult("UPDATE 1")
         if statement == "effect" and txn is not None:
             txn.effect = True
-            return Answer("INSERT 0 1")
+            return StatementResult("INSERT 0 1")
         if statement == "fail":
             if txn is not None:  # it may have been ended on its own connection
                 txn.failed = True
@@ -333,20 +335,20 @@ class SimPostgres(SimDatabase):
         if statement.endswith("end)"):
             return self._undo(session, txn)
         if statement in ("commit", "rollback"):
-            return Answer(self._end_locally(session, txn, statement == "commit"))
+            return StatementResult(self._end_locally(session, txn, statement == "commit"))
         query, _, prepare = statement.rpartition("; ")
         if "pg_current_xact_id()" in statement:
             rows = self._pre_prepare_query(session, txn, statement)
-            return Answer(self._prepare(txn, prepare).tag if query else "SELECT 1", rows)
+            return StatementResult(self._prepare(txn, prepare).tag if query else "SELECT 1", rows)
         if prepare.startswith("prepare transaction"):
-            return Answer(self._prepare(txn, prepare).tag)
+            return StatementResult(self._prepare(txn, prepare).tag)
         if verb in ("commit", "rollback"):
             (name,) = _GID.findall(statement)
             prepared = self.txns.get(name)
             if prepared is None or prepared.state != PREPARED:
                 raise SqlError(f'prepared transaction with identifier "{name}" does not exist (42704)', "42704")
             self.end(prepared, verb == "commit")
-            return Answer(f"{verb.upper()} PREPARED")
+            return StatementResult(f"{verb.upper()} PREPARED")
         return self._query(statement)
 
     def _end_locally(self, session: SimSession, txn: DatabaseTransaction | None, committed: bool) -> str:
@@ -357,12 +359,12 @@ class SimPostgres(SimDatabase):
             self.end(txn, committed)
         return "COMMIT" if committed else "ROLLBACK"
 
-    def _undo(self, session: SimSession, txn: DatabaseTransaction | None) -> Answer:
+    def _undo(self, session: SimSession, txn: DatabaseTransaction | None) -> StatementResult:
         """Rolls back, lets go of the lock, and tells how it was ended before."""
         if txn is not None:
             self._end_locally(session, txn, False)
         session.lock = ""
-        return Answer(f"SELECT {int(session.mark.endswith('committed'))}")
+        return StatementResult(f"SELECT {int(session.mark.endswith('committed'))}")
 
     def _pre_prepare_query(self, session: SimSession, txn: DatabaseTransaction | None, statement: str) -> list[Any]:
         """The lock becomes the transaction's. Its number if it had one, and its number."""
@@ -379,12 +381,12 @@ class SimPostgres(SimDatabase):
             txn.number = self._number
         return [(None, wrote, str(txn.number))]
 
-    def _prepare(self, txn: DatabaseTransaction | None, statement: str) -> Answer:
+    def _prepare(self, txn: DatabaseTransaction | None, statement: str) -> StatementResult:
         (name,) = _GID.findall(statement)
         if txn is None or txn.failed:
             if txn is not None:
                 self.end(txn, False)
-            return Answer("ROLLBACK")
+            return StatementResult("ROLLBACK")
         if txn.effect:
             self.end(txn, False)
             raise SqlError("cannot PREPARE a transaction that has operated on foreign tables (0A000)", "0A000")
@@ -394,17 +396,17 @@ class SimPostgres(SimDatabase):
         assert txn.name == name
         txn.state, txn.owner = PREPARED, 0
         self._flushed = self._number
-        return Answer("PREPARE TRANSACTION")
+        return StatementResult("PREPARE TRANSACTION")
 
-    def _query(self, statement: str) -> Answer:
+    def _query(self, statement: str) -> StatementResult:
         if statement.startswith("select current_setting"):
             # so many slots that nobody waits: processes that die here would keep theirs
-            return Answer(
+            return StatementResult(
                 "SELECT 1", [(1_000_000, "f", 150000, "db", "app", "f", "at once", str(self._incarnation), 0)]
             )
         if statement.startswith("select gid"):
             rows = [(txn.name, str(txn.number), 0.0, "app") for txn in self.txns.values() if txn.state == PREPARED]
-            return Answer("SELECT", rows)
+            return StatementResult("SELECT", rows)
         if statement.startswith("select pid"):
             high, low = (int(part) for part in re.findall(r"= (\d+)::bigint", statement))
             unsigned = high << 32 | low
@@ -416,7 +418,7 @@ class SimPostgres(SimDatabase):
                     target = self.sessions[owner]
                     target.broken = True
                     self.scheduler.after(self._delay(), self.end_session, target)
-            return Answer("SELECT", [(owner, "t") for owner in owners])
+            return StatementResult("SELECT", [(owner, "t") for owner in owners])
         if statement.startswith("select exists"):
             (name,) = _GID.findall(statement)[:1]
             known = self.txns.get(name)
@@ -428,9 +430,9 @@ class SimPostgres(SimDatabase):
                 ended = self._ended.get(int(number.group(1)))
                 status = {None: "in progress", True: "committed", False: "aborted"}[ended]
             prepared = "t" if known is not None and known.state == PREPARED else "f"
-            return Answer("SELECT 1", [(prepared, status, str(self._incarnation))])
+            return StatementResult("SELECT 1", [(prepared, status, str(self._incarnation))])
         if statement.startswith("select pg_stat_get_bgwriter"):
-            return Answer("SELECT 1", [(str(self._incarnation), "f")])
+            return StatementResult("SELECT 1", [(str(self._incarnation), "f")])
         raise AssertionError(f"{self.name} does not understand {statement!r}")
 
 
@@ -469,11 +471,11 @@ class SimMariaDB(SimDatabase):
         txn.owner = 0
         txn.lock = ""
 
-    def execute(self, session: SimSession, statement: str) -> Answer:
+    def execute(self, session: SimSession, statement: str) -> StatementResult:
         txn = self.transaction_of(session)
         if statement == "write" and txn is not None:
             txn.wrote = True
-            return Answer("")
+            return StatementResult("")
         if statement == "fail":
             raise SqlError("duplicate entry (1062)", "1062")
         named = _XID.search(statement)
@@ -482,10 +484,10 @@ class SimMariaDB(SimDatabase):
             lock = re.search(r"GET_LOCK\('([^']*)'", statement)
             assert lock is not None
             self.txns[name] = DatabaseTransaction(name, lock.group(1), session.id)
-            return Answer("")
+            return StatementResult("")
         if statement.startswith("SELECT CURRENT_USER()"):
             self._checks[_LOCK.findall(statement)[0]] = session.id
-            return Answer("", [("app@%", session.id, 1)])
+            return StatementResult("", [("app@%", session.id, 1)])
         if "XA END" in statement and _ROW.search(statement) is not None:
             return self._vote(txn, statement)
         if statement.startswith(
@@ -494,12 +496,12 @@ class SimMariaDB(SimDatabase):
             if txn is None or txn.name != name:
                 raise SqlError("XAER_NOTA: Unknown XID (1397)", "1397")
             self.end(txn, "XA COMMIT" in statement)
-            return Answer("")
+            return StatementResult("")
         if statement.startswith(("XA COMMIT", "XA ROLLBACK")):
             return self._end_from_other_session(name, statement)
         return self._query(statement)
 
-    def _vote(self, txn: DatabaseTransaction | None, statement: str) -> Answer:
+    def _vote(self, txn: DatabaseTransaction | None, statement: str) -> StatementResult:
         if txn is None:
             raise SqlError("XAER_NOTA: Unknown XID (1397)", "1397")
         if txn.name in self.witnesses:
@@ -513,9 +515,9 @@ class SimMariaDB(SimDatabase):
             txn.state = PREPARED
         else:
             self.end(txn, True)
-        return Answer("")
+        return StatementResult("")
 
-    def _end_from_other_session(self, name: str, statement: str) -> Answer:
+    def _end_from_other_session(self, name: str, statement: str) -> StatementResult:
         txn = self.txns.get(name)
         if txn is None or txn.lost or txn.state != PREPARED or (txn.owner and not txn.releasing):
             raise SqlError("XAER_NOTA: Unknown XID (1397)", "1397")
@@ -523,43 +525,43 @@ class SimMariaDB(SimDatabase):
             if self.stream.chance(0.5):
                 raise SqlError("XAER_NOTA: Unknown XID (1397)", "1397")
             txn.lost = True
-            return Answer("")
+            return StatementResult("")
         self.end(txn, statement.startswith("XA COMMIT"))
-        return Answer("")
+        return StatementResult("")
 
-    def _query(self, statement: str) -> Answer:
+    def _query(self, statement: str) -> StatementResult:
         tidied = _TIDIED.search(statement)
         if tidied is not None:
             self._tidy(int(tidied.group(1)), (self.seconds() - int(tidied.group(2))) * 1000)
-            return Answer("")
+            return StatementResult("")
         if statement == "XA RECOVER":
             rows = []
             for txn in self.txns.values():
                 if txn.state == PREPARED and not txn.lost:
                     gtid, _, branch = txn.name.partition("/")
                     rows.append((0x51524154, len(gtid), len(branch), (gtid + branch).encode()))
-            return Answer("", rows)
+            return StatementResult("", rows)
         if statement.startswith("SELECT IS_USED_LOCK"):
             lock = statement.partition("('")[2].partition("')")[0]
             owners = [txn.owner for txn in self.txns.values() if txn.lock == lock and txn.owner]
             checking = self._checks.get(lock)
             if checking in self.sessions:
                 owners.append(checking)
-            return Answer("", [(owners[0] if owners else None,)])
+            return StatementResult("", [(owners[0] if owners else None,)])
         if statement.startswith("KILL"):
             target = self.sessions.get(int(statement.split()[1]))
             if target is None:
                 raise SqlError("Unknown thread id (1094)", "1094")
             target.broken = True
             self.scheduler.after(self._delay(), self.end_session, target)
-            return Answer("")
+            return StatementResult("")
         row = _ROW.search(statement)
         if row is not None:
             name = f"{_text(row.group(2))}/{_text(row.group(3))}"
             open_ = self.txns.get(name)
             if name not in self.witnesses and not (open_ is not None and open_.state == PREPARED):
                 self.witnesses[name] = int(row.group(4))
-            return Answer("")
+            return StatementResult("")
         where = _WHERE.search(statement)
         if where is not None:
             name = f"{_text(where.group(2))}/{_text(where.group(3))}"
@@ -567,17 +569,17 @@ class SimMariaDB(SimDatabase):
             if "READ UNCOMMITTED" in statement:
                 open_ = self.txns.get(name)
                 there = there or (open_ is not None and open_.state == PREPARED)
-            return Answer("", [(int(there),)])
+            return StatementResult("", [(int(there),)])
         if statement.startswith("SELECT VERSION"):
-            return Answer("", [("10.11.19-MariaDB", "0", "0", "app@%", "0")])
+            return StatementResult("", [("10.11.19-MariaDB", "0", "0", "app@%", "0")])
         if statement.startswith("SELECT COUNT(*) FROM information_schema.TABLES"):
-            return Answer("", [(1,)])
+            return StatementResult("", [(1,)])
         if statement.startswith(
             ("SELECT kind", "INSERT INTO `db`.quorate_txn SELECT", "SHOW GRANTS", "DO RELEASE_LOCK")
         ):
-            return Answer("")
+            return StatementResult("")
         if statement.startswith(("SELECT t.TABLE_NAME", "DELETE")):
-            return Answer("")
+            return StatementResult("")
         raise AssertionError(f"{self.name} does not understand {statement!r}")
 
     def seconds(self) -> float:

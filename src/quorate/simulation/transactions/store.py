@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 from typing import Any
 
-from quorate.kv.client.errors import Conflict, DeadlineExceeded, Locked
+from quorate.kv.client.errors import ConflictError, DeadlineExceededError, LockedError
 from quorate.kv.client.records import Item, key_bytes
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Condition, Write
 from quorate.kv.protocol.items import StoredItem
-from quorate.kv.protocol.results import Conflicting, Locker
+from quorate.kv.protocol.results import KeyConflict, Locker
 from quorate.simulation.engine.scheduler import SECOND, RandomStream, Scheduler
 from quorate.simulation.transactions.executor import PendingResult
 from quorate.transactions.protocol.flow import Done, Failed
@@ -65,7 +65,7 @@ class SimStore:
             self._scheduler.after(
                 self._stream.between(SECOND // 10, SECOND),
                 pending.resolve,
-                Failed(DeadlineExceeded("commit", 1.0, maybe_done=write)),
+                Failed(DeadlineExceededError("commit", 1.0, maybe_done=write)),
             )
             return pending
         self._scheduler.after(self._pause(), self._do, work, pending)
@@ -75,14 +75,14 @@ class SimStore:
         self.pending_writes -= 1
         try:
             work()
-        except (Conflict, Locked):
+        except (ConflictError, LockedError):
             return
 
     def _do(self, work: Any, pending: PendingResult) -> None:
         result: Done[Any] | Failed
         try:
             result = Done(work())
-        except (Conflict, Locked) as error:
+        except (ConflictError, LockedError) as error:
             result = Failed(error)
         self._scheduler.after(self._pause(), pending.resolve, result)
 
@@ -92,7 +92,7 @@ class SimStore:
 
     def _commit(self, conditions: Sequence[Condition], writes: Sequence[Write], locked: bool) -> None:
         if locked:
-            raise Locked("commit", 1.0, [Locker(b"another", b"", 0)])
+            raise LockedError("commit", 1.0, [Locker(b"another", b"", 0)])
         failing = []
         for condition in conditions:
             item = self.items.get(condition.key)
@@ -100,10 +100,10 @@ class SimStore:
             if stands != condition.number:
                 modified = 0 if item is None else item.modified
                 failing.append(
-                    Conflicting(condition.kind, condition.key, 0 if item is None else item.version, modified, 0)
+                    KeyConflict(condition.kind, condition.key, 0 if item is None else item.version, modified, 0)
                 )
         if failing:
-            raise Conflict(failing)
+            raise ConflictError(failing)
         self.revision += 1
         for write in writes:
             before = self.items.pop(write.key, None)

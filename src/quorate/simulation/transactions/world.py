@@ -7,7 +7,7 @@ from quorate.simulation.engine import world
 from quorate.simulation.engine.scheduler import SECOND, RandomStream
 from quorate.simulation.transactions.servers import EPOCH, BranchObserver, SimDatabase, SimMariaDB, SimPostgres
 from quorate.simulation.transactions.store import SimStore
-from quorate.transactions.protocol.records import Decision, Record, unpack
+from quorate.transactions.protocol.records import Decision, DecisionRecord, unpack
 
 SPACE = "sim"
 
@@ -54,7 +54,7 @@ class World(world.World):
     def note(self, where: str, text: str) -> None:
         self.trace.note(self.scheduler.now, kinds.CLIENT, where, text=text)
 
-    def record(self, gtid: str) -> Record | None:
+    def record(self, gtid: str) -> DecisionRecord | None:
         item = self.store.items.get(f"quorate/txn/{SPACE}/d/{gtid}".encode())
         return None if item is None else unpack(item.value)
 

@@ -12,17 +12,17 @@ from typing import Any
 from quorate.errors import QuorateError, UsageError
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.participants.database import DatabaseParticipant
-from quorate.transactions.protocol.commit import DECISION_SECONDS, Part, decide, finish_once
+from quorate.transactions.protocol.commit import DECISION_SECONDS, EnlistedBranch, decide, finish_once
 from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog
-from quorate.transactions.protocol.flow import Failed, Flow, ask, now, side_by_side
+from quorate.transactions.protocol.flow import Failed, Flow, call_method, gather, now
 from quorate.transactions.protocol.participant import Blocking, Branch, Listed, Outcome, Prepared
-from quorate.transactions.protocol.records import Decision, Record, Resolution
-from quorate.transactions.protocol.recovery import ASK_SECONDS, ROUNDS
+from quorate.transactions.protocol.records import Decision, DecisionRecord, Resolution
+from quorate.transactions.protocol.recovery import REQUEST_SECONDS, ROUNDS
 
 NOT_CONFIGURED = "there is no such participant in the configuration"
 
 
-class Found:
+class BranchStatus:
     """A branch, as its participant tells now. ``prepared``: as it is listed, None if it is not; ``error``: why the participant, or ``blocking_error``:
     why its locks, could not be asked."""
 
@@ -38,21 +38,21 @@ class Found:
         self.blocking_error = ""
 
 
-class Examined:
+class TransactionReport:
     """``record``: the decision, None if there is none; ``forgotten``: it was decided so long ago that the record is gone. ``branches``: those of the record, and
     those that are prepared. ``unreachable``: participants of which it is not known whether they have one."""
 
     __slots__ = ("branches", "forgotten", "gtid", "record", "time", "unreachable")
 
-    def __init__(self, gtid: Gtid, record: Record | None, time: float) -> None:
+    def __init__(self, gtid: Gtid, record: DecisionRecord | None, time: float) -> None:
         self.gtid = gtid
         self.forgotten = record is not None and record.reason == TOO_LATE
         self.record = record
         self.time = time
-        self.branches: list[Found] = []
+        self.branches: list[BranchStatus] = []
         self.unreachable: dict[str, str] = {}
 
-    def prepared(self) -> list[Found]:
+    def prepared(self) -> list[BranchStatus]:
         return [found for found in self.branches if found.prepared is not None]
 
     @property
@@ -61,12 +61,12 @@ class Examined:
         return (self.record is None or self.forgotten) and not self.branches
 
 
-class Carried:
+class CompletionReport:
     """What came of carrying a decision out. ``ended``: participant → Outcome; ``waiting``: participant → why it has not followed."""
 
     __slots__ = ("ended", "record", "waiting")
 
-    def __init__(self, record: Record) -> None:
+    def __init__(self, record: DecisionRecord) -> None:
         self.record = record
         self.ended: dict[str, Outcome] = {}
         self.waiting: dict[str, str] = {}
@@ -101,34 +101,36 @@ class Operator:
 
     # ---- looking
 
-    def examine(self, gtid: Gtid, locks: bool = False) -> Flow[Examined]:
+    def examine(self, gtid: Gtid, locks: bool = False) -> Flow[TransactionReport]:
         """``locks``: ask what it keeps from others, too. Raises QuorateError if the log is unavailable."""
-        record: Record | None = yield from ask("log: read", self.log, "read", gtid)
-        examined = Examined(gtid, record, (yield from now()))
+        record: DecisionRecord | None = yield from call_method("log: read", self.log, "read", gtid)
+        status = TransactionReport(gtid, record, (yield from now()))
         kept = {} if record is None else {branch.participant: branch for branch in record.branches}
         names = [*self.participants, *[name for name in kept if name not in self.participants]]
-        looks = yield from side_by_side([self._look(name, gtid, kept.get(name), locks) for name in names], ASK_SECONDS)
-        for name, look in zip(names, looks, strict=True):
-            if not isinstance(look, Failed):
-                if look.value is not None:
-                    examined.branches.append(look.value)
+        results = yield from gather(
+            [self._branch_status(name, gtid, kept.get(name), locks) for name in names], REQUEST_SECONDS
+        )
+        for name, result in zip(names, results, strict=True):
+            if not isinstance(result, Failed):
+                if result.value is not None:
+                    status.branches.append(result.value)
                 continue
-            why = str(look.error) or type(look.error).__name__
+            why = str(result.error) or type(result.error).__name__
             if name in kept:
-                found = Found(name, kept[name])
+                found = BranchStatus(name, kept[name])
                 found.error = why
-                examined.branches.append(found)
+                status.branches.append(found)
             else:
-                examined.unreachable[name] = why
-        return examined
+                status.unreachable[name] = why
+        return status
 
-    def _look(self, name: str, gtid: Gtid, kept: Branch | None, locks: bool) -> Flow[Found | None]:
-        found = Found(name, kept)
+    def _branch_status(self, name: str, gtid: Gtid, kept: Branch | None, locks: bool) -> Flow[BranchStatus | None]:
+        found = BranchStatus(name, kept)
         participant = self.participants.get(name)
         if participant is None:
             found.error = NOT_CONFIGURED
             return found
-        listed: Listed = yield from ask(f"{name}: recover", participant, "recover")
+        listed: Listed = yield from call_method(f"{name}: recover", participant, "recover")
         for prepared in listed:
             if prepared.branch is not None and prepared.branch.gtid == gtid:
                 found.prepared = prepared
@@ -137,101 +139,104 @@ class Operator:
         if found.branch is None:
             return None
         if found.prepared is None:
-            found.outcome = yield from ask(f"{name}: outcome", participant, "outcome", found.branch)
+            found.outcome = yield from call_method(f"{name}: outcome", participant, "outcome", found.branch)
         elif locks:
             try:
-                found.blocking = yield from ask(f"{name}: blocking", participant, "blocking", found.branch)
+                found.blocking = yield from call_method(f"{name}: blocking", participant, "blocking", found.branch)
             except QuorateError as error:
                 found.blocking_error = str(error)
         return found
 
     # ---- deciding
 
-    def abort(self, gtid: Gtid, reason: str) -> Flow[Carried]:
+    def abort(self, gtid: Gtid, reason: str) -> Flow[CompletionReport]:
         """Decide to abort it if it is undecided, and carry that out. Raises UsageError if it is committed, or nobody knows of it."""
-        examined = yield from self.examine(gtid)
-        record = examined.record
+        status = yield from self.examine(gtid)
+        record = status.record
         if record is None:
-            self._check_known(examined)
+            self._check_known(status)
             if not reason:
                 raise UsageError(
                     f"transaction {gtid} is undecided: an abort by hand needs a --reason, which is kept with it"
                 )
             time = yield from now()
-            found = [one.branch for one in examined.prepared() if one.branch is not None]
+            found = [one.branch for one in status.prepared() if one.branch is not None]
             record = yield from decide(
-                self.log, Record(gtid, Decision.ABORT, found, time, self.by, reason), None, time + DECISION_SECONDS
+                self.log,
+                DecisionRecord(gtid, Decision.ABORT, found, time, self.by, reason),
+                None,
+                time + DECISION_SECONDS,
             )
         if record.decision is not Decision.ABORT:
             raise UsageError(f"transaction {gtid} is decided: it was committed by {record.by}, and a decision is final")
-        return (yield from self._carry_out(record))
+        return (yield from self._complete(record))
 
-    def commit(self, gtid: Gtid) -> Flow[Carried]:
+    def commit(self, gtid: Gtid) -> Flow[CompletionReport]:
         """Carry a COMMIT out. Raises UsageError if that is not what is decided."""
-        examined = yield from self.examine(gtid)
-        record = examined.record
+        status = yield from self.examine(gtid)
+        record = status.record
         if record is None:
-            self._check_known(examined)
+            self._check_known(status)
             raise UsageError(
                 f"transaction {gtid} is undecided, and cannot be committed by hand: who takes part is not known before the decision, and a participant "
                 "that has not prepared would lose its part; abort it, or wait for its coordinator"
             )
-        if examined.forgotten:
-            self._check_known(examined)
+        if status.forgotten:
+            self._check_known(status)
         if record.decision is not Decision.COMMIT:
             raise UsageError(
                 f"transaction {gtid} is decided: it was aborted by {record.by} ({record.reason}), and a decision is final"
             )
-        return (yield from self._carry_out(record))
+        return (yield from self._complete(record))
 
-    def _check_known(self, examined: Examined) -> None:
-        if examined.nothing and not examined.unreachable:
+    def _check_known(self, status: TransactionReport) -> None:
+        if status.nothing and not status.unreachable:
             raise UsageError(
-                f"nobody knows of transaction {examined.gtid}: it never was, or it is finished and its record is forgotten"
+                f"nobody knows of transaction {status.gtid}: it never was, or it is finished and its record is forgotten"
             )
 
     # ---- carrying out
 
-    def _carry_out(self, record: Record) -> Flow[Carried]:
-        carried = Carried(record)
+    def _complete(self, record: DecisionRecord) -> Flow[CompletionReport]:
+        report = CompletionReport(record)
         names = [
             *self.participants,
             *[b.participant for b in record.branches if b.participant not in self.participants],
         ]
-        results = yield from side_by_side([self._end(name, record) for name in names], ASK_SECONDS)
+        results = yield from gather([self._end(name, record) for name in names], REQUEST_SECONDS)
         for name, result in zip(names, results, strict=True):
             if isinstance(result, Failed):
-                carried.waiting[name] = str(result.error) or type(result.error).__name__
+                report.waiting[name] = str(result.error) or type(result.error).__name__
             elif result.value is not None:
-                carried.ended[name] = result.value
-        against = carried.against()
-        followed = not against and not carried.waiting
+                report.ended[name] = result.value
+        against = report.against()
+        followed = not against and not report.waiting
         if record.reason == TOO_LATE or (followed and record.done) or not (followed or against):
-            return carried
+            return report
         # as a coordinator and recovery write it down, so that nobody has to ask again
         record.done = record.done or followed
         record.heuristic.update(against)
-        yield from ask("log: amend", self.log, "amend", [record])
-        return carried
+        yield from call_method("log: amend", self.log, "amend", [record])
+        return report
 
-    def _end(self, name: str, record: Record) -> Flow[Outcome | None]:
+    def _end(self, name: str, record: DecisionRecord) -> Flow[Outcome | None]:
         """What became of the branch, None if there is none. As recovery does it: a slow prepare may land after the first list."""
         participant, kept = self.participants.get(name), record.branch(name)
         if participant is None:
             raise QuorateError(NOT_CONFIGURED)
         outcome: Outcome | None = None
         for _ in range(ROUNDS):
-            listed: Listed = yield from ask(f"{name}: recover", participant, "recover")
+            listed: Listed = yield from call_method(f"{name}: recover", participant, "recover")
             mine = [one.branch for one in listed if one.branch is not None and one.branch.gtid == record.gtid]
             if not mine:
                 break
             branch = kept or mine[0]
             if kept is None and record.decision is Decision.COMMIT:
                 raise QuorateError("it is prepared there, though the decision does not name it")
-            yield from ask(f"{name}: fence", participant, "fence", branch)
-            outcome = yield from finish_once(record.decision, Part(branch, participant))
+            yield from call_method(f"{name}: fence", participant, "fence", branch)
+            outcome = yield from finish_once(record.decision, EnlistedBranch(branch, participant))
         if outcome is None and kept is not None:
-            outcome = yield from ask(f"{name}: outcome", participant, "outcome", kept)
+            outcome = yield from call_method(f"{name}: outcome", participant, "outcome", kept)
             if outcome not in (Outcome.COMMITTED, Outcome.ABORTED):
                 if record.decision is Decision.ABORT:
                     # nothing is prepared, and not every participant remembers a rollback
@@ -241,22 +246,22 @@ class Operator:
 
     # ---- heuristic outcomes
 
-    def acknowledge(self, gtid: Gtid, reason: str) -> Flow[Record]:
+    def acknowledge(self, gtid: Gtid, reason: str) -> Flow[DecisionRecord]:
         """Close the record of a transaction that was ended otherwise somewhere. Raises UsageError if there is nothing to acknowledge."""
         if not reason:
             raise UsageError("an acknowledgement needs a --reason, which is kept with the decision")
-        examined = yield from self.examine(gtid)
-        record = examined.record
-        if record is None or examined.forgotten:
-            self._check_known(examined)
+        status = yield from self.examine(gtid)
+        record = status.record
+        if record is None or status.forgotten:
+            self._check_known(status)
             raise UsageError(f"transaction {gtid} has no decision on record, so nothing was ended against it")
         if record.resolved is not None:
             raise UsageError(
                 f"transaction {gtid} was acknowledged by {record.resolved.by} already: {record.resolved.reason}"
             )
         expected = Outcome.COMMITTED if record.decision is Decision.COMMIT else Outcome.ABORTED
-        self._check_ended(examined.branches, examined.unreachable)
-        for found in examined.branches:
+        self._check_ended(status.branches, status.unreachable)
+        for found in status.branches:
             if found.error:
                 record.heuristic.setdefault(found.participant, Outcome.UNKNOWN.value)
             elif found.outcome is not None and found.outcome is not expected:
@@ -267,12 +272,12 @@ class Operator:
             raise UsageError(
                 f"every branch of transaction {gtid} followed its decision: there is nothing to acknowledge"
             )
-        record.resolved = Resolution(self.by, examined.time, reason)
+        record.resolved = Resolution(self.by, status.time, reason)
         record.done = True
-        yield from ask("log: amend", self.log, "amend", [record])
+        yield from call_method("log: amend", self.log, "amend", [record])
         return record
 
-    def _check_ended(self, branches: Sequence[Found], unreachable: Mapping[str, str]) -> None:
+    def _check_ended(self, branches: Sequence[BranchStatus], unreachable: Mapping[str, str]) -> None:
         """Raises if one may still be ended as decided."""
         for found in branches:
             if found.prepared is not None:

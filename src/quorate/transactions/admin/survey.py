@@ -10,11 +10,11 @@ from quorate.errors import QuorateError
 from quorate.kv.protocol.decisions import GRACE_SECONDS
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.protocol.decision_log import DecisionLog
-from quorate.transactions.protocol.flow import Failed, Flow, ask, now, side_by_side
+from quorate.transactions.protocol.flow import Failed, Flow, call_method, gather, now
 from quorate.transactions.protocol.participant import Listed, Prepared
-from quorate.transactions.protocol.records import Decision, Record
+from quorate.transactions.protocol.records import Decision, DecisionRecord
 
-ASK_SECONDS = 15.0
+REQUEST_SECONDS = 15.0
 """For one participant's list."""
 
 
@@ -23,7 +23,7 @@ class TransactionStatus:
 
     __slots__ = ("gtid", "prepared", "record")
 
-    def __init__(self, gtid: Gtid, record: Record | None) -> None:
+    def __init__(self, gtid: Gtid, record: DecisionRecord | None) -> None:
         self.gtid = gtid
         self.record = record
         self.prepared: dict[str, Prepared] = {}
@@ -50,7 +50,7 @@ class TransactionStatus:
         return "finished" if record.done else "not confirmed everywhere"
 
 
-class Foreign:
+class ForeignBranch:
     """A prepared branch that recovery leaves alone, and ``why``."""
 
     __slots__ = ("age", "name", "owner", "participant", "why")
@@ -69,19 +69,20 @@ class Survey:
     def __init__(self, time: float) -> None:
         self.time = time
         self.transactions: list[TransactionStatus] = []
-        self.foreign: list[Foreign] = []
+        self.foreign: list[ForeignBranch] = []
         self.unreachable: dict[str, str] = {}
         self.log_error = ""
 
 
 def survey(participants: Mapping[str, Any], log: DecisionLog, space: str) -> Flow[Survey]:
-    lists = yield from side_by_side(
-        [ask(f"{name}: recover", participant, "recover") for name, participant in participants.items()], ASK_SECONDS
+    lists = yield from gather(
+        [call_method(f"{name}: recover", participant, "recover") for name, participant in participants.items()],
+        REQUEST_SECONDS,
     )
     found = Survey((yield from now()))
     statuses: dict[Gtid, TransactionStatus] = {}
     try:
-        for record in (yield from ask("log: records", log, "records")):
+        for record in (yield from call_method("log: records", log, "records")):
             statuses[record.gtid] = TransactionStatus(record.gtid, record)
     except QuorateError as error:
         found.log_error = str(error)
@@ -108,7 +109,7 @@ def _take(
             status = statuses.setdefault(branch.gtid, TransactionStatus(branch.gtid, None))
             status.prepared[name] = prepared
         elif (why := why_foreign(prepared, participants, space)) is not None:
-            found.foreign.append(Foreign(name, prepared, why))
+            found.foreign.append(ForeignBranch(name, prepared, why))
 
 
 def why_foreign(prepared: Prepared, participants: Mapping[str, Any], space: str) -> str | None:

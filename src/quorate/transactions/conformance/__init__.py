@@ -30,11 +30,14 @@ from typing import ClassVar
 from unittest import SkipTest
 
 from quorate.errors import UsageError
-from quorate.transactions.conformance.checks import Broken, Check, Finding
+from quorate.transactions.conformance.checks import BrokenRuleError, Check, CheckFailedError
 from quorate.transactions.conformance.harness import Harness
 from quorate.transactions.conformance.rules import RULES, Rule
 
-__all__ = ["RULES", "Broken", "Conformance", "Harness", "Rule", "broken", "hold"]
+# Earlier names of the exceptions, kept for compatibility.
+Broken = BrokenRuleError
+
+__all__ = ["RULES", "Broken", "BrokenRuleError", "Conformance", "Harness", "Rule", "broken", "hold"]
 
 
 def hold(rule: Rule, make: Callable[[], Harness], asynchronous: bool = False) -> None:
@@ -51,19 +54,19 @@ def hold(rule: Rule, make: Callable[[], Harness], asynchronous: bool = False) ->
             check.close()
     except SkipTest:
         raise
-    except Finding as found:
-        raise Broken(rule.name, str(found), rule.why) from found.__cause__
+    except CheckFailedError as found:
+        raise BrokenRuleError(rule.name, str(found), rule.why) from found.__cause__
     except Exception as error:
-        raise Broken(rule.name, f"{type(error).__name__}: {error}", rule.why) from error
+        raise BrokenRuleError(rule.name, f"{type(error).__name__}: {error}", rule.why) from error
 
 
-def broken(make: Callable[[], Harness], asynchronous: bool = False) -> dict[str, Broken]:
+def broken(make: Callable[[], Harness], asynchronous: bool = False) -> dict[str, BrokenRuleError]:
     """The rules that do not hold, by name."""
     found = {}
     for rule in RULES:
         try:
             hold(rule, make, asynchronous)
-        except Broken as error:
+        except BrokenRuleError as error:
             found[rule.name] = error
         except SkipTest:
             continue

@@ -9,11 +9,11 @@ from unittest import SkipTest
 
 from quorate.transactions import gtid as gtids
 from quorate.transactions.conformance.harness import Harness
-from quorate.transactions.errors import UnknownBranch
-from quorate.transactions.executors.aio import Shell as AsyncShell
-from quorate.transactions.executors.blocking import Shell
-from quorate.transactions.protocol.commit import Part, finish_once
-from quorate.transactions.protocol.flow import Done, Failed, Flow, ask, side_by_side
+from quorate.transactions.errors import UnknownBranchError
+from quorate.transactions.executors.aio import AsyncExecutor
+from quorate.transactions.executors.blocking import BlockingExecutor
+from quorate.transactions.protocol.commit import EnlistedBranch, finish_once
+from quorate.transactions.protocol.flow import Done, Failed, Flow, call_method, gather
 from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Prepared, Vote
 from quorate.transactions.protocol.records import Decision
 
@@ -23,7 +23,7 @@ TIMEOUT = 60.0
 _POLL_SECONDS = 0.02
 
 
-class Broken(AssertionError):
+class BrokenRuleError(AssertionError):
     """A rule that a participant does not keep."""
 
     def __init__(self, rule: str, found: str, why: str) -> None:
@@ -31,7 +31,7 @@ class Broken(AssertionError):
         super().__init__(f"{rule}: {found}\n\nThe rule: {why}")
 
 
-class Finding(Exception):
+class CheckFailedError(Exception):
     """What a rule found, told on as Broken."""
 
 
@@ -45,8 +45,8 @@ class Check:
 
     def run(self, flow: Flow[Any]) -> Any:
         if self._loop is not None:
-            return self._loop.run(AsyncShell().run(flow))
-        return Shell().run(flow)
+            return self._loop.run(AsyncExecutor().run(flow))
+        return BlockingExecutor().run(flow)
 
     def close(self) -> None:
         try:
@@ -57,12 +57,12 @@ class Check:
 
     def do(self, method: str, *arguments: Any) -> Any:
         """A method of the harness."""
-        return self.run(ask(f"harness: {method}", self.harness, method, *arguments))
+        return self.run(call_method(f"harness: {method}", self.harness, method, *arguments))
 
     # ---- for rules
 
-    def participant(self, name: str = NAME) -> "Asked":
-        return Asked(self, self.do("participant", name))
+    def participant(self, name: str = NAME) -> "ParticipantProbe":
+        return ParticipantProbe(self, self.do("participant", name))
 
     def branch(self, name: str = NAME, space: str = SPACE, timeout: float = TIMEOUT) -> Branch:
         return Branch(gtids.new(space, time.time(), timeout, secrets.randbits(gtids.RANDOM_BITS)), name)
@@ -75,22 +75,22 @@ class Check:
 
     def expect(self, holds: bool, found: str) -> None:
         if not holds:
-            raise Finding(found)
+            raise CheckFailedError(found)
 
     def expect_seen(self, key: str, times: int, when: str) -> None:
         found = self.seen(key)
         self.expect(found == times, f"{when}, the work is seen {found} times, expected {times}")
 
     def eventually(self, holds: Callable[[], bool], found: str) -> None:
-        until = time.monotonic() + self.harness.patience
+        until = time.monotonic() + self.harness.timeout
         while not holds():
             if time.monotonic() > until:
-                raise Finding(f"{found} (within {self.harness.patience:g} s)")
+                raise CheckFailedError(f"{found} (within {self.harness.timeout:g} s)")
             time.sleep(_POLL_SECONDS)
 
-    def side_by_side(self, flows: Sequence[Flow[Any]]) -> list[Any]:
+    def gather(self, flows: Sequence[Flow[Any]]) -> list[Any]:
         found: list[Any] = []
-        for result in self.run(side_by_side(flows)):
+        for result in self.run(gather(flows)):
             if isinstance(result, Failed):
                 raise result.error
             assert isinstance(result, Done)
@@ -98,7 +98,7 @@ class Check:
         return found
 
 
-class Asked:
+class ParticipantProbe:
     """A participant, and what a coordinator asks of it."""
 
     def __init__(self, check: Check, participant: Any) -> None:
@@ -114,15 +114,15 @@ class Asked:
             raise SkipTest(f"the participant has no {method}")
 
     def flow(self, method: str, *arguments: Any) -> Flow[Any]:
-        return ask(f"{self.it.name}: {method}", self.it, method, *arguments)
+        return call_method(f"{self.it.name}: {method}", self.it, method, *arguments)
 
-    def ask(self, method: str, *arguments: Any) -> Any:
+    def call(self, method: str, *arguments: Any) -> Any:
         return self.check.run(self.flow(method, *arguments))
 
-    def refused(self, method: str, *arguments: Any) -> Exception | None:
+    def error_of(self, method: str, *arguments: Any) -> Exception | None:
         """The error with which it refuses; None if it does not."""
         try:
-            self.ask(method, *arguments)
+            self.call(method, *arguments)
         except Exception as error:
             return error
         return None
@@ -133,7 +133,7 @@ class Asked:
     def prepared(self, branch: Branch, key: str) -> Branch:
         """Work, and a yes. The branch, as the decision's record would give it to another process."""
         self.work(branch, key)
-        vote = self.ask("prepare", branch)
+        vote = self.call("prepare", branch)
         self.check.expect(vote is Vote.YES, f"prepare gave {vote!r} where work was done, expected {Vote.YES}")
         return kept(branch)
 
@@ -145,16 +145,16 @@ class Asked:
 
     def finish(self, decision: Decision, branch: Branch) -> Outcome:
         """As commit and recovery do: an UnknownBranch is judged by the outcome."""
-        found: Outcome = self.check.run(finish_once(decision, Part(branch, self.it)))
+        found: Outcome = self.check.run(finish_once(decision, EnlistedBranch(branch, self.it)))
         return found
 
     def recovered(self, branch: Branch) -> Outcome:
         """Committed as recovery does it."""
-        self.ask("fence", branch)
+        self.call("fence", branch)
         return self.commit(branch)
 
     def outcome(self, branch: Branch) -> Outcome:
-        found = self.ask("outcome", branch)
+        found = self.call("outcome", branch)
         self.check.expect(isinstance(found, Outcome), f"outcome gave {found!r}, expected an Outcome")
         assert isinstance(found, Outcome)
         return found
@@ -163,7 +163,7 @@ class Asked:
         """The branch among what is prepared, as one of ours."""
         found = [
             prepared
-            for prepared in self.ask("recover")
+            for prepared in self.call("recover")
             if prepared.branch is not None
             and prepared.branch.gtid == branch.gtid
             and prepared.branch.participant == branch.participant
@@ -181,4 +181,4 @@ def kept(branch: Branch) -> Branch:
 
 
 def unknown(error: Exception | None) -> bool:
-    return isinstance(error, UnknownBranch)
+    return isinstance(error, UnknownBranchError)

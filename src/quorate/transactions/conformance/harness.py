@@ -1,10 +1,14 @@
 """What a system's author tells the conformance kit: how to get a participant, how to work, and how to do harm."""
 
+import inspect
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Any
 
 from quorate.transactions.protocol.participant import Branch
+
+_RENAMED = {"look": "read", "lose_answer": "lose_response", "patience": "timeout"}
+"""Earlier names of the harness's attributes. A subclass may still define them."""
 
 
 class Harness:
@@ -15,8 +19,14 @@ class Harness:
 
     asynchronous = False
     """The test runs on an event loop: participants and connections may be asynchronous. Set by the kit."""
-    patience = 10.0
+    timeout = 10.0
     """Seconds in which the system notices that a connection broke."""
+
+    def __init_subclass__(cls) -> None:
+        super().__init_subclass__()
+        for old, new in _RENAMED.items():
+            if hasattr(cls, old) and (old in vars(cls) or getattr(cls, new) is getattr(Harness, new)):
+                setattr(cls, new, inspect.getattr_static(cls, old))
 
     def open(self) -> Any:
         """Make the system."""
@@ -42,7 +52,7 @@ class Harness:
 
     # ---- if it can be done
 
-    def look(self, participant: Any, branch: Branch) -> Any:
+    def read(self, participant: Any, branch: Branch) -> Any:
         """Begin the branch, and only read in it."""
         raise NotImplementedError
 
@@ -58,7 +68,7 @@ class Harness:
         """Have something prepared that no coordinator of ours knows; its name, as ``recover`` should list it. ``close`` has to end it."""
         raise NotImplementedError
 
-    def lose_answer(self, participant: Any, method: str) -> AbstractContextManager[Any]:
+    def lose_response(self, participant: Any, method: str) -> AbstractContextManager[Any]:
         """Within it, what the participant asks of the system for ``method`` (``prepare``, ``commit`` or ``commit_one_phase``) is done, and the answer is lost."""
         raise NotImplementedError
 

@@ -6,8 +6,8 @@ from quorate.transactions.drivers import descriptor_of, shut_down
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.guard import MYSQL_ENDINGS, allow, refuse
 from quorate.transactions.drivers.pymysql import packet, resetting, translated
-from quorate.transactions.drivers.session import Answer
-from quorate.transactions.errors import ConnectionBroken
+from quorate.transactions.drivers.session import StatementResult
+from quorate.transactions.errors import ConnectionBrokenError
 
 _IN_TRANSACTION = 1
 
@@ -23,8 +23,8 @@ class AiomysqlSession:
     def __init__(self, connection: Any) -> None:
         self.connection = connection
         self._attached = False
-        self._hung_up = False
-        self._asked = False
+        self._disconnected = False
+        self._in_flight = False
         """Its answer is still to come, or nobody took it."""
         self.is_own = False
         self._is_used = False
@@ -33,16 +33,16 @@ class AiomysqlSession:
 
     def state(self) -> str:
         closed = getattr(self.connection, "closed", False) or not getattr(self.connection, "_connected", True)
-        if self._hung_up or self._asked or closed:
+        if self._disconnected or self._in_flight or closed:
             return sessions.BROKEN
         if self._attached or self.connection.server_status & _IN_TRANSACTION:
             return sessions.OPEN
         return sessions.IDLE
 
-    async def execute(self, statement: str) -> Answer:
-        if self._hung_up or self._asked:
-            raise ConnectionBroken("the connection is lost")
-        self._asked = True
+    async def execute(self, statement: str) -> StatementResult:
+        if self._disconnected or self._in_flight:
+            raise ConnectionBrokenError("the connection is lost")
+        self._in_flight = True
         if self._is_used:
             self._is_used = False
             await self._reset()
@@ -60,11 +60,11 @@ class AiomysqlSession:
         except Exception as error:
             if isinstance(error, (OSError, RuntimeError)) or _is_drivers(error):
                 found = translated(error)
-                self._asked = isinstance(found, ConnectionBroken)
+                self._in_flight = isinstance(found, ConnectionBrokenError)
                 raise found from error
             raise
-        self._asked = False
-        return Answer("", rows)
+        self._in_flight = False
+        return StatementResult("", rows)
 
     def attach(self, why: str) -> None:
         self._attached = True
@@ -91,10 +91,10 @@ class AiomysqlSession:
                 while connection._result.has_next:
                     await connection._read_query_result()
         except Exception as error:
-            raise ConnectionBroken(str(error)) from error
+            raise ConnectionBrokenError(str(error)) from error
 
-    def hang_up(self) -> None:
-        self._hung_up = True
+    def disconnect(self) -> None:
+        self._disconnected = True
         shut_down(self.fileno())
 
     def fileno(self) -> int:
@@ -102,7 +102,7 @@ class AiomysqlSession:
         return descriptor_of(getattr(self.connection, "_writer", None) or getattr(self.connection, "_transport", None))
 
     def close(self) -> None:
-        self._hung_up = True
+        self._disconnected = True
         self.connection.close()
 
 

@@ -10,9 +10,9 @@ import asyncpg
 from quorate.errors import UsageError
 from quorate.transactions.drivers import descriptor_of, shut_down
 from quorate.transactions.drivers import session as sessions
-from quorate.transactions.drivers.guard import ending, refused
-from quorate.transactions.drivers.session import Answer, SqlError
-from quorate.transactions.errors import ConnectionBroken
+from quorate.transactions.drivers.guard import ending, guard_error
+from quorate.transactions.drivers.session import SqlError, StatementResult
+from quorate.transactions.errors import ConnectionBrokenError
 
 _SENDING = ("execute", "executemany", "fetch", "fetchrow", "fetchval", "fetchmany", "prepare", "cursor")
 """Methods that take a statement."""
@@ -20,7 +20,7 @@ _reasons: "weakref.WeakKeyDictionary[Any, str]" = weakref.WeakKeyDictionary()
 """Of connections that take part: why they cannot end the transaction."""
 
 
-def _looks(name: str) -> Any:
+def _guarded_method(name: str) -> Any:
     """A method of asyncpg's that looks at its statement before it sends it. Raises UsageError for one that would end the transaction."""
     own = getattr(asyncpg.Connection, name)
 
@@ -28,17 +28,17 @@ def _looks(name: str) -> Any:
     def method(self: Any, statement: str, *arguments: Any, **options: Any) -> Any:
         found = ending(statement)
         if found:
-            raise refused(found, _reasons[self])
+            raise guard_error(found, _reasons[self])
         return getattr(super(type(self), self), name)(statement, *arguments, **options)
 
     return method
 
 
 @lru_cache
-def _looking(kind: Any) -> type[Any]:
+def _guarded_class(kind: Any) -> type[Any]:
     """The same class of connections, which looks. asyncpg's have no room for attributes of ours."""
-    body = {name: _looks(name) for name in _SENDING}
-    body |= {"__slots__": (), "__module__": kind.__module__, "quorate_looks_for": kind}
+    body = {name: _guarded_method(name) for name in _SENDING}
+    body |= {"__slots__": (), "__module__": kind.__module__, "quorate_unguarded_class": kind}
     return new_class(kind.__name__, (kind,), exec_body=lambda namespace: namespace.update(body))
 
 
@@ -48,21 +48,21 @@ class AsyncpgSession:
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection
-        self._hung_up = False
-        self._asked = False
+        self._disconnected = False
+        self._in_flight = False
         """Its answer is still to come, or nobody took it."""
         self.begin_options = ""
         """What a transaction is begun with, such as " isolation level serializable"."""
 
     def state(self) -> str:
-        if self._hung_up or self._asked or self.connection.is_closed():
+        if self._disconnected or self._in_flight or self.connection.is_closed():
             return sessions.BROKEN
         return sessions.OPEN if self.connection.is_in_transaction() else sessions.IDLE
 
-    async def execute(self, statement: str) -> Answer:
-        if self._hung_up or self._asked:
-            raise ConnectionBroken("the connection is lost")
-        self._asked = True
+    async def execute(self, statement: str) -> StatementResult:
+        if self._disconnected or self._in_flight:
+            raise ConnectionBrokenError("the connection is lost")
+        self._in_flight = True
         reads = statement.startswith("select") and ";" not in statement
         try:
             # of the class itself, for the connection's own refuse some of ours
@@ -71,40 +71,42 @@ class AsyncpgSession:
         except asyncpg.PostgresError as error:
             code = error.sqlstate or ""
             if code.startswith(("57P", "08")):
-                raise ConnectionBroken(str(error), code) from error
-            self._asked = False
+                raise ConnectionBrokenError(str(error), code) from error
+            self._in_flight = False
             raise SqlError(f"{error} ({code})", code) from error
         except (OSError, asyncpg.InterfaceError, asyncpg.InternalClientError) as error:
             if isinstance(error, asyncpg.InterfaceError) and "another operation" in str(error):
                 raise UsageError("the connection is busy with another statement") from error
-            raise ConnectionBroken(str(error)) from error
+            raise ConnectionBrokenError(str(error)) from error
         if found is None:
             # what asyncpg gives for a statement that was under way when somebody closed the connection
-            raise ConnectionBroken("the connection was closed before the answer came")
-        self._asked = False
-        return Answer(f"SELECT {len(found)}", [tuple(row) for row in found]) if reads else Answer(found)
+            raise ConnectionBrokenError("the connection was closed before the answer came")
+        self._in_flight = False
+        return (
+            StatementResult(f"SELECT {len(found)}", [tuple(row) for row in found]) if reads else StatementResult(found)
+        )
 
     def attach(self, why: str) -> None:
         kind: Any = type(self.connection)
-        if not hasattr(kind, "quorate_looks_for"):
-            self.connection.__class__ = _looking(kind)
+        if not hasattr(kind, "quorate_unguarded_class"):
+            self.connection.__class__ = _guarded_class(kind)
         _reasons[self.connection] = why
         # blocks of ``transaction()`` are savepoints then, as they are in a transaction that asyncpg has begun
         self.connection._top_xact = self.connection.transaction()
 
     def detach(self) -> None:
         kind: Any = type(self.connection)
-        if hasattr(kind, "quorate_looks_for"):
-            self.connection.__class__ = kind.quorate_looks_for
+        if hasattr(kind, "quorate_unguarded_class"):
+            self.connection.__class__ = kind.quorate_unguarded_class
             self.connection._top_xact = None
 
-    def hang_up(self) -> None:
-        self._hung_up = True
+    def disconnect(self) -> None:
+        self._disconnected = True
         shut_down(self.fileno())
 
     def fileno(self) -> int:
         return descriptor_of(getattr(self.connection, "_transport", None))
 
     def close(self) -> None:
-        self._hung_up = True
+        self._disconnected = True
         self.connection.terminate()

@@ -17,20 +17,20 @@ from quorate.zookeeper.protocol.constants import Code
 _PATH = re.compile(r"(/[^/\x00-\x1f\x7f-\x9f\ud800-\uf8ff\ufff0-\uffff]+)+\Z")
 _FRAME_BYTES = 64
 """More than a request, an operation of one, and an entry of an ACL need besides their texts."""
-_WORDS: dict[int, str] = {
+_REASONS: dict[int, str] = {
     Code.NO_AUTH: "its ACL does not allow that",
     Code.NO_CHILDREN_FOR_EPHEMERALS: "its parent is ephemeral",
     Code.NODE_EXISTS: "it exists",
     Code.NOT_EMPTY: "it has children",
 }
-_REFUSALS = {Code.NO_NODE, Code.BAD_VERSION, *_WORDS}
+_REJECTIONS = {Code.NO_NODE, Code.BAD_VERSION, *_REASONS}
 
 
 class EnsembleError(QuorateError):
     """The ensemble does not answer, or not as it should. What was asked may have been done, or be done yet."""
 
 
-class Refused:
+class Rejection:
     """What was asked cannot be done as things are. ``code``: ZooKeeper's; ``index``: of the operation to blame, in a multi."""
 
     __slots__ = ("code", "index")
@@ -109,7 +109,7 @@ class Connection(Protocol):
     name: str
     chroot: str
 
-    def ask(self, requests: Sequence[Request], seconds: float) -> Sequence[Reply]:
+    def request(self, requests: Sequence[Request], seconds: float) -> Sequence[Reply]:
         """The reply to each, in one session. Raises EnsembleError."""
 
     def close(self) -> None: ...
@@ -125,58 +125,58 @@ class Ensemble:
     def close(self) -> None:
         self.connection.close()
 
-    def ask(self, *requests: Request, synced: bool = False) -> list[Any]:
+    def request(self, *requests: Request, synced: bool = False) -> list[Any]:
         """The answer to each, in one session; Refused where that is the answer. ``synced``: after the member that answers has caught up with the leader.
         Raises EnsembleError."""
         if not synced:
-            return [self._answer(reply) for reply in self.connection.ask(requests, self.seconds)]
-        caught_up, *answers = self.ask(Operation("sync", "/"), *requests)
-        if isinstance(caught_up, Refused):
+            return [self._result(reply) for reply in self.connection.request(requests, self.seconds)]
+        caught_up, *results = self.request(Operation("sync", "/"), *requests)
+        if isinstance(caught_up, Rejection):
             raise self._error(caught_up.code)
-        return answers
+        return results
 
-    def _answer(self, reply: Reply) -> Any:
+    def _result(self, reply: Reply) -> Any:
         if not reply.code:
             return reply.value
         if reply.value is not None and reply.code in reply.value:
-            return Refused(reply.code, reply.value.index(reply.code))
-        if reply.code in _REFUSALS:
-            return Refused(reply.code)
+            return Rejection(reply.code, reply.value.index(reply.code))
+        if reply.code in _REJECTIONS:
+            return Rejection(reply.code)
         raise self._error(reply.code)
 
     def _error(self, code: int) -> EnsembleError:
-        return EnsembleError(f"ZooKeeper at {self.connection.name}: {_told(code)}")
+        return EnsembleError(f"ZooKeeper at {self.connection.name}: {_code_name(code)}")
 
-    def multi(self, operations: Sequence[Operation]) -> Refused | None:
+    def multi(self, operations: Sequence[Operation]) -> Rejection | None:
         """All or none. Why not; None if all are done. Raises EnsembleError."""
         return self._several([operations])[0]
 
-    def one_by_one(self, operations: Sequence[Operation]) -> list[Refused | None]:
+    def one_by_one(self, operations: Sequence[Operation]) -> list[Rejection | None]:
         """Each by itself: why it cannot be done, None if it is done. Raises EnsembleError."""
         return self._several([[operation] for operation in operations])
 
-    def _several(self, multis: Sequence[Sequence[Operation]]) -> list[Refused | None]:
-        answers = self.ask(*multis)
-        for operations, answer in zip(multis, answers, strict=True):
-            if not isinstance(answer, Refused) and len(answer) != len(operations):
+    def _several(self, multis: Sequence[Sequence[Operation]]) -> list[Rejection | None]:
+        results = self.request(*multis)
+        for operations, result in zip(multis, results, strict=True):
+            if not isinstance(result, Rejection) and len(result) != len(operations):
                 raise EnsembleError(
-                    f"ZooKeeper at {self.connection.name}: {len(answer)} results of {len(operations)} operations"
+                    f"ZooKeeper at {self.connection.name}: {len(result)} results of {len(operations)} operations"
                 )
-        return [answer if isinstance(answer, Refused) else None for answer in answers]
+        return [result if isinstance(result, Rejection) else None for result in results]
 
 
-def why_not(operation: Operation, refused: Refused) -> str:
+def describe_rejection(operation: Operation, refused: Rejection) -> str:
     """A sentence for the user."""
     code = refused.code
     if code == Code.BAD_VERSION:
-        told = "it has been changed" if operation.kind == "check" else f"its version is not {operation.version}"
+        message = "it has been changed" if operation.kind == "check" else f"its version is not {operation.version}"
     elif code == Code.NO_NODE:
-        told = "its parent does not exist" if operation.kind == "create" else "it does not exist"
+        message = "its parent does not exist" if operation.kind == "create" else "it does not exist"
     else:
-        told = _WORDS.get(code) or _told(code)
-    return f"znode {operation.path}: {told}"
+        message = _REASONS.get(code) or _code_name(code)
+    return f"znode {operation.path}: {message}"
 
 
-def _told(code: int) -> str:
+def _code_name(code: int) -> str:
     """Servers may have errors that are newer than this."""
     return Code(code).name.lower().replace("_", " ") if code in Code.__members__.values() else f"error {code}"

@@ -72,7 +72,7 @@ def _is_plain(text: str) -> bool:
     return all(call.lower() in _HARMLESS for call in _CALLS.findall(text) if call)
 
 
-class Refusal:
+class GuardedMethod:
     """Stands where a method of the connection's was."""
 
     __slots__ = ("_what", "plain", "why")
@@ -84,21 +84,21 @@ class Refusal:
         """All statements since then were; see ``is_plain``."""
 
     def __call__(self, *_: Any, **__: Any) -> Any:
-        raise refused(self._what, self.why)
+        raise guard_error(self._what, self.why)
 
 
-def refused(what: str, why: str) -> UsageError:
+def guard_error(what: str, why: str) -> UsageError:
     return UsageError(f"{what} was refused: {why}")
 
 
 def refuse(connection: Any, methods: Iterable[str], why: str) -> None:
     """From now on these methods of the connection raise UsageError. ``why``: a sentence."""
     for method in methods:
-        vars(connection)[method] = Refusal(f"{method}()", why)
+        vars(connection)[method] = GuardedMethod(f"{method}()", why)
 
 
 def allow(connection: Any, methods: Iterable[str]) -> None:
     """They work again."""
     for method in methods:
-        if isinstance(vars(connection).get(method), Refusal):
+        if isinstance(vars(connection).get(method), GuardedMethod):
             del vars(connection)[method]

@@ -16,7 +16,7 @@ from quorate.zookeeper.client import Reply, Stat
 from quorate.zookeeper.protocol.constants import Code
 
 
-class Kazoo:
+class KazooConnection:
     """``client`` has kazoo's default handler; its ``default_acl`` is that of what is created without one."""
 
     def __init__(self, client: Any) -> None:
@@ -45,7 +45,7 @@ class Kazoo:
         if not self._inherited:
             self._client.remove_listener(self._state_changed)
 
-    def ask(self, requests: Sequence[Request], seconds: float) -> Sequence[Reply]:
+    def request(self, requests: Sequence[Request], seconds: float) -> Sequence[Reply]:
         if self._inherited:
             raise UsageError(
                 f"the KazooClient of {self.name} was made before this process was forked off, and its connection is the other process's; "
@@ -101,14 +101,14 @@ def _add(multi: Any, operation: Operation) -> None:
         multi.check(operation.path, operation.version)
 
 
-def _reply(answer: Any) -> Reply:
-    if isinstance(answer, list) and any(isinstance(result, Exception) for result in answer):
+def _reply(result: Any) -> Reply:
+    if isinstance(result, list) and any(isinstance(item, Exception) for item in result):
         # of a multi: those before the one that cannot be done have no error of their own, and those after it another one
-        codes = [getattr(result, "code", 0) or 0 for result in answer]
+        codes = [getattr(item, "code", 0) or 0 for item in result]
         return Reply(next(filter(None, codes), Code.RUNTIME_INCONSISTENCY), value=codes)
-    if isinstance(answer, tuple) and hasattr(answer, "czxid"):
-        return Reply(0, value=Stat(*answer))
-    if isinstance(answer, tuple):
-        found, stat = answer
+    if isinstance(result, tuple) and hasattr(result, "czxid"):
+        return Reply(0, value=Stat(*result))
+    if isinstance(result, tuple):
+        found, stat = result
         return Reply(0, value=(found, Stat(*stat)))
-    return Reply(0, value=answer)
+    return Reply(0, value=result)

@@ -8,8 +8,8 @@ from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers import shut_down
 from quorate.transactions.drivers.guard import MYSQL_ENDINGS, allow, refuse
 from quorate.transactions.drivers.pymysql import translated
-from quorate.transactions.drivers.session import Answer
-from quorate.transactions.errors import ConnectionBroken
+from quorate.transactions.drivers.session import StatementResult
+from quorate.transactions.errors import ConnectionBrokenError
 
 
 class MysqlclientSession:
@@ -19,19 +19,19 @@ class MysqlclientSession:
     def __init__(self, connection: Any) -> None:
         self.connection = connection
         self._attached = False
-        self._hung_up = False
-        self._asked = False
+        self._disconnected = False
+        self._in_flight = False
         """Its answer is still to come, or nobody took it."""
 
     def state(self) -> str:
-        if self._hung_up or self._asked or not self.connection.open:
+        if self._disconnected or self._in_flight or not self.connection.open:
             return sessions.BROKEN
         return sessions.OPEN if self._attached else sessions.IDLE
 
-    def execute(self, statement: str) -> Answer:
-        if self._hung_up or self._asked:
-            raise ConnectionBroken("the connection is lost")
-        self._asked = True
+    def execute(self, statement: str) -> StatementResult:
+        if self._disconnected or self._in_flight:
+            raise ConnectionBrokenError("the connection is lost")
+        self._in_flight = True
         rows: list[Any] = []
         try:
             cursor = self.connection.cursor()
@@ -44,10 +44,10 @@ class MysqlclientSession:
                 cursor.close()
         except MySQLdb.Error as error:
             found = translated(error)
-            self._asked = isinstance(found, ConnectionBroken)
+            self._in_flight = isinstance(found, ConnectionBrokenError)
             raise found from error
-        self._asked = False
-        return Answer("", rows)
+        self._in_flight = False
+        return StatementResult("", rows)
 
     def attach(self, why: str) -> None:
         self._attached = True
@@ -57,13 +57,13 @@ class MysqlclientSession:
         self._attached = False
         allow(self.connection, MYSQL_ENDINGS)
 
-    def hang_up(self) -> None:
-        self._hung_up = True
+    def disconnect(self) -> None:
+        self._disconnected = True
         shut_down(self.fileno())
 
     def fileno(self) -> int:
         return int(self.connection.fileno()) if self.connection.open else -1
 
     def close(self) -> None:
-        self._hung_up = True
+        self._disconnected = True
         self.connection.close()

@@ -14,9 +14,9 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from quorate.errors import UsageError
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers import shut_down
-from quorate.transactions.drivers.guard import Refusal, allow, ending, is_plain, refuse, refused
-from quorate.transactions.drivers.session import Answer, SqlError
-from quorate.transactions.errors import ConnectionBroken
+from quorate.transactions.drivers.guard import GuardedMethod, allow, ending, guard_error, is_plain, refuse
+from quorate.transactions.drivers.session import SqlError, StatementResult
+from quorate.transactions.errors import ConnectionBrokenError
 
 Connection = psycopg.Connection[Any] | psycopg.AsyncConnection[Any]
 
@@ -57,7 +57,7 @@ class PsycopgSession:
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
         self._pgconn = connection.pgconn
-        self._hung_up = False
+        self._disconnected = False
         self._request: PsycopgRequest | None = None
         self._resetting: PsycopgRequest | None = None
         """Its answer is still to be read."""
@@ -87,7 +87,7 @@ class PsycopgSession:
         return int(self._pgconn.backend_pid)
 
     def state(self) -> str:
-        if self._hung_up or self._pgconn.status != _OK:
+        if self._disconnected or self._pgconn.status != _OK:
             return sessions.BROKEN
         if self._resetting is not None:
             return sessions.IDLE
@@ -96,7 +96,7 @@ class PsycopgSession:
     def execute(self, statement: str) -> "PsycopgRequest":
         resetting, self._resetting = self._resetting, None
         status = self._pgconn.transaction_status
-        if status == _ACTIVE and not self._hung_up and resetting is None:
+        if status == _ACTIVE and not self._disconnected and resetting is None:
             raise UsageError("the connection is busy with another statement")
         if self._is_used:
             self._is_used = False
@@ -108,21 +108,21 @@ class PsycopgSession:
     def attach(self, why: str) -> None:
         refuse(self.connection, _ENDINGS, why)
         factory: Any = self.connection.cursor_factory
-        self.connection.cursor_factory = _looking(factory)
+        self.connection.cursor_factory = _guarded_class(factory)
 
     def detach(self) -> None:
-        refusal = vars(self.connection).get("commit")
-        if not isinstance(refusal, Refusal):
+        guard = vars(self.connection).get("commit")
+        if not isinstance(guard, GuardedMethod):
             return
-        self._plain = refusal.plain
+        self._plain = guard.plain
         allow(self.connection, _ENDINGS)
         factory: Any = self.connection.cursor_factory
-        self.connection.cursor_factory = getattr(factory, "quorate_looks_for", factory)
+        self.connection.cursor_factory = getattr(factory, "quorate_unguarded_class", factory)
 
     def reset(self) -> None:
         connection = self.connection
         if _begins_of(connection) != self._begins:
-            raise ConnectionBroken("the program changed how its transactions begin")
+            raise ConnectionBrokenError("the program changed how its transactions begin")
         if _makes_of(connection) != self._makes:
             for name, value in zip(_MAKES, self._makes, strict=True):
                 setattr(connection, name, value)
@@ -133,8 +133,8 @@ class PsycopgSession:
         else:
             self._resetting = PsycopgRequest(self._pgconn, _RESET)
 
-    def hang_up(self) -> None:
-        self._hung_up = True
+    def disconnect(self) -> None:
+        self._disconnected = True
         if self._request is not None and self._request.on_cut is not None:
             # libpq's socket may be closed at once, and then nobody hears of it any more
             self._request.on_cut()
@@ -147,7 +147,7 @@ class PsycopgSession:
             return -1
 
     def close(self) -> None:
-        self._hung_up = True
+        self._disconnected = True
         self._pgconn.finish()
 
 
@@ -165,7 +165,7 @@ class PsycopgRequest:
         try:
             self._descriptor = pgconn.socket
         except psycopg.Error as error:
-            raise ConnectionBroken(_text(error)) from error
+            raise ConnectionBrokenError(_text(error)) from error
         if resetting is None or self._is_reset(resetting):
             self._send()
 
@@ -175,15 +175,15 @@ class PsycopgRequest:
             while self._pgconn.flush():
                 os.sched_yield()
         except psycopg.Error as error:
-            raise ConnectionBroken(_text(error)) from error
+            raise ConnectionBrokenError(_text(error)) from error
 
     def _is_reset(self, resetting: "PsycopgRequest") -> bool:
         if not resetting.advance():
             return False
         try:
-            names = [row[0].replace('"', '""') for row in resetting.answer().rows if row[0]]
+            names = [row[0].replace('"', '""') for row in resetting.result().rows if row[0]]
         except SqlError as error:
-            raise ConnectionBroken(str(error), error.code) from error
+            raise ConnectionBrokenError(str(error), error.code) from error
         if names:
             forget = "; ".join(f'deallocate "{name}"' for name in names)
             self._resetting = PsycopgRequest(self._pgconn, forget)
@@ -207,10 +207,10 @@ class PsycopgRequest:
                     return True
                 self._results.append(result)
         except psycopg.Error as error:
-            raise ConnectionBroken(_text(error)) from error
+            raise ConnectionBrokenError(_text(error)) from error
         return False
 
-    def answer(self) -> Answer:
+    def result(self) -> StatementResult:
         rows: list[Sequence[Any]] = []
         for number, result in enumerate(self._results):
             if result.status == _COMMAND_OK:
@@ -221,52 +221,56 @@ class PsycopgRequest:
                     "utf-8", "replace"
                 )
                 if code in _CUT_OFF or not code or self._pgconn.status != _OK or number < self._first:
-                    raise ConnectionBroken(message.strip(), code)
+                    raise ConnectionBrokenError(message.strip(), code)
                 raise SqlError(f"{message.strip()} ({code})", code)
             for row in range(result.ntuples):
                 rows.append(tuple([_decoded(result.get_value(row, column)) for column in range(result.nfields)]))
         tag = self._results[-1].command_status if self._results else None
-        return Answer(tag.decode() if tag else "", rows)
+        return StatementResult(tag.decode() if tag else "", rows)
 
 
-class _Looks:
+class _GuardedCursor:
     """A cursor that looks at statements before it sends them. Comes before the class that the connection has for its cursors, blocking or not."""
 
     def execute(self, query: Any, *arguments: Any, **options: Any) -> Any:
-        _look(self, query)
+        _check_statement(self, query)
         return super().execute(query, *arguments, **options)  # type: ignore[misc]  # the class after this one has it
 
     def executemany(self, query: Any, *arguments: Any, **options: Any) -> Any:
-        _look(self, query)
+        _check_statement(self, query)
         return super().executemany(query, *arguments, **options)  # type: ignore[misc]  # see execute
 
     def stream(self, query: Any, *arguments: Any, **options: Any) -> Any:
-        _look(self, query)
+        _check_statement(self, query)
         return super().stream(query, *arguments, **options)  # type: ignore[misc]  # see execute
 
 
-def _look(cursor: Any, query: Any) -> None:
+def _check_statement(cursor: Any, query: Any) -> None:
     """Raises UsageError for a statement that would end the transaction. The cursor may live longer than that."""
-    refusal = vars(cursor.connection).get("commit")
-    if not isinstance(refusal, Refusal):
+    guard = vars(cursor.connection).get("commit")
+    if not isinstance(guard, GuardedMethod):
         return
     if isinstance(query, bytes):
         text = query.decode("utf-8", "replace")
     else:
         text = query if isinstance(query, str) else sql.as_string(query, cursor.connection)
-    if refusal.plain and not is_plain(text):
-        refusal.plain = False
+    if guard.plain and not is_plain(text):
+        guard.plain = False
     found = ending(text)
     if found:
-        raise refused(found, refusal.why)
+        raise guard_error(found, guard.why)
 
 
 @lru_cache
-def _looking(factory: Any) -> Any:
+def _guarded_class(factory: Any) -> Any:
     """The same class of cursors, which looks."""
-    if not isinstance(factory, type) or issubclass(factory, _Looks):
+    if not isinstance(factory, type) or issubclass(factory, _GuardedCursor):
         return factory
-    return type(factory.__name__, (_Looks, factory), {"quorate_looks_for": factory, "__module__": factory.__module__})
+    return type(
+        factory.__name__,
+        (_GuardedCursor, factory),
+        {"quorate_unguarded_class": factory, "__module__": factory.__module__},
+    )
 
 
 def _decoded(value: bytes | None) -> str | None:
@@ -283,7 +287,7 @@ def connect(conninfo: str, seconds: float, **options: Any) -> PsycopgSession:
     try:
         return PsycopgSession(psycopg.connect(conninfo, autocommit=True, **chosen))
     except psycopg.Error as error:
-        raise ConnectionBroken(_text(error)) from error
+        raise ConnectionBrokenError(_text(error)) from error
 
 
 def settings_of(conninfo: str) -> dict[str, str]:

@@ -10,8 +10,8 @@ from pymysql.constants import COMMAND, SERVER_STATUS
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers import shut_down
 from quorate.transactions.drivers.guard import MYSQL_ENDINGS, allow, refuse
-from quorate.transactions.drivers.session import Answer, SqlError
-from quorate.transactions.errors import ConnectionBroken
+from quorate.transactions.drivers.session import SqlError, StatementResult
+from quorate.transactions.errors import ConnectionBrokenError
 
 CUT_OFF = (0, 1053, 1317, 1927, 2006, 2013, 2014, 2027, 2055)
 """Errors after which there is no connection: of the client's, or because the server goes down or was told to end it."""
@@ -34,7 +34,7 @@ class PyMySQLSession:
     def __init__(self, connection: Any) -> None:
         self.connection = connection
         self._attached = False
-        self._hung_up = False
+        self._disconnected = False
         self.is_own = False
         self._is_used = False
         """It is to be reset with the next statement."""
@@ -42,12 +42,16 @@ class PyMySQLSession:
         """Its settings can be said in a compound statement: before no command of the program's, and no mode that ends with that statement."""
         self._resetting: list[bytes] = []
         """Packets that do so, once they were needed."""
-        self._asked: PyMySQLRequest | None = None
+        self._in_flight: PyMySQLRequest | None = None
         """Its answer is still to come: the connection is of no use to anybody else, for they would be given that answer."""
         self._as_opened = {name: getattr(connection, name) for name in _SETTINGS}
 
     def state(self) -> str:
-        if self._hung_up or not self.connection.open or (self._asked is not None and not self._asked.answered):
+        if (
+            self._disconnected
+            or not self.connection.open
+            or (self._in_flight is not None and not self._in_flight.complete)
+        ):
             return sessions.BROKEN
         if self._attached or self.connection.server_status & SERVER_STATUS.SERVER_STATUS_IN_TRANS:
             return sessions.OPEN
@@ -59,8 +63,8 @@ class PyMySQLSession:
         return _settings(self.connection, self.connection.collation) if self._is_used and self._is_plain else ""
 
     def execute(self, statement: str) -> "PyMySQLRequest":
-        if self._hung_up or (self._asked is not None and not self._asked.answered):
-            raise ConnectionBroken("the connection is lost")
+        if self._disconnected or (self._in_flight is not None and not self._in_flight.complete):
+            raise ConnectionBrokenError("the connection is lost")
         first: list[bytes] = []
         if self._is_used:
             self._is_used = False
@@ -68,8 +72,8 @@ class PyMySQLSession:
                 commands = resetting(self.connection, self.connection.collation)
                 self._resetting = [packet(*one) for one in (commands[:-1] if self._is_plain else commands)]
             first = self._resetting
-        self._asked = PyMySQLRequest(self.connection, statement, first)
-        return self._asked
+        self._in_flight = PyMySQLRequest(self.connection, statement, first)
+        return self._in_flight
 
     def attach(self, why: str) -> None:
         self._attached = True
@@ -84,8 +88,8 @@ class PyMySQLSession:
             setattr(self.connection, name, value)
         self._is_used = True
 
-    def hang_up(self) -> None:
-        self._hung_up = True
+    def disconnect(self) -> None:
+        self._disconnected = True
         shut_down(self.fileno())
 
     def fileno(self) -> int:
@@ -93,7 +97,7 @@ class PyMySQLSession:
         return -1 if sock is None else int(sock.fileno())
 
     def close(self) -> None:
-        self._hung_up = True
+        self._disconnected = True
         if self.connection.open:
             self.connection.close()
 
@@ -106,7 +110,7 @@ class PyMySQLRequest:
         self._connection = connection
         self._first = len(first)
         self._rows: list[Sequence[Any]] = []
-        self.answered = False
+        self.complete = False
         self._descriptor = -1
         try:
             self._descriptor = connection._sock.fileno() if connection.open else -1
@@ -124,7 +128,7 @@ class PyMySQLRequest:
     def advance(self) -> bool:
         """What follows the first byte follows at once: it is read to its end."""
         if self._read_done():
-            self.answered = True
+            self.complete = True
             return True
         if self._first:
             self._read_first()
@@ -135,11 +139,11 @@ class PyMySQLRequest:
                 if result.rows:
                     self._rows += result.rows
                 if not result.has_next:
-                    self.answered = True
+                    self.complete = True
                     return True
         except (pymysql.Error, OSError) as error:
             # an error of the server's is the whole answer; after any other the connection is closed
-            self.answered = True
+            self.complete = True
             raise translated(error) from error
 
     def _read_done(self) -> bool:
@@ -178,12 +182,12 @@ class PyMySQLRequest:
                 while connection._result.has_next:
                     connection._read_query_result()
         except (pymysql.Error, OSError) as error:
-            raise ConnectionBroken(str(translated(error))) from error
+            raise ConnectionBrokenError(str(translated(error))) from error
         self._first = 0
         connection._next_seq_id = 1
 
-    def answer(self) -> Answer:
-        return Answer("", self._rows)
+    def result(self) -> StatementResult:
+        return StatementResult("", self._rows)
 
 
 def resetting(connection: Any, collation: str | None = None) -> list[tuple[int, bytes]]:
@@ -214,11 +218,11 @@ def _encoded(text: Any) -> bytes:
     return text if isinstance(text, bytes) else str(text).encode()
 
 
-def translated(error: Exception) -> SqlError | ConnectionBroken:
+def translated(error: Exception) -> SqlError | ConnectionBrokenError:
     code = error.args[0] if error.args and isinstance(error.args[0], int) else 0
     message = str(error.args[1]) if len(error.args) > 1 else str(error)
     if code in CUT_OFF or isinstance(error, OSError):
-        return ConnectionBroken(f"{message} ({code})" if code else message, str(code))
+        return ConnectionBrokenError(f"{message} ({code})" if code else message, str(code))
     return SqlError(f"{message} ({code})", str(code))
 
 
@@ -231,4 +235,4 @@ def connect(parameters: Mapping[str, Any], seconds: float) -> PyMySQLSession:
         connection._read_timeout = parameters.get("read_timeout")  # type: ignore[attr-defined]  # it has no public way
         return PyMySQLSession(connection)
     except (pymysql.Error, OSError) as error:
-        raise ConnectionBroken(str(translated(error))) from error
+        raise ConnectionBrokenError(str(translated(error))) from error

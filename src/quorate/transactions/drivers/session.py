@@ -16,7 +16,7 @@ POSTGRES, MARIADB = "PostgreSQL", "MariaDB"
 ISOLATION = ("read uncommitted", "read committed", "repeatable read", "serializable")
 
 
-class Modes:
+class BranchOptions:
     """How a branch is begun. ``isolation``: one of ISOLATION, "" for the connection's own. ``read_only``: the program says that it only reads: the server refuses
     writes, and the branch is not prepared. Raises UsageError."""
 
@@ -42,10 +42,10 @@ class Modes:
         return ", ".join([*modes, "read only"] if self.read_only else modes)
 
 
-ORDINARY = Modes()
+DEFAULT_OPTIONS = BranchOptions()
 
 
-def why_refused(participant: str, gtid: str) -> str:
+def guard_message(participant: str, gtid: str) -> str:
     """The sentence that a program reads when it tries to end the branch on the connection itself."""
     return (
         f"the connection takes part in transaction {gtid} as {participant!r}, and is committed or rolled back with the others when that transaction ends; "
@@ -53,7 +53,7 @@ def why_refused(participant: str, gtid: str) -> str:
     )
 
 
-class Answer:
+class StatementResult:
     """``tag``: the server's word for the last statement, such as ``COMMIT PREPARED``; "" where it says none. ``rows``: of every statement
     that gave some."""
 
@@ -76,12 +76,12 @@ class Request(Protocol):
     def advance(self) -> bool:
         """Take what has come (called when the descriptor can be read). Whether the answer is whole."""
 
-    def answer(self) -> Answer:
+    def result(self) -> StatementResult:
         """Raises SqlError, ConnectionBroken."""
 
 
 class Session(Protocol):
-    """``execute`` answers with a Request, or with an awaitable or an Answer; errors as ``Request.answer`` raises them."""
+    """``execute`` answers with a Request, or with an awaitable or an Answer; errors as ``Request.result`` raises them."""
 
     kind: str
     """Of server."""
@@ -100,7 +100,7 @@ class Session(Protocol):
     def detach(self) -> None:
         """Give the connection back as it was."""
 
-    def hang_up(self) -> None:
+    def disconnect(self) -> None:
         """Break the connection, whoever may be waiting on it; from any thread."""
 
     def fileno(self) -> int:
@@ -109,7 +109,7 @@ class Session(Protocol):
     def close(self) -> Any: ...
 
 
-class Begun:
+class ActiveBranch:
     """A branch whose session is here. ``read_only``: it was declared so."""
 
     __slots__ = ("read_only", "session")

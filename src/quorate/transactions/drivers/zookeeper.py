@@ -24,8 +24,8 @@ class _Batch:
 
     __slots__ = ("begun", "ended", "replies", "requests", "unsent")
 
-    def __init__(self, asked: Sequence[requests.Request]) -> None:
-        self.requests = asked
+    def __init__(self, packed: Sequence[requests.Request]) -> None:
+        self.requests = packed
         self.replies: list[Reply] = []
         self.begun = False
         """Some of it was sent, and may be carried out."""
@@ -47,7 +47,7 @@ class _Batch:
             self.ended.set()
 
 
-class Address:
+class OwnConnection:
     """``zookeeper://host:port,host:port/chroot``, which is connected to in the background from now on. Raises UsageError.
 
     ``zookeeper://name:password@host:port,…`` logs in by SASL.
@@ -109,7 +109,7 @@ class Address:
         self._thread.join()
         self._loop.close()
 
-    def ask(self, asked: Sequence[Request], seconds: float) -> Sequence[Reply]:
+    def request(self, batch_requests: Sequence[Request], seconds: float) -> Sequence[Reply]:
         until = time.monotonic() + seconds
         with self._guard:
             if self._closed:
@@ -117,7 +117,7 @@ class Address:
             if self._inherited:
                 self._begin()
                 self._inherited = False
-        packed = [self._pack(request) for request in asked]
+        packed = [self._pack(request) for request in batch_requests]
         while True:
             if not self._connected.wait(max(0.0, until - time.monotonic())):
                 raise EnsembleError(f"no connection to ZooKeeper at {self.name} in {seconds:g} s")

@@ -7,21 +7,21 @@ from inspect import isawaitable
 from types import GeneratorType
 from typing import Any
 
-from quorate.transactions.errors import ConnectionBroken, TimeUp
+from quorate.transactions.errors import ConnectionBrokenError, StepTimeoutError
 from quorate.transactions.protocol.flow import All, Call, Done, Failed, Flow, Sleep, Step, Value
 
-Watch = Callable[[str, str], None]
+StepHook = Callable[[str, str], None]
 """Called with "before" or "after" and the name of each point."""
 
 
-def _nobody(when: str, point: str) -> None:
+def no_hook(when: str, point: str) -> None:
     return
 
 
-class Shell:
+class AsyncExecutor:
     """``watch`` sees every call before it is made, and after it was answered; what it raises is raised by the call."""
 
-    def __init__(self, watch: Watch = _nobody) -> None:
+    def __init__(self, watch: StepHook = no_hook) -> None:
         self.watch = watch
 
     async def run(self, flow: Flow[Value], until: float | None = None) -> Value:
@@ -45,9 +45,9 @@ class Shell:
     async def _do(self, step: Step, until: float | None) -> Any:
         if isinstance(step, Call):
             self.watch("before", step.point)
-            found = step.function() if not step.blocks else await _waited(asyncio.to_thread(step.function), until)
+            found = step.function() if not step.blocks else await _wait_for(asyncio.to_thread(step.function), until)
             if hasattr(found, "advance"):
-                found = await _answered(found, until)
+                found = await _wait_for_request(found, until)
             elif found is not None:
                 found = await self._finished(found, until)
             self.watch("after", step.point)
@@ -63,9 +63,9 @@ class Shell:
         if isinstance(found, GeneratorType):
             return await self.run(found, until)
         if isawaitable(found):
-            return await self._finished(await _waited(found, until), until)
+            return await self._finished(await _wait_for(found, until), until)
         if hasattr(found, "advance"):
-            return await _answered(found, until)
+            return await _wait_for_request(found, until)
         return found
 
     async def _all(self, step: All, until: float | None) -> list[Done[Any] | Failed]:
@@ -91,7 +91,7 @@ class Shell:
             return Failed(error)
 
 
-async def _waited(awaitable: Any, until: float | None) -> Any:
+async def _wait_for(awaitable: Any, until: float | None) -> Any:
     if until is None:
         return await awaitable
     task = asyncio.ensure_future(awaitable)
@@ -103,18 +103,18 @@ async def _waited(awaitable: Any, until: float | None) -> Any:
     if not done:
         # it is not waited for: a driver may insist on ending its statement first
         task.cancel()
-        task.add_done_callback(_seen)
-        raise TimeUp("no answer in time")
+        task.add_done_callback(discard_result)
+        raise StepTimeoutError("no answer in time")
     return task.result()
 
 
-def _seen(task: "asyncio.Future[Any]") -> None:
+def discard_result(task: "asyncio.Future[Any]") -> None:
     """Whatever came of it is of no interest any more."""
     if not task.cancelled():
         task.exception()
 
 
-async def _answered(request: Any, until: float | None) -> Any:
+async def _wait_for_request(request: Any, until: float | None) -> Any:
     loop = asyncio.get_running_loop()
     waiter: asyncio.Future[None] = loop.create_future()
     descriptor = request.fileno()
@@ -144,8 +144,8 @@ async def _answered(request: Any, until: float | None) -> Any:
 
     loop.add_reader(descriptor, readable)
     if hasattr(request, "on_cut"):
-        request.on_cut = lambda: end(ConnectionBroken("the connection is lost"))
-    timer = None if until is None else loop.call_at(until, end, TimeUp("no answer in time"))
+        request.on_cut = lambda: end(ConnectionBrokenError("the connection is lost"))
+    timer = None if until is None else loop.call_at(until, end, StepTimeoutError("no answer in time"))
     try:
         await waiter
     finally:
@@ -154,4 +154,4 @@ async def _answered(request: Any, until: float | None) -> Any:
             request.on_cut = None
         if timer is not None:
             timer.cancel()
-    return request.answer()
+    return request.result()

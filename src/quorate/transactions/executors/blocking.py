@@ -10,21 +10,21 @@ from types import GeneratorType
 from typing import Any
 
 from quorate.errors import UsageError
-from quorate.transactions.errors import TimeUp
-from quorate.transactions.executors.aio import Watch, _nobody
+from quorate.transactions.errors import StepTimeoutError
+from quorate.transactions.executors.aio import StepHook, no_hook
 from quorate.transactions.protocol.flow import All, Call, Done, Failed, Flow, Sleep, Value
 
 _FOREVER = float("inf")
-_LATER = object()
+_PENDING = object()
 """In place of a value: the strand has to wait."""
 _READABLE = select.POLLIN | select.POLLHUP
 
 
-class Shell:
+class BlockingExecutor:
     """``watch`` sees every call before it is made, and after it was answered; what it raises is raised by the call. ``threads``: carry what blocks while
     something else is under way, or the time for it is limited."""
 
-    def __init__(self, watch: Watch = _nobody, threads: ThreadPoolExecutor | None = None) -> None:
+    def __init__(self, watch: StepHook = no_hook, threads: ThreadPoolExecutor | None = None) -> None:
         self.watch = watch
         self.threads = threads
 
@@ -36,7 +36,7 @@ class Shell:
         return found
 
 
-class _Strand:
+class _Task:
     """A flow on its way. ``stack``: the flows that wait for one another, innermost last. Each has the point that called it, or the time limit to go
     back to if it runs side by side with no other. ``parent`` waits for this strand."""
 
@@ -45,12 +45,12 @@ class _Strand:
     awaited: Any
     """A request, the future of a thread, or None in a sleep."""
     point: str
-    children: "list[_Strand]"
+    children: "list[_Task]"
     left: int
     """Children that have not ended."""
     result: Done[Any] | Failed
 
-    def __init__(self, flow: Flow[Any], until: float, parent: "_Strand | None") -> None:
+    def __init__(self, flow: Flow[Any], until: float, parent: "_Task | None") -> None:
         self.stack: list[tuple[Flow[Any], str | float | None]] = [(flow, None)]
         self.until = until
         self.parent = parent
@@ -68,16 +68,16 @@ class _Strand:
             self.stack.pop()[0].close()
 
 
-class _Bell:
+class _Wakeup:
     """Wakes the thread that waits. Other threads may ring it after that one is gone, when its descriptor may be another file's."""
 
     def __init__(self) -> None:
         self.descriptor = os.eventfd(0)
-        self.over: SimpleQueue[tuple[_Strand, Future[Any]]] = SimpleQueue()
+        self.over: SimpleQueue[tuple[_Task, Future[Any]]] = SimpleQueue()
         self._guard = threading.Lock()
         self._closed = False
 
-    def ring(self) -> None:
+    def wake(self) -> None:
         with self._guard:
             if not self._closed:
                 os.eventfd_write(self.descriptor, 1)
@@ -89,39 +89,39 @@ class _Bell:
 
 
 class _Run:
-    __slots__ = ("_bell", "_due", "_live", "_poll", "_requests", "_threads", "_watch")
+    __slots__ = ("_due", "_live", "_poll", "_requests", "_threads", "_wakeup", "_watch")
 
-    def __init__(self, shell: Shell) -> None:
-        self._watch = None if shell.watch is _nobody else shell.watch
-        self._threads = shell.threads
+    def __init__(self, executor: BlockingExecutor) -> None:
+        self._watch = None if executor.watch is no_hook else executor.watch
+        self._threads = executor.threads
         self._poll = select.poll()
-        self._requests: dict[int, _Strand] = {}
-        self._due: dict[_Strand, float] = {}
+        self._requests: dict[int, _Task] = {}
+        self._due: dict[_Task, float] = {}
         """Strands that wait, and until when. They are too few for a heap to pay."""
         self._live = 1
         """Strands that have not ended and do not wait for children."""
-        self._bell: _Bell | None = None
+        self._wakeup: _Wakeup | None = None
 
     def whole(self, flow: Flow[Any]) -> Done[Any] | Failed:
-        root = _Strand(flow, _FOREVER, None)
+        root = _Task(flow, _FOREVER, None)
         try:
-            self._go_on(root, None, None)
+            self._resume(root, None, None)
             while root.stack:
-                self._turn()
+                self._poll_once()
         except BaseException:
             # what came (Ctrl-C, say) comes to the flows as their end, so that they let go of what they hold
             root.close()
             raise
         finally:
-            if self._bell is not None:
-                self._bell.close()
+            if self._wakeup is not None:
+                self._wakeup.close()
         return root.result
 
     # ---- strands
 
-    def _go_on(self, strand: _Strand, value: Any, error: Exception | None) -> None:
+    def _resume(self, task: _Task, value: Any, error: Exception | None) -> None:
         """Until it waits, or is at its end."""
-        stack = strand.stack
+        stack = task.stack
         while True:
             try:
                 step = stack[-1][0].send(value) if error is None else stack[-1][0].throw(error)
@@ -133,26 +133,26 @@ class _Run:
                 error = None
                 try:
                     if type(step) is Call:
-                        value = self._call(strand, step)
+                        value = self._call(task, step)
                     elif type(step) is All:
-                        value = self._side_by_side(strand, step)
+                        value = self._gather(task, step)
                     elif type(step) is Sleep:
-                        strand.awaited = None
-                        self._due[strand] = time.monotonic() + step.seconds
+                        task.awaited = None
+                        self._due[task] = time.monotonic() + step.seconds
                         return
                     else:
                         value = time.time()
                 except Exception as raised:
                     value, error = None, raised
-                if value is _LATER:
+                if value is _PENDING:
                     return
                 continue
             caller = stack.pop()[1]
             if caller is None:
-                self._ended(strand, Done(value) if error is None else Failed(error))
+                self._ended(task, Done(value) if error is None else Failed(error))
                 return
             if not isinstance(caller, str):
-                strand.until = caller
+                task.until = caller
                 value, error = [Done(value) if error is None else Failed(error)], None
             elif self._watch is not None and error is None:
                 try:
@@ -160,134 +160,134 @@ class _Run:
                 except Exception as raised:
                     value, error = None, raised
 
-    def _call(self, strand: _Strand, step: Call) -> Any:
+    def _call(self, task: _Task, step: Call) -> Any:
         if self._watch is not None:
             self._watch("before", step.point)
-        strand.point = step.point
-        if step.blocks and (self._live > 1 or strand.until != _FOREVER) and self._threads is not None:
-            self._in_a_thread(strand, step, self._threads)
-            return _LATER
-        return self._result(strand, step.function())
+        task.point = step.point
+        if step.blocks and (self._live > 1 or task.until != _FOREVER) and self._threads is not None:
+            self._in_a_thread(task, step, self._threads)
+            return _PENDING
+        return self._result(task, step.function())
 
-    def _result(self, strand: _Strand, found: Any) -> Any:
+    def _result(self, task: _Task, found: Any) -> Any:
         """The value that the strand goes on with, after a call gave ``found``."""
         if type(found) is GeneratorType:
-            strand.stack.append((found, strand.point))
+            task.stack.append((found, task.point))
             return None
         if hasattr(found, "advance"):
             descriptor = found.fileno()
             self._poll.register(descriptor, _READABLE)
-            self._requests[descriptor] = strand
-            strand.awaited = found
-            self._due[strand] = strand.until
-            return _LATER
+            self._requests[descriptor] = task
+            task.awaited = found
+            self._due[task] = task.until
+            return _PENDING
         if hasattr(found, "__await__"):
             if hasattr(found, "close"):
                 found.close()
             raise UsageError(
-                f"{strand.point}: this needs an event loop: use quorate.transactions.Coordinator for asynchronous connections"
+                f"{task.point}: this needs an event loop: use quorate.transactions.Coordinator for asynchronous connections"
             )
         if self._watch is not None:
-            self._watch("after", strand.point)
+            self._watch("after", task.point)
         return found
 
-    def _side_by_side(self, strand: _Strand, step: All) -> Any:
-        until, flows = strand.until, step.flows
+    def _gather(self, task: _Task, step: All) -> Any:
+        until, flows = task.until, step.flows
         if step.seconds is not None and (own := time.monotonic() + step.seconds) < until:
             until = own
         if len(flows) == 1:
-            strand.stack.append((flows[0], strand.until))
-            strand.until = until
+            task.stack.append((flows[0], task.until))
+            task.until = until
             return None
         for flow in flows:
-            strand.children.append(_Strand(flow, until, strand))
+            task.children.append(_Task(flow, until, task))
         # all are counted before the first one goes, so that it knows whether it is alone
         self._live += len(flows) - 1
         # one more, so that no child lets the strand go on from within this loop
-        strand.left = len(flows) + 1
-        for child in strand.children:
-            self._go_on(child, None, None)
-        strand.left -= 1
-        if strand.left:
-            return _LATER
+        task.left = len(flows) + 1
+        for child in task.children:
+            self._resume(child, None, None)
+        task.left -= 1
+        if task.left:
+            return _PENDING
         self._live += 1
-        return strand.results()
+        return task.results()
 
-    def _ended(self, strand: _Strand, result: Done[Any] | Failed) -> None:
-        strand.result = result
-        parent = strand.parent
+    def _ended(self, task: _Task, result: Done[Any] | Failed) -> None:
+        task.result = result
+        parent = task.parent
         if parent is not None:
             parent.left -= 1
             if parent.left:
                 self._live -= 1
             else:
-                self._go_on(parent, parent.results(), None)
+                self._resume(parent, parent.results(), None)
 
     # ---- waiting
 
-    def _in_a_thread(self, strand: _Strand, step: Call, threads: ThreadPoolExecutor) -> None:
-        if self._bell is None:
-            self._bell = _Bell()
-            self._poll.register(self._bell.descriptor, select.POLLIN)
-        bell = self._bell
+    def _in_a_thread(self, task: _Task, step: Call, threads: ThreadPoolExecutor) -> None:
+        if self._wakeup is None:
+            self._wakeup = _Wakeup()
+            self._poll.register(self._wakeup.descriptor, select.POLLIN)
+        wakeup = self._wakeup
 
         def over(future: "Future[Any]") -> None:
-            bell.over.put((strand, future))
-            bell.ring()
+            wakeup.over.put((task, future))
+            wakeup.wake()
 
-        strand.awaited = threads.submit(step.function)
-        strand.awaited.add_done_callback(over)
-        self._due[strand] = strand.until
+        task.awaited = threads.submit(step.function)
+        task.awaited.add_done_callback(over)
+        self._due[task] = task.until
 
-    def _turn(self) -> None:
+    def _poll_once(self) -> None:
         first = min(self._due.values())
         left = first - time.monotonic()
         for descriptor, _ in self._poll.poll(None if first == _FOREVER else left * 1000 if left > 0 else 0):
             if descriptor in self._requests:
                 self._readable(descriptor)
-            elif self._bell is not None and descriptor == self._bell.descriptor:
+            elif self._wakeup is not None and descriptor == self._wakeup.descriptor:
                 os.eventfd_read(descriptor)
-                while not self._bell.over.empty():
-                    self._thread_over(*self._bell.over.get())
+                while not self._wakeup.over.empty():
+                    self._thread_over(*self._wakeup.over.get())
         if left <= 0:
-            for strand in [strand for strand, due in self._due.items() if due <= first]:
-                self._time_up(strand)
+            for task in [task for task, due in self._due.items() if due <= first]:
+                self._time_out(task)
 
     def _readable(self, descriptor: int) -> None:
-        strand = self._requests[descriptor]
+        task = self._requests[descriptor]
         try:
-            if not strand.awaited.advance():
+            if not task.awaited.advance():
                 return
-            value, error = strand.awaited.answer(), None
+            value, error = task.awaited.result(), None
             if self._watch is not None:
-                self._watch("after", strand.point)
+                self._watch("after", task.point)
         except Exception as raised:
             value, error = None, raised
-        del self._requests[descriptor], self._due[strand]
+        del self._requests[descriptor], self._due[task]
         self._poll.unregister(descriptor)
-        self._go_on(strand, value, error)
+        self._resume(task, value, error)
 
-    def _time_up(self, strand: _Strand) -> None:
-        del self._due[strand]
-        awaited, strand.awaited = strand.awaited, None
+    def _time_out(self, task: _Task) -> None:
+        del self._due[task]
+        awaited, task.awaited = task.awaited, None
         if hasattr(awaited, "advance"):
             del self._requests[awaited.fileno()]
             self._poll.unregister(awaited.fileno())
-        self._go_on(strand, None, None if awaited is None else TimeUp("no answer in time"))
+        self._resume(task, None, None if awaited is None else StepTimeoutError("no answer in time"))
 
-    def _thread_over(self, strand: _Strand, future: "Future[Any]") -> None:
-        if strand.awaited is not future:
+    def _thread_over(self, task: _Task, future: "Future[Any]") -> None:
+        if task.awaited is not future:
             # its time was up
             return
-        strand.awaited = None
-        del self._due[strand]
+        task.awaited = None
+        del self._due[task]
         error = future.exception()
         if error is not None:
-            self._go_on(strand, None, error if isinstance(error, Exception) else RuntimeError(str(error)))
+            self._resume(task, None, error if isinstance(error, Exception) else RuntimeError(str(error)))
             return
         try:
-            value, failed = self._result(strand, future.result()), None
+            value, failed = self._result(task, future.result()), None
         except Exception as raised:
             value, failed = None, raised
-        if value is not _LATER:
-            self._go_on(strand, value, failed)
+        if value is not _PENDING:
+            self._resume(task, value, failed)

@@ -22,7 +22,7 @@ class Semaphore:
         self.most = most
         self._held = 0
         self._guard = threading.Lock()
-        self._waiting: deque[_Turn] = deque()
+        self._waiting: deque[_Waiter] = deque()
 
     def forked(self) -> None:
         """See ``runtime.process.fork``: what is held, is held in the parent."""
@@ -42,25 +42,25 @@ class Semaphore:
         """All ``count`` at once. ``point``: what the wait is called, if there is one."""
         if self.acquire_at_once(count):
             return
-        turn = _Turn(count)
+        waiter = _Waiter(count)
         with self._guard:
-            self._waiting.append(turn)
+            self._waiting.append(waiter)
         self._next()
         try:
-            yield from call(point, lambda: turn)
+            yield from call(point, lambda: waiter)
         except BaseException:
             with self._guard:
-                came = turn.came
-                if not came:
-                    self._waiting.remove(turn)
-            if came:
+                granted = waiter.granted
+                if not granted:
+                    self._waiting.remove(waiter)
+            if granted:
                 self.release(count)
             else:
                 # the next one may want less
                 self._next()
             raise
         finally:
-            turn.close()
+            waiter.close()
 
     def release(self, count: int = 1) -> None:
         with self._guard:
@@ -74,29 +74,29 @@ class Semaphore:
         return self._held + count <= self.most or not self._held
 
     def _next(self) -> None:
-        came: list[_Turn] = []
+        granted: list[_Waiter] = []
         with self._guard:
             while self._waiting and self._has(self._waiting[0].count):
-                turn = self._waiting.popleft()
-                self._held += turn.count
-                turn.came = True
-                came.append(turn)
-        for turn in came:
+                waiter = self._waiting.popleft()
+                self._held += waiter.count
+                waiter.granted = True
+                granted.append(waiter)
+        for waiter in granted:
             # a listener may go on at once, and release what it got
-            turn.tell()
+            waiter.notify()
 
 
-class _Turn:
+class _Waiter:
     """One flow's wait, as shells know it: a request (``transactions.drivers.session.Request``), or what calls a listener in virtual time."""
 
     def __init__(self, count: int) -> None:
         self.count = count
-        self.came = False
+        self.granted = False
         self._guard = threading.Lock()
         self._descriptor = -1
         self._listener: Callable[[Done[None]], None] | None = None
 
-    def tell(self) -> None:
+    def notify(self) -> None:
         with self._guard:
             if self._descriptor >= 0:
                 os.eventfd_write(self._descriptor, 1)
@@ -105,19 +105,19 @@ class _Turn:
 
     def listen(self, listener: Callable[[Done[None]], None]) -> None:
         self._listener = listener
-        if self.came:
+        if self.granted:
             listener(Done(None))
 
     def fileno(self) -> int:
         with self._guard:
             if self._descriptor < 0:
-                self._descriptor = os.eventfd(int(self.came))
+                self._descriptor = os.eventfd(int(self.granted))
             return self._descriptor
 
     def advance(self) -> bool:
-        return self.came
+        return self.granted
 
-    def answer(self) -> None:
+    def result(self) -> None:
         return
 
     def close(self) -> None:

@@ -11,22 +11,22 @@ from typing import Any
 
 from quorate.errors import RemoteProtocolError
 from quorate.kv.client.aio import Client as AsyncClient
-from quorate.kv.client.errors import Conflict, Locked
+from quorate.kv.client.errors import ConflictError, LockedError
 from quorate.kv.client.records import Item, delete, modified_at, put, version_is
 from quorate.kv.client.sync import Client
 from quorate.kv.protocol import decisions
 from quorate.kv.protocol.commands import Condition, Write
-from quorate.transactions.errors import VotedNo
+from quorate.transactions.errors import VotedNoError
 from quorate.transactions.gtid import Gtid, check_space
 from quorate.transactions.protocol.decision_log import presumed_abort
 from quorate.transactions.protocol.flow import Flow, call, now
-from quorate.transactions.protocol.records import Record, merged, unpack
+from quorate.transactions.protocol.records import DecisionRecord, merged, unpack
 
 _CHUNK = 500
 _LEAST_SECONDS = 0.05
 
 
-class Riding:
+class KvWrites:
     """What is written to the store with the decision."""
 
     __slots__ = ("conditions", "writes")
@@ -62,38 +62,38 @@ class KvLog:
         self._horizon = (0, 0.0) if item is None else (item.modified, float(item.value))
         return self._horizon
 
-    def decide(self, record: Record, riding: Riding | None = None) -> Flow[Record]:
+    def decide(self, record: DecisionRecord, attached_writes: KvWrites | None = None) -> Flow[DecisionRecord]:
         key = self.key(record.gtid)
         while True:
             revision, horizon = self._horizon or (yield from self._see_horizon())
             if record.gtid.deadline < horizon:
                 found = yield from self.read(record.gtid)
                 return found or presumed_abort(record.gtid, record.at, record.by)
-            conditions = decisions.undecided(decisions.Place(self.prefix, record.gtid.text), revision)
+            conditions = decisions.undecided(decisions.DecisionKeys(self.prefix, record.gtid.text), revision)
             writes = [put(key, record.pack())]
             named: dict[str, Any] = {}
-            if riding is not None:
-                conditions += riding.conditions
-                writes += riding.writes
+            if attached_writes is not None:
+                conditions += attached_writes.conditions
+                writes += attached_writes.writes
                 left = record.gtid.deadline - (yield from now())
                 named = {"timeout": max(left, _LEAST_SECONDS), "transaction": record.gtid.text}
             try:
                 yield from self._call("commit", "commit", conditions, writes, **named)
                 return record
-            except Locked as error:
-                raise VotedNo(str(error)) from error
-            except Conflict as conflict:
+            except LockedError as error:
+                raise VotedNoError(str(error)) from error
+            except ConflictError as conflict:
                 keys = {found.key.decode("utf-8", "surrogateescape") for found in conflict.conflicts}
                 if key in keys:
-                    stands = yield from self.read(record.gtid)
-                    if stands is not None:
-                        return stands
+                    stored = yield from self.read(record.gtid)
+                    if stored is not None:
+                        return stored
                 elif self.prefix + "horizon" in keys:
                     yield from self._see_horizon()
                 else:
-                    raise VotedNo(str(conflict)) from conflict
+                    raise VotedNoError(str(conflict)) from conflict
 
-    def read(self, gtid: Gtid) -> Flow[Record | None]:
+    def read(self, gtid: Gtid) -> Flow[DecisionRecord | None]:
         item: Item | None = yield from self._call("read", "get", self.key(gtid))
         if item is None:
             _, horizon = yield from self._see_horizon()
@@ -103,7 +103,7 @@ class KvLog:
             item = yield from self._call("read", "get", self.key(gtid))
         return presumed_abort(gtid, horizon, "recovery") if item is None else unpack(item.value)
 
-    def records(self) -> Flow[Sequence[Record]]:
+    def records(self) -> Flow[Sequence[DecisionRecord]]:
         items: Sequence[Item] = yield from self._call("list", "list", self.prefix + "d/")
         found, unreadable = [], []
         for item in items:
@@ -115,7 +115,7 @@ class KvLog:
         self.unreadable = unreadable
         return found
 
-    def amend(self, records: Sequence[Record]) -> Flow[None]:
+    def amend(self, records: Sequence[DecisionRecord]) -> Flow[None]:
         """Records that were written once, as most, are written over if they still are as they were; what somebody else has changed since is read before, so that
         nothing is lost of it, and what is forgotten stays so."""
         for at in range(0, len(records), _CHUNK):
@@ -126,13 +126,13 @@ class KvLog:
                     writes = [put(key, record.pack()) for key, record in chunk.items()]
                     yield from self._call("amend", "commit", conditions, writes)
                     break
-                except Conflict as conflict:
+                except ConflictError as conflict:
                     for changed in conflict.conflicts:
                         record = chunk.pop(changed.key.decode("utf-8", "surrogateescape"), None)
                         if record is not None:
                             yield from self._amend_one(record)
 
-    def _amend_one(self, record: Record) -> Flow[None]:
+    def _amend_one(self, record: DecisionRecord) -> Flow[None]:
         key = self.key(record.gtid)
         while True:
             item: Item | None = yield from self._call("read before it is amended", "get", key)
@@ -143,15 +143,15 @@ class KvLog:
                 yield from self._call(
                     "amend one", "commit", [modified_at(key, item.modified)], [put(key, change.pack())]
                 )
-            except Conflict:
+            except ConflictError:
                 continue
             return
 
     def forget(self, gtids: Sequence[Gtid], horizon: float) -> Flow[None]:
         key = self.prefix + "horizon"
         while True:
-            revision, stands = yield from self._see_horizon()
-            if stands >= horizon:
+            revision, stored = yield from self._see_horizon()
+            if stored >= horizon:
                 break
             try:
                 yield from self._call(
@@ -160,7 +160,7 @@ class KvLog:
                     [modified_at(key, revision)],
                     [put(key, repr(horizon).encode())],
                 )
-            except Conflict:
+            except ConflictError:
                 continue
         for at in range(0, len(gtids), _CHUNK):
             writes = [delete(self.key(gtid)) for gtid in gtids[at : at + _CHUNK]]
@@ -179,7 +179,7 @@ class KvLog:
                 [modified_at(key, revision)],
                 [put(key, json.dumps([now, by]).encode())],
             )
-        except Conflict:
+        except ConflictError:
             return False
         return True
 

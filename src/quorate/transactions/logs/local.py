@@ -26,7 +26,7 @@ from quorate.errors import CorruptionError, StorageError
 from quorate.runtime.process import fork
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol.decision_log import presumed_abort
-from quorate.transactions.protocol.records import VERSION, Record, merged, unpack
+from quorate.transactions.protocol.records import VERSION, DecisionRecord, merged, unpack
 
 _HEAD = struct.Struct(">II")
 _KIND = struct.Struct(">BQ")
@@ -47,12 +47,12 @@ class LocalLog:
     def __init__(self, path: Path | str) -> None:
         """Raises StorageError, CorruptionError."""
         self.path = Path(path)
-        self._records: dict[str, Record | bytes] = {}
+        self._records: dict[str, DecisionRecord | bytes] = {}
         """By transaction. Those of other processes are unpacked when somebody asks for them, which is seldom."""
         self._horizon = 0.0
         self._swept = (0.0, "")
         self._lock = threading.Lock()
-        self._asked: deque[_Asked] = deque()
+        self._pending: deque[_PendingDecision] = deque()
         self._flushing = threading.Condition(threading.Lock())
         self._written = 0
         self._flushed = 0
@@ -75,7 +75,7 @@ class LocalLog:
             self._sync_folder()
         except OSError as error:
             raise StorageError(f"{self.path}: {error.strerror or error}") from error
-        with self._turn():
+        with self._locked():
             self._catch_up()
         fork.register(self)
 
@@ -89,7 +89,7 @@ class LocalLog:
         """In the child of a fork: the lock on a file belongs to what both processes have open, so that it would keep them apart from others, and not from each
         other."""
         self._lock = threading.Lock()
-        self._asked.clear()
+        self._pending.clear()
         self._flushing = threading.Condition(threading.Lock())
         self._in_flush = False
         if self._descriptor >= 0:
@@ -109,43 +109,47 @@ class LocalLog:
 
     # ---- the interface
 
-    def decide(self, record: Record, riding: object = None) -> Record:
-        if riding is not None:
+    def decide(self, record: DecisionRecord, attached_writes: object = None) -> DecisionRecord:
+        if attached_writes is not None:
             raise StorageError("a local log has no store that could be written to with a decision")
-        asked = _Asked(record)
-        self._asked.append(asked)
+        pending = _PendingDecision(record)
+        self._pending.append(pending)
         with self._lock:
             # whoever had the lock before may have answered us along with himself
-            if not asked.answered:
-                self._answer_all()
-        if asked.error is not None:
-            raise asked.error
+            if not pending.done:
+                self._decide_pending()
+        if pending.error is not None:
+            raise pending.error
         # one that is found may have been written by somebody who has not flushed it yet
-        self._flush(asked.mark)
-        return asked.record
+        self._flush(pending.mark)
+        return pending.record
 
-    def _answer_all(self) -> None:
+    def _decide_pending(self) -> None:
         """What all threads have asked to be decided, in one turn and one write. Under our lock."""
         batch = []
-        while self._asked:
-            batch.append(self._asked.popleft())
+        while self._pending:
+            batch.append(self._pending.popleft())
         error: Exception | None = StorageError(f"{self.path}: the writing of a decision was interrupted")
         try:
             self._lock_file()
             try:
                 self._catch_up()
-                new: dict[str, Record] = {}
-                for asked in batch:
-                    name = asked.record.gtid.text
+                new: dict[str, DecisionRecord] = {}
+                for pending in batch:
+                    name = pending.record.gtid.text
                     found = self._record(name) or new.get(name)
                     if found is not None:
-                        asked.record = found
-                    elif asked.record.gtid.deadline < self._horizon:
-                        asked.record = presumed_abort(asked.record.gtid, asked.record.at, asked.record.by)
+                        pending.record = found
+                    elif pending.record.gtid.deadline < self._horizon:
+                        pending.record = presumed_abort(pending.record.gtid, pending.record.at, pending.record.by)
                     else:
-                        new[name] = asked.record
+                        new[name] = pending.record
                 if new:
-                    packed = {asked.record.gtid.text: asked.body for asked in batch if asked.record is asked.proposed}
+                    packed = {
+                        pending.record.gtid.text: pending.body
+                        for pending in batch
+                        if pending.record is pending.proposed
+                    }
                     self._append([(_RECORD, packed[name], record) for name, record in new.items()])
                 error = None
             finally:
@@ -155,11 +159,11 @@ class LocalLog:
         except Exception as raised:
             error = raised
         finally:
-            for asked in batch:
-                asked.error, asked.mark, asked.answered = error, self._written, True
+            for pending in batch:
+                pending.error, pending.mark, pending.done = error, self._written, True
 
-    def read(self, gtid: Gtid) -> Record | None:
-        with self._turn():
+    def read(self, gtid: Gtid) -> DecisionRecord | None:
+        with self._locked():
             self._catch_up()
             found = self._record(gtid.text)
             mark = self._written
@@ -168,23 +172,23 @@ class LocalLog:
         self._flush(mark)
         return found
 
-    def records(self) -> Sequence[Record]:
-        with self._turn():
+    def records(self) -> Sequence[DecisionRecord]:
+        with self._locked():
             self._catch_up()
             found = [record for name in self._records if (record := self._record(name)) is not None]
             mark = self._written
         self._flush(mark)
         return found
 
-    def amend(self, records: Sequence[Record]) -> None:
-        with self._turn():
+    def amend(self, records: Sequence[DecisionRecord]) -> None:
+        with self._locked():
             self._catch_up()
-            stands = [(self._record(record.gtid.text), record) for record in records]
-            changes = [merged(found, record) for found, record in stands if found is not None]
+            stored = [(self._record(record.gtid.text), record) for record in records]
+            changes = [merged(found, record) for found, record in stored if found is not None]
             self._append([(_RECORD, change.pack(), change) for change in changes])
 
     def forget(self, gtids: Sequence[Gtid], horizon: float) -> None:
-        with self._turn():
+        with self._locked():
             self._catch_up()
             entries: list[_Entry] = []
             if horizon > self._horizon:
@@ -195,7 +199,7 @@ class LocalLog:
                 self._rewrite()
 
     def claim_sweep(self, by: str, now: float, every: float) -> bool:
-        with self._turn():
+        with self._locked():
             self._catch_up()
             last, _ = self._swept
             if last <= now < last + every:
@@ -205,8 +209,8 @@ class LocalLog:
 
     # ---- the file
 
-    def _turn(self) -> "_Turn":
-        return _Turn(self)
+    def _locked(self) -> "_FileLock":
+        return _FileLock(self)
 
     def lock(self) -> None:
         self._lock.acquire()
@@ -314,13 +318,13 @@ class LocalLog:
             raise CorruptionError(str(self.path), self._at + at, "there is less than what was on disk")
         _write(self._descriptor, bytes(end - at), self._at + at)
 
-    def _record(self, name: str) -> Record | None:
+    def _record(self, name: str) -> DecisionRecord | None:
         found = self._records.get(name)
         if isinstance(found, bytes):
             found = self._records[name] = unpack(found)
         return found
 
-    def _apply(self, kind: int, body: bytes, record: Record | None = None) -> None:
+    def _apply(self, kind: int, body: bytes, record: DecisionRecord | None = None) -> None:
         """``record``: what ``body`` is of, if it is at hand."""
         if kind == _RECORD:
             name = _name_of(body) if record is None else record.gtid.text
@@ -436,24 +440,24 @@ class LocalLog:
             os.close(folder)
 
 
-_Entry = tuple[int, bytes, Record | None]
+_Entry = tuple[int, bytes, DecisionRecord | None]
 """Kind, body, and of a record what the body was made from."""
 
 
-class _Asked:
-    """A decision that a thread waits for. ``record``: the one that stands, once ``answered``; ``mark``: what has to be flushed first."""
+class _PendingDecision:
+    """A decision that a thread waits for. ``record``: the one that stands, once ``done``; ``mark``: what has to be flushed first."""
 
-    __slots__ = ("answered", "body", "error", "mark", "proposed", "record")
+    __slots__ = ("body", "done", "error", "mark", "proposed", "record")
 
-    def __init__(self, record: Record) -> None:
+    def __init__(self, record: DecisionRecord) -> None:
         self.record = self.proposed = record
         self.body = record.pack()
         self.mark = 0
         self.error: Exception | None = None
-        self.answered = False
+        self.done = False
 
 
-class _Turn:
+class _FileLock:
     __slots__ = ("_log",)
 
     def __init__(self, log: LocalLog) -> None:

@@ -24,24 +24,24 @@ from quorate.transactions.drivers.ensemble import (
     Ensemble,
     EnsembleError,
     Operation,
-    Refused,
+    Rejection,
     Request,
     check,
     check_path,
     children,
     create,
     delete,
+    describe_rejection,
     get,
     replace,
-    why_not,
 )
-from quorate.transactions.drivers.kazoo import Kazoo
-from quorate.transactions.drivers.zookeeper import Address
-from quorate.transactions.errors import VotedNo
+from quorate.transactions.drivers.kazoo import KazooConnection
+from quorate.transactions.drivers.zookeeper import OwnConnection
+from quorate.transactions.errors import VotedNoError
 from quorate.transactions.gtid import Gtid, check_space
 from quorate.transactions.protocol.decision_log import presumed_abort
 from quorate.transactions.protocol.flow import Flow, call
-from quorate.transactions.protocol.records import Record, merged, unpack
+from quorate.transactions.protocol.records import DecisionRecord, merged, unpack
 from quorate.zookeeper.protocol.constants import Code
 
 ROOT = "/quorate/txn"
@@ -54,7 +54,7 @@ _WINDOW = 250
 """Reads under way at once; a server takes a thousand requests of all clients before it lets them wait."""
 
 
-class Riding:
+class ZnodeWrites:
     """What is done to other znodes with the decision, in this order."""
 
     __slots__ = ("operations",)
@@ -80,7 +80,7 @@ class ZooKeeperLog:
         request_max: int = REQUEST_MAX,
     ) -> None:
         self.root = f"{check_path(root)}/{check_space(space)}"
-        self.ensemble = Ensemble(Address(client) if isinstance(client, str) else Kazoo(client), timeout)
+        self.ensemble = Ensemble(OwnConnection(client) if isinstance(client, str) else KazooConnection(client), timeout)
         self.request_max = request_max
         self.unreadable: list[str] = []
         """Of the last list: znodes among the records that hold none, and why."""
@@ -95,9 +95,9 @@ class ZooKeeperLog:
 
     # ---- the interface
 
-    def decide(self, record: Record, riding: Riding | None = None) -> Flow[Record]:
+    def decide(self, record: DecisionRecord, attached_writes: ZnodeWrites | None = None) -> Flow[DecisionRecord]:
         path = self._path(record.gtid)
-        operations = [] if riding is None else riding.operations
+        operations = [] if attached_writes is None else attached_writes.operations
         while True:
             # If this is old, so is its version: the multi's check finds out.
             version, horizon = self._horizon or (yield from self._see_horizon())
@@ -115,25 +115,25 @@ class ZooKeeperLog:
                 return record
             index = refused.index
             if index == 0 and refused.code == Code.NODE_EXISTS:
-                stands = yield from self.read(record.gtid)
-                if stands is not None:
-                    return stands
+                stored = yield from self.read(record.gtid)
+                if stored is not None:
+                    return stored
                 # forgotten meanwhile, or an old answer: the next round tells
             elif index == 1 and refused.code == Code.BAD_VERSION:
                 yield from self._see_horizon()
             elif index < 2:
-                raise EnsembleError(f"the decision cannot be written: {why_not(writes[index], refused)}")
+                raise EnsembleError(f"the decision cannot be written: {describe_rejection(writes[index], refused)}")
             else:
-                raise VotedNo(why_not(writes[index], refused))
+                raise VotedNoError(describe_rejection(writes[index], refused))
 
     def _check_size(self, operations: Sequence[Operation]) -> None:
         size = sum(operation.size() for operation in operations)
         if size > self.request_max:
-            raise VotedNo(
+            raise VotedNoError(
                 f"the decision and what is written with it are {size} bytes, and a request to ZooKeeper has {self.request_max} at most"
             )
 
-    def read(self, gtid: Gtid) -> Flow[Record | None]:
+    def read(self, gtid: Gtid) -> Flow[DecisionRecord | None]:
         """None may be old news in spite of the sync, for a leader that was deposed without knowing it answers one. That is harmless: nobody concludes
         anything from it but that it is worth trying to decide, which goes by compare-and-set.
 
@@ -142,46 +142,46 @@ class ZooKeeperLog:
         """
         path = self._path(gtid)
         horizon, found = yield from self._synced("read", get(self.root + "/horizon"), get(path))
-        if not isinstance(found, Refused):
+        if not isinstance(found, Rejection):
             return unpack(found[0])
         if found.code != Code.NO_NODE:
-            raise EnsembleError(f"the decision cannot be read: {why_not(check(path), found)}")
-        if isinstance(horizon, Refused):
+            raise EnsembleError(f"the decision cannot be read: {describe_rejection(check(path), found)}")
+        if isinstance(horizon, Rejection):
             # there is no log yet
             yield from self._see_horizon()
             return None
         at = float(horizon[0])
         return presumed_abort(gtid, at, "recovery") if gtid.deadline < at else None
 
-    def records(self) -> Flow[Sequence[Record]]:
+    def records(self) -> Flow[Sequence[DecisionRecord]]:
         """Synced, for recovery lets participants forget what is older than the oldest decision that it sees unfinished. What is decided while it is
         listed may be missing."""
         buckets = [f"{self.root}/d/{number:02x}" for number in range(_BUCKETS)]
         listed = yield from self._synced("list", *[children(bucket) for bucket in buckets])
         paths: list[str] = []
         for bucket, found in zip(buckets, listed, strict=True):
-            if not isinstance(found, Refused):
+            if not isinstance(found, Rejection):
                 paths += [f"{bucket}/{name}" for name in found[0]]
             elif found.code != Code.NO_NODE:
-                raise EnsembleError(f"the decisions cannot be listed: {why_not(check(bucket), found)}")
-        records: list[Record] = []
+                raise EnsembleError(f"the decisions cannot be listed: {describe_rejection(check(bucket), found)}")
+        records: list[DecisionRecord] = []
         unreadable: list[str] = []
         for at in range(0, len(paths), _WINDOW):
             window = paths[at : at + _WINDOW]
             items = yield from self._synced("list", *[get(path) for path in window])
             for path, item in zip(window, items, strict=True):
-                if not isinstance(item, Refused):
+                if not isinstance(item, Rejection):
                     try:
                         records.append(unpack(item[0]))
                     except RemoteProtocolError as error:
                         # nobody's recovery waits for somebody to mend another's record
                         unreadable.append(f"{path}: {error}")
                 elif item.code != Code.NO_NODE:
-                    raise EnsembleError(f"the decision cannot be read: {why_not(check(path), item)}")
+                    raise EnsembleError(f"the decision cannot be read: {describe_rejection(check(path), item)}")
         self.unreadable = unreadable
         return records
 
-    def amend(self, records: Sequence[Record]) -> Flow[None]:
+    def amend(self, records: Sequence[DecisionRecord]) -> Flow[None]:
         """Records that were written once, as most, are written over if they still are as they were; what somebody else has changed since is read before, so that
         nothing is lost of it."""
         by_path = {self._path(record.gtid): record for record in records}
@@ -191,42 +191,42 @@ class ZooKeeperLog:
         for path in changed:
             yield from self._amend_one(path, by_path[path])
 
-    def _amend_one(self, path: str, record: Record) -> Flow[None]:
+    def _amend_one(self, path: str, record: DecisionRecord) -> Flow[None]:
         while True:
             (found,) = yield from self._synced("read before it is amended", get(path))
-            if isinstance(found, Refused):
+            if isinstance(found, Rejection):
                 if found.code == Code.NO_NODE:
                     return
-                raise EnsembleError(f"the decision cannot be read: {why_not(check(path), found)}")
+                raise EnsembleError(f"the decision cannot be read: {describe_rejection(check(path), found)}")
             value, stat = found
             change = [replace(path, merged(unpack(value), record).pack(), stat.version)]
             refused = yield from self._call("amend one", self.ensemble.multi, change)
             if refused is None or refused.code == Code.NO_NODE:
                 return
             if refused.code != Code.BAD_VERSION:
-                raise EnsembleError(f"the decision log cannot be changed: {why_not(change[0], refused)}")
+                raise EnsembleError(f"the decision log cannot be changed: {describe_rejection(change[0], refused)}")
 
     def forget(self, gtids: Sequence[Gtid], horizon: float) -> Flow[None]:
         path = self.root + "/horizon"
         while True:
-            version, stands = yield from self._see_horizon()
-            if stands >= horizon:
+            version, stored = yield from self._see_horizon()
+            if stored >= horizon:
                 break
             change = [replace(path, repr(horizon).encode(), version)]
             refused = yield from self._call("raise the horizon", self.ensemble.multi, change)
             if refused is not None and refused.code != Code.BAD_VERSION:
-                raise EnsembleError(f"the horizon cannot be raised: {why_not(change[0], refused)}")
+                raise EnsembleError(f"the horizon cannot be raised: {describe_rejection(change[0], refused)}")
         yield from self._all_there("forget", [delete(self._path(gtid)) for gtid in gtids])
 
     def claim_sweep(self, by: str, now: float, every: float) -> Flow[bool]:
         """If the claim's answer is lost, nobody sweeps this time."""
         path = self.root + "/sweep"
         (found,) = yield from self._synced("last sweep", get(path))
-        if isinstance(found, Refused):
+        if isinstance(found, Rejection):
             yield from self._see_horizon()
             (found,) = yield from self._synced("last sweep", get(path))
-        if isinstance(found, Refused):
-            raise EnsembleError(f"the last sweep cannot be read: {why_not(check(path), found)}")
+        if isinstance(found, Rejection):
+            raise EnsembleError(f"the last sweep cannot be read: {describe_rejection(check(path), found)}")
         value, stat = found
         last = json.loads(value)[0]
         if last <= now < last + every:
@@ -242,17 +242,19 @@ class ZooKeeperLog:
     # ---- parts
 
     def _synced(self, point: str, *requests: Request) -> Flow[list[Any]]:
-        answers: list[Any] = yield from self._call(point, partial(self.ensemble.ask, *requests, synced=True))
-        return answers
+        results: list[Any] = yield from self._call(point, partial(self.ensemble.request, *requests, synced=True))
+        return results
 
     def _see_horizon(self) -> Flow[tuple[int, float]]:
         path = self.root + "/horizon"
         (found,) = yield from self._synced("horizon", get(path))
-        if isinstance(found, Refused) and found.code == Code.NO_NODE:
+        if isinstance(found, Rejection) and found.code == Code.NO_NODE:
             yield from self._make()
             (found,) = yield from self._synced("horizon", get(path))
-        if isinstance(found, Refused):
-            raise EnsembleError(f"there is no horizon, so that nothing can be decided: {why_not(check(path), found)}")
+        if isinstance(found, Rejection):
+            raise EnsembleError(
+                f"there is no horizon, so that nothing can be decided: {describe_rejection(check(path), found)}"
+            )
         value, stat = found
         self._horizon = (stat.version, float(value))
         return self._horizon
@@ -264,10 +266,10 @@ class ZooKeeperLog:
             above = create("/".join(parts[:end]))
             refused = yield from self._call("make", self.ensemble.multi, [above])
             if refused is not None and refused.code != Code.NODE_EXISTS:
-                told = why_not(above, refused)
+                message = describe_rejection(above, refused)
                 if end == 2 and self.ensemble.connection.chroot:
-                    told = f"the ensemble has no {self.ensemble.connection.chroot}, the path in the address; create it first"
-                raise EnsembleError(f"no decision log can be made: {told}")
+                    message = f"the ensemble has no {self.ensemble.connection.chroot}, the path in the address; create it first"
+                raise EnsembleError(f"no decision log can be made: {message}")
         whole = [
             create(self.root),
             create(self.root + "/horizon", b"0.0"),
@@ -277,7 +279,7 @@ class ZooKeeperLog:
         ]
         refused = yield from self._call("make", self.ensemble.multi, whole)
         if refused is not None and refused.code != Code.NODE_EXISTS:
-            raise EnsembleError(f"no decision log can be made: {why_not(whole[refused.index], refused)}")
+            raise EnsembleError(f"no decision log can be made: {describe_rejection(whole[refused.index], refused)}")
 
     def _all_there(self, point: str, operations: Sequence[Operation]) -> Flow[list[str]]:
         """Each of those whose znode is there, many in a multi; one by one where one is missing. The paths of those that have another version."""
@@ -296,5 +298,5 @@ class ZooKeeperLog:
                 if why is not None and why.code == Code.BAD_VERSION:
                     changed.append(one.path)
                 elif why is not None and why.code != Code.NO_NODE:
-                    raise EnsembleError(f"the decision log cannot be changed: {why_not(one, why)}")
+                    raise EnsembleError(f"the decision log cannot be changed: {describe_rejection(one, why)}")
         return changed

@@ -7,13 +7,13 @@ from typing import Any, Generic, Protocol, TypeVar
 from quorate.errors import UsageError
 from quorate.transactions.drivers import leave_to_parent
 from quorate.transactions.drivers import session as sessions
-from quorate.transactions.drivers.session import ORDINARY, Answer, Begun, Modes, Session
+from quorate.transactions.drivers.session import DEFAULT_OPTIONS, ActiveBranch, BranchOptions, Session, StatementResult
 from quorate.transactions.gtid import check_name
 from quorate.transactions.participants.pool import Pool
 from quorate.transactions.protocol.flow import Call, Flow
 from quorate.transactions.protocol.participant import Branch, Participant
 
-AnyBegun = TypeVar("AnyBegun", bound=Begun)
+AnyBranch = TypeVar("AnyBranch", bound=ActiveBranch)
 
 
 class Setup(Protocol):
@@ -25,7 +25,7 @@ class Setup(Protocol):
     def forked(self) -> None: ...
 
 
-class DatabaseParticipant(Participant, Generic[AnyBegun]):
+class DatabaseParticipant(Participant, Generic[AnyBranch]):
     """``pool``: of sessions for recovery. ``database``: as it is called on its server; "" if that is not known. A branch that is begun here keeps its session until it
     is ended."""
 
@@ -47,7 +47,7 @@ class DatabaseParticipant(Participant, Generic[AnyBegun]):
         self.database = database
         self.warnings: list[str] = []
         """What the coordinator should say about the server; it takes them out."""
-        self._begun: dict[str, AnyBegun] = {}
+        self._begun: dict[str, AnyBranch] = {}
 
     def connect(self) -> Session:
         """For a transaction of a program that blocks. Raises ConnectionBroken."""
@@ -59,17 +59,19 @@ class DatabaseParticipant(Participant, Generic[AnyBegun]):
     def identity(self, session: Session | None = None) -> Flow[str]:
         """What only sessions of the same database of the same server have in common; without ``session``: of this participant's."""
         if session is None:
-            answer = yield from self._elsewhere(self.identifies, "identity")
+            result = yield from self._execute_pooled(self.identifies, "identity")
         else:
-            answer = yield from self._ask(session, self.identifies, "identity")
-        return " ".join([str(value) for value in answer.rows[0]])
+            result = yield from self._execute(session, self.identifies, "identity")
+        return " ".join([str(value) for value in result.rows[0]])
 
     def check_server(self) -> Flow[None]:
         """Whether the server can take part. Raises ConfigurationError."""
         yield from self._setup.check_server()
 
     @abstractmethod
-    def begin_on(self, branch: Branch, session: Session, seconds: float, modes: Modes = ORDINARY) -> Flow[None]:
+    def begin_on(
+        self, branch: Branch, session: Session, seconds: float, modes: BranchOptions = DEFAULT_OPTIONS
+    ) -> Flow[None]:
         """Start the branch on ``session``, which is idle. Statements wait no longer than ``seconds`` for locks, for no server sees a deadlock
         over two databases."""
 
@@ -92,13 +94,15 @@ class DatabaseParticipant(Participant, Generic[AnyBegun]):
 
     # ---- sessions
 
-    def _ask(self, session: Session, statement: str, what: str) -> Flow[Answer]:
-        answer: Answer = yield Call(f"{self.name}: {what}", partial(session.execute, statement), session.blocks)
-        return answer
+    def _execute(self, session: Session, statement: str, what: str) -> Flow[StatementResult]:
+        result: StatementResult = yield Call(
+            f"{self.name}: {what}", partial(session.execute, statement), session.blocks
+        )
+        return result
 
-    def _elsewhere(self, statement: str, what: str) -> Flow[Answer]:
+    def _execute_pooled(self, statement: str, what: str) -> Flow[StatementResult]:
         """On a session that has nothing to do with a branch."""
-        return (yield from self.pool.use(lambda session: self._ask(session, statement, what)))
+        return (yield from self.pool.use(lambda session: self._execute(session, statement, what)))
 
     def _release(self, branch: Branch) -> None:
         begun = self._begun.pop(branch.gtid.text, None)
@@ -108,7 +112,7 @@ class DatabaseParticipant(Participant, Generic[AnyBegun]):
     def _drop(self, branch: Branch) -> None:
         begun = self._begun.pop(branch.gtid.text, None)
         if begun is not None:
-            begun.session.hang_up()
+            begun.session.disconnect()
             begun.session.detach()
 
     def forked(self) -> None:

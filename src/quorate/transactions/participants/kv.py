@@ -15,21 +15,21 @@ from typing import Any
 
 from quorate.errors import QuorateError, UsageError
 from quorate.kv.client.aio import Client as AsyncClient
-from quorate.kv.client.errors import Conflict, Locked, Refused
-from quorate.kv.client.records import Held
+from quorate.kv.client.errors import ConflictError, LockedError, RequestRejectedError
+from quorate.kv.client.records import PreparedIntent
 from quorate.kv.client.sync import Client
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Condition, Write
-from quorate.transactions.errors import ConnectionBroken, UnknownBranch, VotedNo
+from quorate.transactions.errors import ConnectionBrokenError, UnknownBranchError, VotedNoError
 from quorate.transactions.gtid import check_name, parse
-from quorate.transactions.logs.kv import KvLog, Riding
-from quorate.transactions.protocol.flow import Done, Failed, Flow, call, now, side_by_side
+from quorate.transactions.logs.kv import KvLog, KvWrites
+from quorate.transactions.protocol.flow import Done, Failed, Flow, call, gather, now
 from quorate.transactions.protocol.participant import Branch, Outcome, Participant, Prepared, Vote
-from quorate.transactions.write_set import AsyncKv, Rider, SyncKv
+from quorate.transactions.write_set import AsyncKv, SyncKv, WriteSet
 
 STORE = "quorate-kv"
 """The name of the participant for the store that the decisions lie in."""
-ASK_SECONDS = 5.0
+REQUEST_SECONDS = 5.0
 _LEAST_SECONDS = 0.05
 _TIDY_SECONDS = 60.0
 """Outcomes are forgotten by the minute."""
@@ -41,16 +41,16 @@ _OUTCOMES = {
 }
 
 
-class _Work:
-    """Of one branch, in this process. ``shards``: by group what is read and written there; ``asked``: something may be prepared or committed;
+class _BranchState:
+    """Of one branch, in this process. ``shards``: by group what is read and written there; ``prepare_sent``: something may be prepared or committed;
     ``at_once``: it was to be committed without a prepare."""
 
-    __slots__ = ("asked", "at_once", "rider", "shards")
+    __slots__ = ("at_once", "prepare_sent", "shards", "write_set")
 
-    def __init__(self, rider: Rider) -> None:
-        self.rider = rider
+    def __init__(self, write_set: WriteSet) -> None:
+        self.write_set = write_set
         self.shards: dict[int, tuple[list[Condition], list[Write]]] | None = None
-        self.asked = False
+        self.prepare_sent = False
         self.at_once = False
 
 
@@ -71,7 +71,7 @@ class Kv(Participant):
         self._addresses = store if isinstance(store, str | list | tuple) else None
         self._opened: Any = None if self._addresses is not None else store
         self._decisions = decisions
-        self._work: dict[str, _Work] = {}
+        self._branches: dict[str, _BranchState] = {}
         self._tidied = 0.0
 
     # ---- for the coordinator
@@ -98,7 +98,9 @@ class Kv(Participant):
             raise UsageError(f"{self.name} was not given to a coordinator yet, or that is closed")
         return self._opened
 
-    def _call(self, point: str, method: str, *arguments: Any, seconds: float = ASK_SECONDS, **named: Any) -> Flow[Any]:
+    def _call(
+        self, point: str, method: str, *arguments: Any, seconds: float = REQUEST_SECONDS, **named: Any
+    ) -> Flow[Any]:
         client = self.client
         function = partial(getattr(client, method), *arguments, timeout=seconds, **named)
         return (yield from call(f"{self.name}: {point}", function, blocks=isinstance(client, Client)))
@@ -110,25 +112,25 @@ class Kv(Participant):
         if self._decisions is not None:
             raise UsageError(f"{self.name} takes part by itself: read and write with the transaction's kv")
         keys = SyncKv(self.client) if isinstance(self.client, Client) else AsyncKv(self.client)
-        self._work[branch.gtid.text] = _Work(keys.rider)
+        self._branches[branch.gtid.text] = _BranchState(keys.write_set)
         return keys
 
-    def ride(self, branch: Branch, rider: Rider) -> Flow[tuple[Riding | None, bool]]:
+    def split_writes(self, branch: Branch, write_set: WriteSet) -> Flow[tuple[KvWrites | None, bool]]:
         """What of it is in the decision's shard, and rides in the decision; and whether there is more, for which this takes part."""
         assert self._decisions is not None
-        conditions, writes = rider.conditions(), rider.writes()
+        conditions, writes = write_set.conditions(), write_set.writes()
         if not conditions and not writes:
             return None, False
-        shards = yield from self._shards(rider, self._decisions.key(branch.gtid))
+        shards = yield from self._shards(write_set, self._decisions.key(branch.gtid))
         own = shards.pop(0, None)
         if shards:
-            work = self._work[branch.gtid.text] = _Work(rider)
-            work.shards = shards
-        return None if own is None else Riding(*own), bool(shards)
+            state = self._branches[branch.gtid.text] = _BranchState(write_set)
+            state.shards = shards
+        return None if own is None else KvWrites(*own), bool(shards)
 
-    def _shards(self, rider: Rider, decision: str = "") -> Flow[dict[int, tuple[list[Condition], list[Write]]]]:
+    def _shards(self, write_set: WriteSet, decision: str = "") -> Flow[dict[int, tuple[list[Condition], list[Write]]]]:
         """By group; 0 stands for the one that has the decision's key."""
-        parts: list[Condition | Write] = [*rider.conditions(), *rider.writes()]
+        parts: list[Condition | Write] = [*write_set.conditions(), *write_set.writes()]
         keys = [part.key for part in parts]
         groups: Sequence[int] = yield from self._call("shards", "groups", [*([decision] if decision else []), *keys])
         if decision:
@@ -142,50 +144,50 @@ class Kv(Participant):
                 writes.append(part)
         return found
 
-    def _of(self, branch: Branch) -> Flow[_Work]:
-        work = self._work.get(branch.gtid.text)
-        if work is None:
-            raise UnknownBranch("nothing of it is known in this process")
-        if work.shards is None:
-            rider = work.rider
-            work.shards = (yield from self._shards(rider)) if rider.conditions() or rider.writes() else {}
-        return work
+    def _of(self, branch: Branch) -> Flow[_BranchState]:
+        state = self._branches.get(branch.gtid.text)
+        if state is None:
+            raise UnknownBranchError("nothing of it is known in this process")
+        if state.shards is None:
+            write_set = state.write_set
+            state.shards = (yield from self._shards(write_set)) if write_set.conditions() or write_set.writes() else {}
+        return state
 
     def let_go(self, branch: Branch) -> None:
-        self._work.pop(branch.gtid.text, None)
+        self._branches.pop(branch.gtid.text, None)
 
     # ---- the end
 
     def can_decide(self, branch: Branch) -> Flow[bool]:
         """Whether all of it is in one shard."""
-        work = yield from self._of(branch)
-        return work.shards is not None and len(work.shards) == 1
+        state = yield from self._of(branch)
+        return state.shards is not None and len(state.shards) == 1
 
     def commit_one_phase(self, branch: Branch) -> Flow[None]:
-        work = yield from self._of(branch)
-        assert work.shards is not None
-        ((group, (conditions, writes)),) = work.shards.items()
-        work.asked = work.at_once = True
+        state = yield from self._of(branch)
+        assert state.shards is not None
+        ((group, (conditions, writes)),) = state.shards.items()
+        state.prepare_sent = state.at_once = True
         try:
             yield from self._prepare(branch, group, conditions, writes, True)
-        except VotedNo:
+        except VotedNoError:
             raise
         except QuorateError as error:
-            raise ConnectionBroken(str(error)) from error
+            raise ConnectionBrokenError(str(error)) from error
 
     def prepare(self, branch: Branch) -> Flow[Vote]:
-        work = yield from self._of(branch)
-        assert work.shards is not None
-        if not work.shards:
+        state = yield from self._of(branch)
+        assert state.shards is not None
+        if not state.shards:
             return Vote.READ_ONLY
-        work.asked = True
-        found = yield from side_by_side(
-            [self._prepare(branch, group, *parts, False) for group, parts in work.shards.items()]
+        state.prepare_sent = True
+        found = yield from gather(
+            [self._prepare(branch, group, *parts, False) for group, parts in state.shards.items()]
         )
         for result in found:
             if isinstance(result, Failed):
                 raise result.error
-        branch.token = ",".join(str(group) for group in sorted(work.shards))
+        branch.token = ",".join(str(group) for group in sorted(state.shards))
         return Vote.YES
 
     def _prepare(
@@ -197,66 +199,64 @@ class Kv(Participant):
         arguments = (group, self._id(branch), decision, gtid.deadline, conditions, writes)
         try:
             yield from self._call("prepare", "prepare", *arguments, at_once=at_once, seconds=left)
-        except (Conflict, Locked, Refused) as error:
-            raise VotedNo(str(error)) from error
+        except (ConflictError, LockedError, RequestRejectedError) as error:
+            raise VotedNoError(str(error)) from error
 
     def commit(self, branch: Branch) -> Flow[None]:
         kinds = yield from self._finish(branch, True, (yield from self._groups(branch)))
         if any(kind != commands.COMMITTED for kind in kinds):
-            raise UnknownBranch(f"{self._id(branch)} is not prepared in every shard")
+            raise UnknownBranchError(f"{self._id(branch)} is not prepared in every shard")
 
     def rollback(self, branch: Branch) -> Flow[None]:
         """Also where nothing is prepared: so that nothing will be."""
-        work = self._work.get(branch.gtid.text)
-        if work is not None and not work.asked:
+        state = self._branches.get(branch.gtid.text)
+        if state is not None and not state.prepare_sent:
             return
         kinds = yield from self._finish(branch, False, (yield from self._groups(branch)))
         if any(kind != commands.ABORTED for kind in kinds):
-            raise UnknownBranch(f"{self._id(branch)} is not prepared in every shard")
+            raise UnknownBranchError(f"{self._id(branch)} is not prepared in every shard")
 
     def _finish(self, branch: Branch, committing: bool, groups: Sequence[int]) -> Flow[list[int]]:
         """What became of it in each."""
         arguments = (self._id(branch), committing, branch.gtid.deadline)
         verb = "commit" if committing else "rollback"
-        found = yield from side_by_side([self._call(verb, "finish", group, *arguments) for group in groups])
+        found = yield from gather([self._call(verb, "finish", group, *arguments) for group in groups])
         return [kind for kind, _ in _values(found)]
 
     # ---- recovery
 
     def recover(self) -> Flow[Sequence[Prepared]]:
         groups = yield from self._call("shards", "groups")
-        found = yield from side_by_side([self._call("recover", "held", group) for group in groups])
+        found = yield from gather([self._call("recover", "held", group) for group in groups])
         listed: dict[str, Prepared] = {}
-        for helds in _values(found):
-            for held in helds:
-                self._list(held, listed)
+        for intents in _values(found):
+            for intent in intents:
+                self._list(intent, listed)
         return list(listed.values())
 
-    def _list(self, held: Held, listed: dict[str, Prepared]) -> None:
-        text, _, participant = held.id.rpartition("/")
+    def _list(self, intent: PreparedIntent, listed: dict[str, Prepared]) -> None:
+        text, _, participant = intent.id.rpartition("/")
         gtid = parse(text)
         branch = None if gtid is None or participant != self.name else Branch(gtid, self.name)
-        if gtid is not None and self._decisions is not None and self._decisions.key(gtid) != held.decision:
+        if gtid is not None and self._decisions is not None and self._decisions.key(gtid) != intent.decision:
             # another space's, whose own recovery looks after it
             return
-        listed.setdefault(held.id, Prepared(held.id, branch))
+        listed.setdefault(intent.id, Prepared(intent.id, branch))
 
     def fence(self, branch: Branch) -> Flow[None]:
         """Ending it does that: what came of a branch is remembered, and it cannot be prepared again."""
         yield from ()
 
     def outcome(self, branch: Branch) -> Flow[Outcome]:
-        work = self._work.get(branch.gtid.text)
+        state = self._branches.get(branch.gtid.text)
         groups = yield from self._groups(branch)
-        if work is not None and work.at_once:
+        if state is not None and state.at_once:
             # what may still be on its way is to be refused: then there is an answer
             kinds = yield from self._finish(branch, False, groups)
         else:
-            found = yield from side_by_side(
-                [self._call("outcome", "outcome", group, self._id(branch)) for group in groups]
-            )
+            found = yield from gather([self._call("outcome", "outcome", group, self._id(branch)) for group in groups])
             kinds = [kind for kind, _ in _values(found)]
-        if not branch.token and work is None:
+        if not branch.token and state is None:
             # which shards it has is not known: those that know nothing have none of it
             kinds = [kind for kind in kinds if kind != commands.UNDECIDED]
         # one that is not committed is told: the transaction is not done everywhere
@@ -270,7 +270,7 @@ class Kv(Participant):
             return
         groups = yield from self._call("shards", "groups")
         prefix = f"q.{space}."
-        _values((yield from side_by_side([self._call("tidy", "tidy", group, prefix, before) for group in groups])))
+        _values((yield from gather([self._call("tidy", "tidy", group, prefix, before) for group in groups])))
         self._tidied = before
 
     # ----
@@ -282,9 +282,9 @@ class Kv(Participant):
         """Those that have a part of it; all, if that is not known."""
         if branch.token:
             return [int(group) for group in branch.token.split(",")]
-        work = self._work.get(branch.gtid.text)
-        if work is not None and work.shards is not None:
-            return list(work.shards)
+        state = self._branches.get(branch.gtid.text)
+        if state is not None and state.shards is not None:
+            return list(state.shards)
         groups: Sequence[int] = yield from self._call("shards", "groups")
         return groups
 

@@ -18,8 +18,16 @@ from functools import lru_cache
 
 from quorate.errors import UsageError
 from quorate.transactions.drivers import session as sessions
-from quorate.transactions.drivers.session import ORDINARY, Answer, Begun, Modes, Session, SqlError, why_refused
-from quorate.transactions.errors import ConnectionBroken, ParticipantError, UnknownBranch, VotedNo
+from quorate.transactions.drivers.session import (
+    DEFAULT_OPTIONS,
+    ActiveBranch,
+    BranchOptions,
+    Session,
+    SqlError,
+    StatementResult,
+    guard_message,
+)
+from quorate.transactions.errors import ConnectionBrokenError, ParticipantError, UnknownBranchError, VotedNoError
 from quorate.transactions.gtid import parse
 from quorate.transactions.participants.database import DatabaseParticipant
 from quorate.transactions.participants.mariadb_setup import MariaDBSetup
@@ -72,7 +80,7 @@ def lock_name(branch: Branch) -> str:
     return f"'quorate {digest}'"
 
 
-class MariaDBParticipant(DatabaseParticipant[Begun]):
+class MariaDBParticipant(DatabaseParticipant[ActiveBranch]):
     """``database`` holds the witness table. ``ignore_tables``: those known to have no transactions."""
 
     kind = sessions.MARIADB
@@ -91,24 +99,26 @@ class MariaDBParticipant(DatabaseParticipant[Begun]):
             _hex(self.database),
             self._table,
             frozenset(ignore_tables),
-            self._ask,
-            self._elsewhere,
+            self._execute,
+            self._execute_pooled,
         )
         self.warnings = self._setup.warnings
 
     # ---- work
 
-    def begin_on(self, branch: Branch, session: Session, seconds: float, modes: Modes = ORDINARY) -> Flow[None]:
+    def begin_on(
+        self, branch: Branch, session: Session, seconds: float, modes: BranchOptions = DEFAULT_OPTIONS
+    ) -> Flow[None]:
         self._check_idle(session)
         yield from self._setup.check(session, lock_name(branch))
-        session.attach(why_refused(self.name, branch.gtid.text))
+        session.attach(guard_message(self.name, branch.gtid.text))
         wait = max(1, round(seconds))
         time = round((yield from now()))
         chosen = f"SET TRANSACTION {modes}; " if str(modes) else ""
         settings = getattr(session, "settings", "")
         again = f"SET {settings}; " if settings else ""
         try:
-            yield from self._ask(
+            yield from self._execute(
                 session,
                 f"BEGIN NOT ATOMIC {again}IF ABS(UNIX_TIMESTAMP() - {time}) > {CLOCKS_SECONDS} THEN "
                 "SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'its clock and ours differ by more than a minute'; "
@@ -119,19 +129,19 @@ class MariaDBParticipant(DatabaseParticipant[Begun]):
             )
         except SqlError as error:
             try:
-                yield from self._ask(session, f"DO RELEASE_LOCK({lock_name(branch)})", "begin, undone")
-            except (ConnectionBroken, SqlError):
-                session.hang_up()
+                yield from self._execute(session, f"DO RELEASE_LOCK({lock_name(branch)})", "begin, undone")
+            except (ConnectionBrokenError, SqlError):
+                session.disconnect()
             session.detach()
             if error.code in _IN_TRANSACTION:
                 raise UsageError(f"{self.name}: the connection is in a transaction already ({error})") from error
             raise
         except BaseException:
             # nobody knows how far it came
-            session.hang_up()
+            session.disconnect()
             session.detach()
             raise
-        self._begun[branch.gtid.text] = Begun(session, modes.read_only)
+        self._begun[branch.gtid.text] = ActiveBranch(session, modes.read_only)
 
     def _witness(self, branch: Branch, kind: int) -> str:
         return f"INSERT INTO {self._table} VALUES ({_until(branch)}, {_hex(branch.gtid.text)}, {_hex(branch.participant)}, {kind})"
@@ -158,9 +168,9 @@ class MariaDBParticipant(DatabaseParticipant[Begun]):
             else f"BEGIN NOT ATOMIC {self._witness(branch, BRANCH_ROW)}; XA END {name}; XA PREPARE {name}; END"
         )
         try:
-            yield from self._ask(session, vote, "prepare")
+            yield from self._execute(session, vote, "prepare")
         except SqlError as error:
-            raise VotedNo(_said(error, branch), error.code) from error
+            raise VotedNoError(_describe(error, branch), error.code) from error
         return Vote.READ_ONLY if reads else Vote.YES
 
     def commit_one_phase(self, branch: Branch) -> Flow[None]:
@@ -168,10 +178,10 @@ class MariaDBParticipant(DatabaseParticipant[Begun]):
         witness = "" if self.reads(branch) else f"{self._witness(branch, ALONE_ROW)}; "
         statement = f"BEGIN NOT ATOMIC {witness}XA END {name}; XA COMMIT {name} ONE PHASE; {self._after(branch)} END"
         try:
-            yield from self._ask(session, statement, "commit one phase")
+            yield from self._execute(session, statement, "commit one phase")
         except SqlError as error:
             if error.code in _ROLLED_BACK or _is_fenced(error, branch):
-                raise VotedNo(_said(error, branch), error.code) from error
+                raise VotedNoError(_describe(error, branch), error.code) from error
             # which of the statements failed is not told: it may be one after the commit
             raise
         self._release(branch)
@@ -190,8 +200,8 @@ class MariaDBParticipant(DatabaseParticipant[Begun]):
                 f"XA ROLLBACK {xid(branch)}; {self._after(branch)} END"
             )
             try:
-                yield from self._ask(session, statement, "rollback")
-            except (ConnectionBroken, SqlError):
+                yield from self._execute(session, statement, "rollback")
+            except (ConnectionBrokenError, SqlError):
                 # the connection takes the branch along unless it is prepared; the rest is done from elsewhere
                 self._drop(branch)
             else:
@@ -204,13 +214,13 @@ class MariaDBParticipant(DatabaseParticipant[Begun]):
         if session is not None and session.state() != sessions.BROKEN:
             statement = f"BEGIN NOT ATOMIC XA {verb} {xid(branch)}; {self._after(branch)} END"
             try:
-                yield from self._ask(session, statement, f"xa {verb.lower()}")
+                yield from self._execute(session, statement, f"xa {verb.lower()}")
             except SqlError as error:
                 self._drop(branch)
                 if error.code == _NO_SUCH_XID:
-                    raise UnknownBranch(str(error), error.code) from error
+                    raise UnknownBranchError(str(error), error.code) from error
                 raise
-            except ConnectionBroken:
+            except ConnectionBrokenError:
                 self._drop(branch)
                 raise
             self._release(branch)
@@ -221,10 +231,10 @@ class MariaDBParticipant(DatabaseParticipant[Begun]):
 
     def _end_elsewhere(self, branch: Branch, verb: str) -> Flow[None]:
         try:
-            yield from self._elsewhere(f"XA {verb} {xid(branch)}", f"xa {verb.lower()} elsewhere")
+            yield from self._execute_pooled(f"XA {verb} {xid(branch)}", f"xa {verb.lower()} elsewhere")
         except SqlError as error:
             if error.code == _NO_SUCH_XID:
-                raise UnknownBranch(str(error), error.code) from error
+                raise UnknownBranchError(str(error), error.code) from error
             raise
         if verb == "COMMIT" and not (yield from self._has_witness(branch)):
             raise ParticipantError(
@@ -232,9 +242,9 @@ class MariaDBParticipant(DatabaseParticipant[Begun]):
             )
 
     def recover(self) -> Flow[Sequence[Prepared]]:
-        answer = yield from self._elsewhere("XA RECOVER", "recover")
+        result = yield from self._execute_pooled("XA RECOVER", "recover")
         found = []
-        for format_, gtrid_size, _, data in answer.rows:
+        for format_, gtrid_size, _, data in result.rows:
             raw = data if isinstance(data, bytes) else str(data).encode("utf-8", "surrogateescape")
             gtrid = raw[: int(gtrid_size)].decode("ascii", "replace")
             participant = raw[int(gtrid_size) :].decode("ascii", "replace")
@@ -248,8 +258,8 @@ class MariaDBParticipant(DatabaseParticipant[Begun]):
 
     def _owner(self, branch: Branch) -> Flow[int | None]:
         """The connection that works for the branch."""
-        answer = yield from self._elsewhere(f"SELECT IS_USED_LOCK({lock_name(branch)})", "owner")
-        found = answer.rows[0][0]
+        result = yield from self._execute_pooled(f"SELECT IS_USED_LOCK({lock_name(branch)})", "owner")
+        found = result.rows[0][0]
         return None if found is None else int(found)
 
     def _owner_gone(self, branch: Branch) -> Flow[None]:
@@ -259,7 +269,7 @@ class MariaDBParticipant(DatabaseParticipant[Begun]):
             return
         until = (yield from now()) + FENCE_SECONDS
         try:
-            yield from self._elsewhere(f"KILL {owner}", "kill the owner")
+            yield from self._execute_pooled(f"KILL {owner}", "kill the owner")
         except SqlError as error:
             if error.code != _NO_SUCH_THREAD:
                 raise
@@ -281,9 +291,9 @@ class MariaDBParticipant(DatabaseParticipant[Begun]):
     def outcome(self, branch: Branch) -> Flow[Outcome]:
         if (yield from self._has_witness(branch)):
             return Outcome.COMMITTED
-        answer = yield from self._elsewhere("XA RECOVER", "recover")
+        result = yield from self._execute_pooled("XA RECOVER", "recover")
         wanted = (branch.gtid.text + branch.participant).encode()
-        for format_, _, _, data in answer.rows:
+        for format_, _, _, data in result.rows:
             raw = data if isinstance(data, bytes) else str(data).encode("utf-8", "surrogateescape")
             if int(format_) == FORMAT and raw == wanted:
                 return Outcome.PREPARED
@@ -294,7 +304,7 @@ class MariaDBParticipant(DatabaseParticipant[Begun]):
 
     def _has_witness(self, branch: Branch) -> Flow[bool]:
         try:
-            answer = yield from self._elsewhere(
+            result = yield from self._execute_pooled(
                 f"SELECT COUNT(*) FROM {self._this_witness(branch)}",
                 "witness",
             )
@@ -302,12 +312,12 @@ class MariaDBParticipant(DatabaseParticipant[Begun]):
             if error.code == _NO_SUCH_TABLE:
                 return False
             raise
-        return int(answer.rows[0][0]) > 0
+        return int(result.rows[0][0]) > 0
 
     def _locked(self, branch: Branch) -> Flow[bool]:
         """Whether an open transaction holds the witness row: it is seen uncommitted."""
         try:
-            answer = yield from self._several(
+            result = yield from self._several(
                 "BEGIN NOT ATOMIC SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED; "
                 f"SELECT COUNT(*) FROM {self._this_witness(branch)}; END",
                 "uncommitted witness",
@@ -316,7 +326,7 @@ class MariaDBParticipant(DatabaseParticipant[Begun]):
             if error.code == _NO_SUCH_TABLE:
                 return False
             raise
-        return int(answer.rows[0][0]) > 0
+        return int(result.rows[0][0]) > 0
 
     def tidy(self, before: float, space: str) -> Flow[None]:
         """Delete witnesses of the space's transactions whose deadline was before that, of which nobody will ask any more; and those of commits in one phase, which
@@ -345,11 +355,11 @@ class MariaDBParticipant(DatabaseParticipant[Begun]):
     def blocking(self, branch: Branch) -> Flow[Blocking]:
         """InnoDB does not tell which xid a transaction has: it is found by its connection, and those without one are told together."""
         owner = (yield from self._owner(branch)) or 0
-        found = yield from self._elsewhere(
+        found = yield from self._execute_pooled(
             f"SELECT trx_rows_locked, trx_tables_locked FROM information_schema.INNODB_TRX WHERE trx_mysql_thread_id = {owner}",
             "locks",
         )
-        waiters = yield from self._elsewhere(
+        waiters = yield from self._execute_pooled(
             "SELECT DISTINCT r.trx_mysql_thread_id, TIMESTAMPDIFF(SECOND, r.trx_wait_started, NOW()), l.lock_table, "
             f"COALESCE(LEFT(r.trx_query, {STATEMENT_MAX}), '') FROM information_schema.INNODB_LOCK_WAITS w "
             "JOIN information_schema.INNODB_TRX b ON b.trx_id = w.blocking_trx_id "
@@ -395,22 +405,22 @@ class MariaDBParticipant(DatabaseParticipant[Begun]):
 
     def _detached(self) -> Flow[set[str]]:
         """InnoDB's transactions that no connection has."""
-        answer = yield from self._elsewhere(
+        result = yield from self._execute_pooled(
             "SELECT trx_id FROM information_schema.INNODB_TRX WHERE trx_mysql_thread_id = 0", "detached"
         )
-        return {str(row[0]) for row in answer.rows}
+        return {str(row[0]) for row in result.rows}
 
     # ---- sessions
 
-    def _several(self, statement: str, what: str) -> Flow[Answer]:
+    def _several(self, statement: str, what: str) -> Flow[StatementResult]:
         """A compound statement on such a session. If a part of it fails, settings may be left as they were meant for another part, or a transaction open, in which whoever
         asks next would see the past; and an error does not say so."""
 
-        def work(session: Session) -> Flow[Answer]:
+        def work(session: Session) -> Flow[StatementResult]:
             try:
-                return (yield from self._ask(session, statement, what))
+                return (yield from self._execute(session, statement, what))
             except SqlError:
-                session.hang_up()
+                session.disconnect()
                 raise
 
         return (yield from self.pool.use(work))
@@ -420,7 +430,7 @@ class MariaDBParticipant(DatabaseParticipant[Begun]):
         self._drop(branch)
 
 
-def _said(error: SqlError, branch: Branch) -> str:
+def _describe(error: SqlError, branch: Branch) -> str:
     if error.code in _ROLLED_BACK:
         return f"MariaDB rolled the branch back: {error}"
     if _is_fenced(error, branch):

@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
-from quorate.transactions.drivers.session import Answer, Session, SqlError
+from quorate.transactions.drivers.session import Session, SqlError, StatementResult
 from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.executors.semaphore import Semaphore
 from quorate.transactions.protocol.flow import Flow
@@ -24,7 +24,7 @@ _MAY_KILL = ("CONNECTION ADMIN", "SUPER", "ALL PRIVILEGES")
 
 
 class MariaDBSetup:
-    """``table``: the witness table, as it is quoted; ``schema``: its database in hex. ``ask``: a statement on a session; ``elsewhere``: on one of recovery's.
+    """``table``: the witness table, as it is quoted; ``schema``: its database in hex. ``execute``: a statement on a session; ``execute_pooled``: on one of recovery's.
     ``warnings``: what is to be said besides, once."""
 
     def __init__(
@@ -34,16 +34,16 @@ class MariaDBSetup:
         schema: str,
         table: str,
         ignored: frozenset[str],
-        ask: Callable[[Session, str, str], Flow[Answer]],
-        elsewhere: Callable[[str, str], Flow[Answer]],
+        execute: Callable[[Session, str, str], Flow[StatementResult]],
+        execute_pooled: Callable[[str, str], Flow[StatementResult]],
     ) -> None:
         self._name = name
         self._database = database
         self._schema = schema
         self._table = table
         self._ignored = ignored
-        self._ask = ask
-        self._elsewhere = elsewhere
+        self._execute = execute
+        self._execute_pooled = execute_pooled
         self._user = ""
         """Recovery's; "" until the server was looked at."""
         self._may_kill = False
@@ -78,12 +78,12 @@ class MariaDBSetup:
             self._checking.release()
 
     def _check_server(self) -> Flow[None]:
-        answer = yield from self._elsewhere(
+        result = yield from self._execute_pooled(
             "SELECT VERSION(), @@innodb_read_only, @@log_bin, CURRENT_USER(), (SELECT VARIABLE_VALUE FROM information_schema.GLOBAL_VARIABLES "
             "WHERE VARIABLE_NAME = 'WSREP_ON')",
             "check",
         )
-        ((version, read_only, binary_log, user, cluster),) = answer.rows
+        ((version, read_only, binary_log, user, cluster),) = result.rows
         self._check_version(str(version))
         if str(read_only) not in ("0", "OFF"):
             raise ConfigurationError(f"{self._name}: the server is read only")
@@ -91,7 +91,7 @@ class MariaDBSetup:
             raise ConfigurationError(f"{self._name}: the server is of a Galera Cluster, which has no XA")
         yield from self._check_engines()
         yield from self._check_witness()
-        grants = yield from self._elsewhere("SHOW GRANTS", "check grants")
+        grants = yield from self._execute_pooled("SHOW GRANTS", "check grants")
         self._may_kill = any(
             " ON *.* " in f"{grant} " and any(right in str(grant) for right in _MAY_KILL) for (grant,) in grants.rows
         )
@@ -114,12 +114,12 @@ class MariaDBSetup:
             )
 
     def _check_engines(self) -> Flow[None]:
-        answer = yield from self._elsewhere(
+        result = yield from self._execute_pooled(
             "SELECT t.TABLE_NAME, t.ENGINE FROM information_schema.TABLES t JOIN information_schema.ENGINES e ON e.ENGINE = t.ENGINE "
             f"WHERE t.TABLE_SCHEMA = {self._schema} AND t.TABLE_TYPE = 'BASE TABLE' AND e.XA <> 'YES' ORDER BY t.TABLE_NAME",
             "check engines",
         )
-        wrong = [(str(table), str(engine)) for table, engine in answer.rows if str(table) not in self._ignored]
+        wrong = [(str(table), str(engine)) for table, engine in result.rows if str(table) not in self._ignored]
         if wrong:
             table, engine = wrong[0]
             more = f" (and {len(wrong) - 1} more)" if len(wrong) > 1 else ""
@@ -130,12 +130,12 @@ class MariaDBSetup:
 
     def _check_witness(self) -> Flow[None]:
         try:
-            there = yield from self._elsewhere(
+            there = yield from self._execute_pooled(
                 f"SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_SCHEMA = {self._schema} AND TABLE_NAME = 'quorate_txn'",
                 "look for the witness table",
             )
             if not int(there.rows[0][0]):
-                yield from self._elsewhere(
+                yield from self._execute_pooled(
                     f"CREATE TABLE IF NOT EXISTS {self._table} (until BIGINT NOT NULL, gtrid VARBINARY(64) NOT NULL, branch VARBINARY(64) NOT NULL, "
                     "kind TINYINT NOT NULL, PRIMARY KEY (until, gtrid, branch)) ENGINE = InnoDB",
                     "make the witness table",
@@ -151,7 +151,7 @@ class MariaDBSetup:
             f"DELETE FROM {self._table} WHERE 1 = 0",
         ):
             try:
-                yield from self._elsewhere(statement, "check rights")
+                yield from self._execute_pooled(statement, "check rights")
             except SqlError as error:
                 raise self._refused(error, "recovery's user", "SELECT, INSERT and DELETE") from error
 
@@ -167,12 +167,12 @@ class MariaDBSetup:
     # ---- the connection
 
     def _check_connection(self, session: Session, lock: str) -> Flow[None]:
-        answer = yield from self._ask(
+        result = yield from self._execute(
             session, f"SELECT CURRENT_USER(), CONNECTION_ID(), GET_LOCK({lock}, 0)", "check connection"
         )
-        ((user, connection, _),) = answer.rows
-        found = yield from self._elsewhere(f"SELECT IS_USED_LOCK({lock})", "check the server")
-        yield from self._ask(session, f"DO RELEASE_LOCK({lock})", "check connection, done")
+        ((user, connection, _),) = result.rows
+        found = yield from self._execute_pooled(f"SELECT IS_USED_LOCK({lock})", "check the server")
+        yield from self._execute(session, f"DO RELEASE_LOCK({lock})", "check connection, done")
         holder = found.rows[0][0]
         if holder is None or int(holder) != int(connection):
             raise ConfigurationError(
@@ -181,7 +181,7 @@ class MariaDBSetup:
         if str(user) == self._user:
             return
         try:
-            yield from self._ask(
+            yield from self._execute(
                 session,
                 f"INSERT INTO {self._table} SELECT 0, '', '', 0 FROM DUAL WHERE 1 = 0",
                 "check the connection's rights",

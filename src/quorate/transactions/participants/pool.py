@@ -7,7 +7,7 @@ from typing import Any, TypeVar, cast
 from quorate.transactions.drivers import leave_to_parent
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import OwnSession, Session
-from quorate.transactions.errors import ConnectionBroken, TimeUp
+from quorate.transactions.errors import ConnectionBrokenError, StepTimeoutError
 from quorate.transactions.executors.semaphore import Semaphore
 from quorate.transactions.protocol.flow import Flow, call
 
@@ -36,9 +36,9 @@ class Pool:
         """A session, and whether it was kept: the server may have ended such a one since. ``give_back`` has to follow."""
         try:
             yield from self._open.acquire(f"{self.name}: wait for a connection")
-        except TimeUp as error:
-            told = f"all {self._open.most} connections are in use" + (f" ({self._limit})" if self._limit else "")
-            raise TimeUp(f"{told}, and none came free in time") from error
+        except StepTimeoutError as error:
+            message = f"all {self._open.most} connections are in use" + (f" ({self._limit})" if self._limit else "")
+            raise StepTimeoutError(f"{message}, and none came free in time") from error
         try:
             while self._idle:
                 session = self._kept()
@@ -55,8 +55,8 @@ class Pool:
             session, kept = yield from self.take()
             try:
                 return (yield from work(session))
-            except ConnectionBroken:
-                session.hang_up()
+            except ConnectionBrokenError:
+                session.disconnect()
                 if not kept:
                     raise
             finally:
@@ -71,12 +71,12 @@ class Pool:
             return None
         if session.state() == sessions.IDLE:
             return session
-        session.hang_up()
+        session.disconnect()
         return None
 
     def _new(self) -> Flow[Session]:
         if self._closed:
-            raise ConnectionBroken(f"{self.name} is closed")
+            raise ConnectionBrokenError(f"{self.name} is closed")
         given_up = False
 
         def connect() -> Any:
@@ -97,7 +97,7 @@ class Pool:
 
     def give_back(self, session: Session) -> None:
         if session.state() != sessions.IDLE:
-            session.hang_up()
+            session.disconnect()
         elif self._closed:
             session.close()
         else:
@@ -105,8 +105,8 @@ class Pool:
                 if self._resets:
                     cast(OwnSession, session).reset()
                 self._idle.append(session)
-            except ConnectionBroken:
-                session.hang_up()
+            except ConnectionBrokenError:
+                session.disconnect()
         self._open.release()
 
     def forked(self) -> None:

@@ -20,19 +20,27 @@ from functools import lru_cache
 from typing import Any
 
 from quorate.transactions.drivers import session as sessions
-from quorate.transactions.drivers.session import ORDINARY, Answer, Begun, Modes, Session, SqlError, why_refused
+from quorate.transactions.drivers.session import (
+    DEFAULT_OPTIONS,
+    ActiveBranch,
+    BranchOptions,
+    Session,
+    SqlError,
+    StatementResult,
+    guard_message,
+)
 from quorate.transactions.errors import (
-    ConnectionBroken,
-    EndedByItself,
+    BranchEndedError,
+    ConnectionBrokenError,
     ParticipantError,
-    TimeUp,
-    UnknownBranch,
-    VotedNo,
+    StepTimeoutError,
+    UnknownBranchError,
+    VotedNoError,
 )
 from quorate.transactions.gtid import parse
 from quorate.transactions.participants.database import DatabaseParticipant
 from quorate.transactions.participants.pool import Pool
-from quorate.transactions.participants.postgres_setup import LIFE, PostgresSetup, Slots
+from quorate.transactions.participants.postgres_setup import INCARNATION, PostgresSetup, Slots
 from quorate.transactions.protocol.flow import Flow, now, sleep
 from quorate.transactions.protocol.participant import Blocking, Branch, Outcome, Prepared, Vote, Waiter
 
@@ -57,18 +65,18 @@ _NOT_OURS = "quorate.ended"
 _ENDS = {"0": "", "1": "committed on its own connection", "2": "ended on its own connection, perhaps committed"}
 """By the number of rows that ``_undo`` is answered with: even asyncpg tells that of the last of several statements."""
 _WROTE, _EMPTY = "wrote", "empty"
-_FIRST_QUESTION = f"select pg_advisory_unlock_all(), pg_advisory_lock_shared({{key}}), set_config('{_MARK}', {{name}} || ' rolled back', false)"
+_BEGIN_QUERY = f"select pg_advisory_unlock_all(), pg_advisory_lock_shared({{key}}), set_config('{_MARK}', {{name}} || ' rolled back', false)"
 """Of a branch. A trigger may have left locks on a connection of ours, too: a connection of the program's keeps those."""
-_LAST_QUESTION = (
+_VOTE_QUERY = (
     f"select pg_advisory_xact_lock_shared({{key}}), case when current_setting('{_MARK}', true) = {{name}} and "
     f"pg_advisory_unlock_shared({{key}}) then pg_current_xact_id_if_assigned()::text else current_setting('{_NOT_OURS}') end, "
     "pg_current_xact_id()::text"
 )
 """Makes the lock the transaction's own, and asks for its number before and after it surely has one. Fails if it is not the transaction that was begun, or if the lock
 was let go of, so that nothing else is committed."""
-_REMEMBER = (
-    f"prepare quorate_first(bigint, text) as {_FIRST_QUESTION.format(key='$1', name='$2')}; "
-    f"prepare quorate_last(bigint, text) as {_LAST_QUESTION.format(key='$1', name='$2')}"
+_PREPARE_QUERIES = (
+    f"prepare quorate_first(bigint, text) as {_BEGIN_QUERY.format(key='$1', name='$2')}; "
+    f"prepare quorate_last(bigint, text) as {_VOTE_QUERY.format(key='$1', name='$2')}"
 )
 """Once on each connection of ours: the server takes longer to plan the questions than to answer them."""
 STATEMENT_MAX = 200
@@ -105,27 +113,27 @@ def _holds(branch: Branch) -> str:
     )
 
 
-def _question(text: str, branch: Branch) -> str:
+def _format_query(text: str, branch: Branch) -> str:
     return text.format(key=lock_key(branch), name=f"'{gid(branch)}'")
 
 
-def _told(error: SqlError) -> str:
+def _describe(error: SqlError) -> str:
     return f"{_ENDED}, or all its settings or locks were reset" if _NOT_OURS in str(error) else str(error)
 
 
-class PostgresBegun(Begun):
-    __slots__ = ("asked", "ended", "prepared")
+class PostgresBranch(ActiveBranch):
+    __slots__ = ("ended", "prepared", "vote_requested")
 
     def __init__(self, session: Session, read_only: bool) -> None:
         super().__init__(session, read_only)
-        self.asked = False
+        self.vote_requested = False
         """For its vote: the lock may be the session's still, or have been the transaction's."""
         self.ended = False
         """By itself: what was begun is over, and nobody told it to."""
         self.prepared = False
 
 
-class PostgresParticipant(DatabaseParticipant[PostgresBegun]):
+class PostgresParticipant(DatabaseParticipant[PostgresBranch]):
     kind = sessions.POSTGRES
     identifies = "select pg_postmaster_start_time()::text, current_database()::text"
     _setup: PostgresSetup
@@ -134,29 +142,31 @@ class PostgresParticipant(DatabaseParticipant[PostgresBegun]):
         super().__init__(name, pool, database)
         self._reserved: dict[str, Slots] = {}
         """By transaction: where its branch has a slot."""
-        self._setup = PostgresSetup(self.name, self._ask, self._elsewhere)
+        self._setup = PostgresSetup(self.name, self._execute, self._execute_pooled)
 
     # ---- work
 
-    def begin_on(self, branch: Branch, session: Session, seconds: float, modes: Modes = ORDINARY) -> Flow[None]:
+    def begin_on(
+        self, branch: Branch, session: Session, seconds: float, modes: BranchOptions = DEFAULT_OPTIONS
+    ) -> Flow[None]:
         self._check_idle(session)
         yield from self._setup.check(session)
         options = f"{getattr(session, 'begin_options', '')} {modes}".rstrip()
         # the connection's own setting is as good a declaration
-        begun = PostgresBegun(session, "read only" in options)
-        session.attach(why_refused(self.name, branch.gtid.text))
+        begun = PostgresBranch(session, "read only" in options)
+        session.attach(guard_message(self.name, branch.gtid.text))
         try:
             if getattr(session, "is_own", False) and getattr(session, "remembers", False) is None:
-                yield from self._remember(session)
-            yield from self._ask(session, self._begin(branch, session, options, seconds, begun.read_only), "begin")
+                yield from self._prepare_queries(session)
+            yield from self._execute(session, self._begin(branch, session, options, seconds, begun.read_only), "begin")
         except BaseException as error:
             session.detach()
             if session.state() != sessions.IDLE:
                 # half begun: nobody should find it so
-                session.hang_up()
+                session.disconnect()
             if isinstance(error, SqlError) and error.code == _NO_SUCH_STATEMENT:
                 # the program or its driver has deallocated it: another connection will do
-                raise ConnectionBroken(str(error), error.code) from error
+                raise ConnectionBrokenError(str(error), error.code) from error
             raise
         self._begun[branch.gtid.text] = begun
 
@@ -169,7 +179,7 @@ class PostgresParticipant(DatabaseParticipant[PostgresBegun]):
         if getattr(session, "remembers", False):
             first = f"execute quorate_first({lock_key(branch)}, '{name}')"
         elif getattr(session, "is_own", False):
-            first = _question(_FIRST_QUESTION, branch)
+            first = _format_query(_BEGIN_QUERY, branch)
         else:
             first = f"select pg_advisory_lock_shared({lock_key(branch)}), set_config('{_MARK}', '{name} rolled back', false)"
         return (
@@ -177,10 +187,10 @@ class PostgresParticipant(DatabaseParticipant[PostgresBegun]):
             f"{begin}; set {_MARK} = '{name} committed'; set local {_MARK} = '{name}'"
         )
 
-    def _remember(self, session: Any) -> Flow[None]:
+    def _prepare_queries(self, session: Any) -> Flow[None]:
         """Prepare our questions on it, unless a pooler gives it another one's server session each time."""
         if self._setup.is_direct(session):
-            yield from self._ask(session, _REMEMBER, "prepare statements")
+            yield from self._execute(session, _PREPARE_QUERIES, "prepare statements")
             session.remembers = True
         else:
             session.remembers = False
@@ -205,57 +215,57 @@ class PostgresParticipant(DatabaseParticipant[PostgresBegun]):
         if begun.read_only:
             # it keeps its locks, and is rolled back when the others are at their end
             return Vote.READ_ONLY
-        begun.asked = True
+        begun.vote_requested = True
         prepare = f"prepare transaction '{gid(branch)}'"
         if not getattr(begun.session, "several", False):
-            asked = yield from self._preparing(begun, _question(_LAST_QUESTION, branch))
-            answer = yield from self._preparing(begun, prepare)
+            vote = yield from self._run_prepare(begun, _format_query(_VOTE_QUERY, branch))
+            result = yield from self._run_prepare(begun, prepare)
         elif getattr(begun.session, "remembers", False):
-            asked = answer = yield from self._preparing_by_name(begun, branch, prepare)
+            vote = result = yield from self._run_prepare_by_name(begun, branch, prepare)
         else:
-            asked = answer = yield from self._preparing(begun, f"{_question(_LAST_QUESTION, branch)}; {prepare}")
-        ((_, wrote, number),) = asked.rows
-        self._expect("PREPARE TRANSACTION", answer)
+            vote = result = yield from self._run_prepare(begun, f"{_format_query(_VOTE_QUERY, branch)}; {prepare}")
+        ((_, wrote, number),) = vote.rows
+        self._expect("PREPARE TRANSACTION", result)
         begun.prepared = True
         # what is done on the connection from now on does not concern the branch
         begun.session.detach()
         branch.token = str(number)
         return Vote.GUARDS if wrote is None else Vote.YES
 
-    def _preparing_by_name(self, begun: PostgresBegun, branch: Branch, prepare: str) -> Flow[Answer]:
+    def _run_prepare_by_name(self, begun: PostgresBranch, branch: Branch, prepare: str) -> Flow[StatementResult]:
         """With the prepared question. It may be gone: psycopg deallocates all statements when the program rolls back to a savepoint. Our own
         savepoint keeps the transaction alive then."""
-        question = f"savepoint quorate; execute quorate_last({lock_key(branch)}, '{gid(branch)}')"
+        query = f"savepoint quorate; execute quorate_last({lock_key(branch)}, '{gid(branch)}')"
         try:
-            return (yield from self._preparing(begun, f"{question}; {prepare}"))
-        except VotedNo as error:
+            return (yield from self._run_prepare(begun, f"{query}; {prepare}"))
+        except VotedNoError as error:
             if error.code != _NO_SUCH_STATEMENT or begun.session.state() != sessions.FAILED:
                 raise
-        question = f"rollback to quorate; {_question(_LAST_QUESTION, branch)}"
-        return (yield from self._preparing(begun, f"{question}; {prepare}"))
+        query = f"rollback to quorate; {_format_query(_VOTE_QUERY, branch)}"
+        return (yield from self._run_prepare(begun, f"{query}; {prepare}"))
 
-    def _preparing(self, begun: PostgresBegun, statement: str) -> Flow[Answer]:
+    def _run_prepare(self, begun: PostgresBranch, statement: str) -> Flow[StatementResult]:
         try:
-            return (yield from self._ask(begun.session, statement, "prepare transaction"))
+            return (yield from self._execute(begun.session, statement, "prepare transaction"))
         except SqlError as error:
             begun.ended = _NOT_OURS in str(error)
             if error.code == _PREPARED_OFF:
                 self._setup.forget()
-            told = _told(error)
+            reason = _describe(error)
             if error.code == _TOO_MANY:
-                told += "; " + (yield from self._slots())
-            raise VotedNo(told, error.code) from error
+                reason += "; " + (yield from self._slots())
+            raise VotedNoError(reason, error.code) from error
 
     def _slots(self) -> Flow[str]:
         """Who has the slots for prepared transactions."""
         try:
-            answer = yield from self._elsewhere(
+            result = yield from self._execute_pooled(
                 "select count(*), count(*) filter (where gid like 'q.%'), current_setting('max_prepared_transactions') from pg_prepared_xacts",
                 "slots",
             )
         except ParticipantError as error:
             return str(error)
-        ((used, ours, slots),) = answer.rows
+        ((used, ours, slots),) = result.rows
         return f"{used} of max_prepared_transactions = {slots} are in use, {ours} by us"
 
     def commit_one_phase(self, branch: Branch) -> Flow[None]:
@@ -265,38 +275,40 @@ class PostgresParticipant(DatabaseParticipant[PostgresBegun]):
         if begun.read_only:
             yield from self.rollback(branch)
             return
-        begun.asked = True
+        begun.vote_requested = True
         try:
             # the number tells the outcome if the answer to the commit is lost
-            ((_, wrote, number),) = (yield from self._ask(session, _question(_LAST_QUESTION, branch), "number")).rows
+            ((_, wrote, number),) = (
+                yield from self._execute(session, _format_query(_VOTE_QUERY, branch), "number")
+            ).rows
         except SqlError as error:
             begun.ended = _NOT_OURS in str(error)
-            raise VotedNo(_told(error), error.code) from error
-        except (ConnectionBroken, TimeUp) as error:
-            raise VotedNo(f"{error}, before it was committed", error.code) from error
-        branch.token = f"{number} {_EMPTY if wrote is None else _WROTE} {self._setup.life(session)}"
+            raise VotedNoError(_describe(error), error.code) from error
+        except (ConnectionBrokenError, StepTimeoutError) as error:
+            raise VotedNoError(f"{error}, before it was committed", error.code) from error
+        branch.token = f"{number} {_EMPTY if wrote is None else _WROTE} {self._setup.incarnation(session)}"
         try:
-            answer = yield from self._ask(session, "commit", "commit")
+            result = yield from self._execute(session, "commit", "commit")
         except SqlError as error:
-            raise VotedNo(str(error), error.code) from error
-        self._expect("COMMIT", answer)
+            raise VotedNoError(str(error), error.code) from error
+        self._expect("COMMIT", result)
         self._release(branch)
 
-    def _still_open(self, begun: PostgresBegun) -> None:
+    def _still_open(self, begun: PostgresBranch) -> None:
         state = begun.session.state()
         if state == sessions.FAILED:
-            raise VotedNo("a statement failed, and so did the transaction with it")
+            raise VotedNoError("a statement failed, and so did the transaction with it")
         if state == sessions.IDLE:
             begun.ended = True
-            raise VotedNo(_ENDED)
+            raise VotedNoError(_ENDED)
         if state == sessions.BROKEN:
-            raise VotedNo(LOST)
+            raise VotedNoError(LOST)
 
-    def _expect(self, tag: str, answer: Answer) -> None:
+    def _expect(self, tag: str, result: StatementResult) -> None:
         """The server says by the command's tag alone that it did something else."""
-        if answer.tag != tag:
-            raise VotedNo(
-                f"PostgreSQL answered {answer.tag!r} where {tag!r} was expected: the transaction is rolled back"
+        if result.tag != tag:
+            raise VotedNoError(
+                f"PostgreSQL answered {result.tag!r} where {tag!r} was expected: the transaction is rolled back"
             )
 
     # ---- the end
@@ -308,14 +320,14 @@ class PostgresParticipant(DatabaseParticipant[PostgresBegun]):
         """Raises EndedByItself, too."""
         begun = self._begun.get(branch.gtid.text)
         if begun is not None and not begun.prepared and begun.session.state() != sessions.BROKEN:
-            if not begun.asked and begun.session.state() == sessions.IDLE:
+            if not begun.vote_requested and begun.session.state() == sessions.IDLE:
                 begun.ended = True
             try:
                 how = yield from self._undo(branch, begun)
-            except TimeUp:
+            except StepTimeoutError:
                 if not begun.ended:
                     raise
-            except (ConnectionBroken, SqlError):
+            except (ConnectionBrokenError, SqlError):
                 # a session that ends takes its open transaction along, unless it was prepared
                 self._drop(branch)
                 if begun.read_only:
@@ -323,31 +335,31 @@ class PostgresParticipant(DatabaseParticipant[PostgresBegun]):
             else:
                 self._release(branch)
                 if how:
-                    raise EndedByItself(how)
+                    raise BranchEndedError(how)
                 return
         if begun is not None and begun.ended and not begun.read_only:
             # only its session could tell how
             self._drop(branch)
-            raise EndedByItself(_ENDS["2"])
+            raise BranchEndedError(_ENDS["2"])
         yield from self._finish(branch, f"rollback prepared '{gid(branch)}'")
 
-    def _undo(self, branch: Branch, begun: PostgresBegun) -> Flow[str]:
+    def _undo(self, branch: Branch, begun: PostgresBranch) -> Flow[str]:
         """Roll back what is not prepared. How it was ended before, "" if it was not, or by a rollback."""
         undo = "" if begun.session.state() == sessions.IDLE else "rollback; "
         if begun.read_only:
             if undo:
-                yield from self._ask(begun.session, "rollback", "rollback")
+                yield from self._execute(begun.session, "rollback", "rollback")
             return ""
         # to let go of a lock that is not there is a line in the server's log
-        held = f" from pg_locks where {_holds(branch)} and pid = pg_backend_pid()" if begun.asked else ""
-        answer = yield from self._ask(
+        held = f" from pg_locks where {_holds(branch)} and pid = pg_backend_pid()" if begun.vote_requested else ""
+        result = yield from self._execute(
             begun.session,
             f"{undo}select pg_advisory_unlock_shared({lock_key(branch)}){held}; "
             f"select from generate_series(1, case current_setting('{_MARK}', true) "
             f"when '{gid(branch)} rolled back' then 0 when '{gid(branch)} committed' then 1 else 2 end)",
             "rollback",
         )
-        return _ENDS[answer.tag.rpartition(" ")[2]]
+        return _ENDS[result.tag.rpartition(" ")[2]]
 
     def _finish(self, branch: Branch, statement: str) -> Flow[None]:
         """By the branch's own session while there is one, else by any."""
@@ -355,27 +367,27 @@ class PostgresParticipant(DatabaseParticipant[PostgresBegun]):
         if own is not None:
             if own.state() == sessions.IDLE:
                 try:
-                    yield from self._ending(own, statement)
-                except UnknownBranch:
+                    yield from self._run_finish(own, statement)
+                except UnknownBranchError:
                     self._release(branch)
                     raise
-                except ConnectionBroken:
+                except ConnectionBrokenError:
                     self._drop(branch)
                     raise
                 self._release(branch)
                 return
             self._drop(branch)
-        yield from self.pool.use(lambda session: self._ending(session, statement))
+        yield from self.pool.use(lambda session: self._run_finish(session, statement))
 
-    def _ending(self, session: Session, statement: str) -> Flow[None]:
+    def _run_finish(self, session: Session, statement: str) -> Flow[None]:
         verb = "commit prepared" if statement.startswith("commit") else "rollback prepared"
         until: float | None = None
         while True:
             try:
-                answer = yield from self._ask(session, statement, verb)
+                result = yield from self._execute(session, statement, verb)
             except SqlError as error:
                 if error.code == _NO_SUCH_OBJECT:
-                    raise UnknownBranch(str(error), error.code) from error
+                    raise UnknownBranchError(str(error), error.code) from error
                 # it is listed a moment before the session that prepares it has let go of it
                 if error.code != _BUSY:
                     raise
@@ -385,19 +397,19 @@ class PostgresParticipant(DatabaseParticipant[PostgresBegun]):
                     raise
                 yield from sleep(_POLL_SECONDS)
             else:
-                self._expect(verb.upper(), answer)
+                self._expect(verb.upper(), result)
                 return
 
     def recover(self) -> Flow[Sequence[Prepared]]:
         """Of this database: others of the server cannot be ended from here."""
-        answer = yield from self._elsewhere(
+        result = yield from self._execute_pooled(
             f"select gid, ({WHOLE_NUMBER})::text, extract(epoch from now() - prepared)::float8, "
             "owner::text from pg_prepared_xacts, (select pg_snapshot_xmax(pg_current_snapshot())::text::bigint x) s "
             "where database = current_database() order by prepared",
             "recover",
         )
         found = []
-        for name, number, age, owner in answer.rows:
+        for name, number, age, owner in result.rows:
             text, _, participant = name.rpartition("/")
             gtid = parse(text)
             branch = None if gtid is None or participant != self.name else Branch(gtid, self.name, str(number))
@@ -408,43 +420,49 @@ class PostgresParticipant(DatabaseParticipant[PostgresBegun]):
         """End the session that works for the branch, if there is one."""
         holders = f"from pg_locks where pid is not null and {_holds(branch)}"
         until = (yield from now()) + FENCE_SECONDS
-        answer = yield from self._elsewhere(f"select pid, pg_terminate_backend(pid) {holders}", "fence")
-        while answer.rows:
+        result = yield from self._execute_pooled(f"select pid, pg_terminate_backend(pid) {holders}", "fence")
+        while result.rows:
             if (yield from now()) > until:
-                raise ParticipantError(f"the session {answer.rows[0][0]} was told to end, and does not")
+                raise ParticipantError(f"the session {result.rows[0][0]} was told to end, and does not")
             yield from sleep(_POLL_SECONDS)
-            answer = yield from self._elsewhere(f"select pid {holders}", "fence, again")
+            result = yield from self._execute_pooled(f"select pid {holders}", "fence, again")
 
     def outcome(self, branch: Branch) -> Flow[Outcome]:
         """By the transaction's number. Without it only "prepared" can be told."""
         number, _, alone = branch.token.partition(" ")
-        wrote, _, life = alone.partition(" ")
+        wrote, _, incarnation = alone.partition(" ")
         status = f"pg_xact_status('{int(number)}'::xid8)" if number else "null"
         try:
-            answer = yield from self._elsewhere(
-                f"select exists (select from pg_prepared_xacts where gid = '{gid(branch)}'), {status}, {LIFE}",
+            result = yield from self._execute_pooled(
+                f"select exists (select from pg_prepared_xacts where gid = '{gid(branch)}'), {status}, {INCARNATION}",
                 "outcome",
             )
         except SqlError as error:
             if error.code != _NUMBER_IS_AHEAD:
                 raise
             # what an empty one did elsewhere, in foreign tables, a crash does not take along
-            return (yield from self._lost(life)) if wrote == _WROTE else Outcome.UNKNOWN
-        ((prepared, found, lives),) = answer.rows
+            return (yield from self._lost(incarnation)) if wrote == _WROTE else Outcome.UNKNOWN
+        ((prepared, found, current_incarnation),) = result.rows
         if prepared in (True, "t"):
             return Outcome.PREPARED
-        if found == "committed" and alone and self._crashed(life, lives):
+        if found == "committed" and alone and self._crashed(incarnation, current_incarnation):
             # perhaps it was another transaction, that got the number after the crash
             return Outcome.UNKNOWN
         return {"committed": Outcome.COMMITTED, "aborted": Outcome.ABORTED}.get(found, Outcome.UNKNOWN)
 
-    def _lost(self, life: str) -> Flow[Outcome]:
+    def _lost(self, incarnation: str) -> Flow[Outcome]:
         """Of a branch whose number the server has not given yet. If it was not prepared, a crash has taken all of it; otherwise the server was restored from an older
         backup, or is a standby that is not so far yet."""
-        if not life:
+        if not incarnation:
             return Outcome.UNKNOWN
-        ((lives, standby),) = (yield from self._elsewhere(f"select {LIFE}, pg_is_in_recovery()", "outcome, lost")).rows
-        return Outcome.ABORTED if self._crashed(life, lives) and standby in (False, "f") else Outcome.UNKNOWN
+        ((current_incarnation, standby),) = (
+            yield from self._execute_pooled(f"select {INCARNATION}, pg_is_in_recovery()", "outcome, lost")
+        ).rows
+        return (
+            Outcome.ABORTED
+            if self._crashed(incarnation, current_incarnation) and standby in (False, "f")
+            else Outcome.UNKNOWN
+        )
 
     def _crashed(self, before: str, now: str) -> bool:
         """Whether the server may have, in between. ``before`` is "" if its life was not known."""
@@ -459,13 +477,13 @@ class PostgresParticipant(DatabaseParticipant[PostgresBegun]):
             "h.pid is null and h.virtualtransaction = (select n.virtualtransaction from pg_locks n join pg_prepared_xacts x "
             f"on n.transactionid = x.transaction where n.locktype = 'transactionid' and n.pid is null and n.granted and x.gid = '{gid(branch)}')"
         )
-        locks = yield from self._elsewhere(
+        locks = yield from self._execute_pooled(
             "select coalesce(h.relation::regclass::text, h.locktype), h.mode, count(*) from pg_locks h "
             f"where h.locktype not in ('transactionid', 'virtualxid', 'advisory') and {mine} group by 1, 2 order by 1, 2",
             "locks",
         )
         same = " and ".join(f"w.{column} is not distinct from h.{column}" for column in _LOCK_TAG)
-        waiters = yield from self._elsewhere(
+        waiters = yield from self._execute_pooled(
             f"with recursive direct as (select distinct w.pid from pg_locks w join pg_locks h on {same} "
             f"where not w.granted and h.granted and {mine} and 0 = any(pg_blocking_pids(w.pid))), "
             "blocked as (select pid from direct union select a.pid from pg_stat_activity a join blocked b on b.pid = any(pg_blocking_pids(a.pid))) "
@@ -489,11 +507,11 @@ class PostgresParticipant(DatabaseParticipant[PostgresBegun]):
 
     def measure(self) -> Flow[Mapping[str, float]]:
         """Of the server, other databases' too. The oldest prepared transaction keeps vacuum from removing what died after it."""
-        answer = yield from self._elsewhere(
+        result = yield from self._execute_pooled(
             "select count(*), current_setting('max_prepared_transactions')::int, coalesce(max(age(transaction)), 0) from pg_prepared_xacts",
             "measure",
         )
-        ((used, slots, age),) = answer.rows
+        ((used, slots, age),) = result.rows
         return {
             "prepared_slots_used": float(used),
             "prepared_slots_max": float(slots),

@@ -11,24 +11,24 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
-from quorate.transactions.drivers.session import Answer, Session
+from quorate.transactions.drivers.session import Session, StatementResult
 from quorate.transactions.errors import ConfigurationError
 from quorate.transactions.executors.semaphore import Semaphore
 from quorate.transactions.protocol.flow import Flow
 
-LIFE = "pg_stat_get_bgwriter_stat_reset_time()::text"
+INCARNATION = "pg_stat_get_bgwriter_stat_reset_time()::text"
 """Another one after every crash, for statistics are lost with whatever else was not on disk. An orderly restart loses neither, and the death of a backend, after which
 PostgreSQL recovers as from a crash, leaves ``pg_postmaster_start_time`` as it was."""
-_FACTS = (
+_SERVER_INFO = (
     "select current_setting('max_prepared_transactions')::int, pg_is_in_recovery(), current_setting('server_version_num')::int, "
     "current_database()::text, current_user::text, (select rolsuper from pg_roles where rolname = current_user), "
-    f"pg_postmaster_start_time()::text, {LIFE}, pg_backend_pid()"
+    f"pg_postmaster_start_time()::text, {INCARNATION}, pg_backend_pid()"
 )
 _YES = (True, "t")
 
 
 class Slots(Semaphore):
-    """A server's, for prepared transactions of this process. ``server``: as ``Facts.server``."""
+    """A server's, for prepared transactions of this process. ``server``: as ``ServerInfo.server``."""
 
     def __init__(self, server: str, most: int) -> None:
         super().__init__(most)
@@ -44,13 +44,13 @@ def _slots_of(server: str, most: int) -> Slots:
     return _slots.setdefault(server, made)
 
 
-class Facts:
-    __slots__ = ("backend", "database", "life", "server", "superuser", "user")
+class ServerInfo:
+    __slots__ = ("backend", "database", "incarnation", "server", "superuser", "user")
 
-    def __init__(self, server: str, life: str, database: str, user: str, superuser: bool, backend: int) -> None:
+    def __init__(self, server: str, incarnation: str, database: str, user: str, superuser: bool, backend: int) -> None:
         self.server = server
         """When it was started, to the microsecond."""
-        self.life = life
+        self.incarnation = incarnation
         self.database = database
         self.user = user
         self.superuser = superuser
@@ -59,21 +59,21 @@ class Facts:
 
 
 class PostgresSetup:
-    """``ask``: a statement on a session; ``elsewhere``: on one of recovery's."""
+    """``execute``: a statement on a session; ``execute_pooled``: on one of recovery's."""
 
     def __init__(
         self,
         name: str,
-        ask: Callable[[Session, str, str], Flow[Answer]],
-        elsewhere: Callable[[str, str], Flow[Answer]],
+        execute: Callable[[Session, str, str], Flow[StatementResult]],
+        execute_pooled: Callable[[str, str], Flow[StatementResult]],
     ) -> None:
         self._name = name
-        self._ask = ask
-        self._elsewhere = elsewhere
-        self._recovery: Facts | None = None
+        self._execute = execute
+        self._execute_pooled = execute_pooled
+        self._recovery: ServerInfo | None = None
         self._checking = Semaphore(1)
         """Many first transactions at the same time need one look at the server."""
-        self._seen: weakref.WeakKeyDictionary[Any, Facts] = weakref.WeakKeyDictionary()
+        self._seen: weakref.WeakKeyDictionary[Any, ServerInfo] = weakref.WeakKeyDictionary()
         self.slots: Slots | None = None
         """None until the server is known."""
 
@@ -83,10 +83,10 @@ class PostgresSetup:
         if self.slots is not None:
             self.slots.forked()
 
-    def life(self, session: Session) -> str:
+    def incarnation(self, session: Session) -> str:
         """Of the server, as it was when the session's connection was checked: no connection outlives a crash."""
         seen = self._seen.get(session.connection)
-        return "" if seen is None else seen.life
+        return "" if seen is None else seen.incarnation
 
     def is_direct(self, session: Any) -> bool:
         """Whether the server's process was the one that the connection was told of when it was opened. A pooler such as PgBouncer tells a number of its own."""
@@ -102,7 +102,7 @@ class PostgresSetup:
         """Raises ConfigurationError."""
         if session.connection in self._seen:
             return
-        found = self._facts((yield from self._ask(session, _FACTS, "check")))
+        found = self._server_info((yield from self._execute(session, _SERVER_INFO, "check")))
         recovery = yield from self.check_server(found.server)
         if found.server != recovery.server:
             raise ConfigurationError(
@@ -120,21 +120,21 @@ class PostgresSetup:
             )
         self._seen[session.connection] = found
 
-    def check_server(self, server: str = "") -> Flow[Facts]:
-        """By recovery's connection. ``server``: as ``Facts.server``, looked at again if it is another one than before. Raises ConfigurationError."""
+    def check_server(self, server: str = "") -> Flow[ServerInfo]:
+        """By recovery's connection. ``server``: as ``ServerInfo.server``, looked at again if it is another one than before. Raises ConfigurationError."""
         known = self._recovery
         if known is not None and server in ("", known.server):
             return known
         yield from self._checking.acquire(f"{self._name}: check, by another transaction")
         try:
             if self._recovery is None or self._recovery is known:
-                self._recovery = self._facts((yield from self._elsewhere(_FACTS, "check recovery")))
+                self._recovery = self._server_info((yield from self._execute_pooled(_SERVER_INFO, "check recovery")))
             return self._recovery
         finally:
             self._checking.release()
 
-    def _facts(self, answer: Answer) -> Facts:
-        ((slots, standby, version, database, user, superuser, server, life, backend),) = answer.rows
+    def _server_info(self, result: StatementResult) -> ServerInfo:
+        ((slots, standby, version, database, user, superuser, server, incarnation, backend),) = result.rows
         if int(version) < 130000:
             raise ConfigurationError(
                 f"{self._name}: PostgreSQL {int(version) // 10000} is older than 13, which tells no outcomes in the way that is needed"
@@ -147,4 +147,4 @@ class PostgresSetup:
                 "set it to the number of connections or more and restart the server"
             )
         self.slots = _slots_of(str(server), int(slots))
-        return Facts(str(server), str(life), str(database), str(user), superuser in _YES, int(backend))
+        return ServerInfo(str(server), str(incarnation), str(database), str(user), superuser in _YES, int(backend))

@@ -11,33 +11,33 @@ from typing import Any
 from quorate.transactions.drivers.ensemble import (
     Ensemble,
     EnsembleError,
-    Refused,
+    Rejection,
     check,
     check_path,
+    describe_rejection,
     exists,
     get,
-    why_not,
 )
 from quorate.transactions.executors import aio, blocking
 from quorate.transactions.protocol.flow import Flow, call
-from quorate.transactions.write_set import ZnodeRider
+from quorate.transactions.write_set import ZnodeWriteSet
 from quorate.zookeeper.protocol.constants import Code
 
 
-def look(ensemble: Ensemble, rider: ZnodeRider, path: str) -> Flow[Any]:
+def _get(ensemble: Ensemble, write_set: ZnodeWriteSet, path: str) -> Flow[Any]:
     """Value and stat of the znode, None if there is none; in that case what has to be so for it not to be there is noted."""
     check_path(path)
     names = path.split("/")
     above = ["/".join(names[:end]) or "/" for end in range(1, len(names))]
     while True:
-        (found,) = yield from call("znodes: get", lambda: ensemble.ask(get(path), synced=True), blocks=True)
-        if not isinstance(found, Refused):
+        (found,) = yield from call("znodes: get", lambda: ensemble.request(get(path), synced=True), blocks=True)
+        if not isinstance(found, Rejection):
             return found
         if found.code != Code.NO_NODE:
-            raise EnsembleError(why_not(check(path), found))
+            raise EnsembleError(describe_rejection(check(path), found))
         stats = yield from call(
             "znodes: exists",
-            lambda: ensemble.ask(*[exists(one) for one in [*above, path]], synced=True),
+            lambda: ensemble.request(*[exists(one) for one in [*above, path]], synced=True),
             blocks=True,
         )
         missing = next((index for index, stat in enumerate(stats) if stat is None), None)
@@ -47,29 +47,29 @@ def look(ensemble: Ensemble, rider: ZnodeRider, path: str) -> Flow[Any]:
         parent = stats[missing - 1] if missing else None
         if parent is not None and parent.ephemeral_owner:
             # it has no children as long as it is there
-            rider.saw(above[missing - 1], parent.version)
+            write_set.saw(above[missing - 1], parent.version)
         else:
-            rider.saw_none([*above, path][missing])
+            write_set.saw_none([*above, path][missing])
         return None
 
 
-def read(ensemble: Ensemble, rider: ZnodeRider, path: str) -> Flow[bytes | None]:
-    found = yield from look(ensemble, rider, path)
+def read(ensemble: Ensemble, write_set: ZnodeWriteSet, path: str) -> Flow[bytes | None]:
+    found = yield from _get(ensemble, write_set, path)
     if found is None:
         return None
     value, stat = found
-    rider.saw(path, stat.version)
+    write_set.saw(path, stat.version)
     return bytes(value)
 
 
-def there(ensemble: Ensemble, rider: ZnodeRider, path: str) -> Flow[bool]:
+def _exists(ensemble: Ensemble, write_set: ZnodeWriteSet, path: str) -> Flow[bool]:
     check_path(path)
-    (stat,) = yield from call("znodes: exists", lambda: ensemble.ask(exists(path), synced=True), blocks=True)
-    if isinstance(stat, Refused):
-        raise EnsembleError(why_not(check(path), stat))
-    if stat is None and (yield from look(ensemble, rider, path)) is None:
+    (stat,) = yield from call("znodes: exists", lambda: ensemble.request(exists(path), synced=True), blocks=True)
+    if isinstance(stat, Rejection):
+        raise EnsembleError(describe_rejection(check(path), stat))
+    if stat is None and (yield from _get(ensemble, write_set, path)) is None:
         return False
-    rider.saw(path, -1)
+    write_set.saw(path, -1)
     return True
 
 
@@ -77,51 +77,51 @@ class _Writes:
     """What both kinds have: nothing is done before the commit, and then in this order."""
 
     def __init__(self, ensemble: Ensemble) -> None:
-        self.rider = ZnodeRider()
+        self.write_set = ZnodeWriteSet()
         self._ensemble = ensemble
 
     def create(self, path: str, value: bytes = b"", *, acl: Sequence[Any] | None = None) -> None:
         """``acl``: kazoo's ACLs; by default the client's ``default_acl``, or open to all. If it exists then, or its parent does not, the transaction aborts."""
-        self.rider.create(path, value, acl)
+        self.write_set.create(path, value, acl)
 
     def set(self, path: str, value: bytes, *, version: int | None = None) -> None:
         """``version``: only if it has that one."""
-        self.rider.set(path, value, version)
+        self.write_set.set(path, value, version)
 
     def delete(self, path: str, *, version: int | None = None) -> None:
-        self.rider.delete(path, version)
+        self.write_set.delete(path, version)
 
     def check(self, path: str, version: int) -> None:
         """Abort unless the znode has that version then; -1: unless it exists."""
-        self.rider.check(path, version)
+        self.write_set.check(path, version)
 
 
 class Znodes(_Writes):
     """Reads are synced, and hold until the commit: if what was read has been set, deleted or created since, the transaction is aborted. Writes are done with
     the commit; reads do not see them before."""
 
-    def __init__(self, ensemble: Ensemble, shell: blocking.Shell) -> None:
+    def __init__(self, ensemble: Ensemble, executor: blocking.BlockingExecutor) -> None:
         super().__init__(ensemble)
-        self._shell = shell
+        self._executor = executor
 
     def get(self, path: str) -> bytes | None:
         """None if there is no such znode. Raises UsageError, EnsembleError."""
-        return self._shell.run(read(self._ensemble, self.rider, path))
+        return self._executor.run(read(self._ensemble, self.write_set, path))
 
     def exists(self, path: str) -> bool:
         """Only that has to hold until the commit, whatever is written to it."""
-        return self._shell.run(there(self._ensemble, self.rider, path))
+        return self._executor.run(_exists(self._ensemble, self.write_set, path))
 
 
 class AsyncZnodes(_Writes):
     """See ``Znodes``."""
 
-    def __init__(self, ensemble: Ensemble, shell: aio.Shell) -> None:
+    def __init__(self, ensemble: Ensemble, executor: aio.AsyncExecutor) -> None:
         super().__init__(ensemble)
-        self._shell = shell
+        self._executor = executor
 
     async def get(self, path: str) -> bytes | None:
-        return await self._shell.run(read(self._ensemble, self.rider, path))
+        return await self._executor.run(read(self._ensemble, self.write_set, path))
 
     async def exists(self, path: str) -> bool:
-        return await self._shell.run(there(self._ensemble, self.rider, path))
+        return await self._executor.run(_exists(self._ensemble, self.write_set, path))

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Any, Protocol
 
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.protocol.records import Decision, Record
+from quorate.transactions.protocol.records import Decision, DecisionRecord
 
 TOO_LATE = "its time was up long ago, and its record is forgotten"
 
@@ -18,10 +18,10 @@ class DecisionLog(Protocol):
     """Each method may be plain, a coroutine function or a flow, as a participant's. All raise QuorateError if the log is unavailable, also for now. A log that
     asks other machines limits the time of each request itself: a coordinator waits for the answer."""
 
-    def decide(self, record: Record, riding: Any = None) -> Any:
+    def decide(self, record: DecisionRecord, attached_writes: Any = None) -> Any:
         """The Record that stands for ``record.gtid``: this one if there was none. Durable when it returns; asked again, it answers the same.
 
-        ``riding``: writes to the log's own store that are done with a COMMIT or not at all; raises VotedNo if their conditions do not hold.
+        ``attached_writes``: writes to the log's own store that are done with a COMMIT or not at all; raises VotedNo if their conditions do not hold.
         """
 
     def read(self, gtid: Gtid) -> Any:
@@ -30,7 +30,7 @@ class DecisionLog(Protocol):
     def records(self) -> Any:
         """A sequence of all Records. What lies among them and is none is passed over, and told in ``unreadable``, if the log has that: a list of what and why."""
 
-    def amend(self, records: Sequence[Record]) -> Any:
+    def amend(self, records: Sequence[DecisionRecord]) -> Any:
         """Add ``done``, ``heuristic`` and ``branches`` to the records that stand (``records.amended``); what somebody else has added stays, and what is forgotten
         stays so. Need not be durable on return."""
 
@@ -43,5 +43,5 @@ class DecisionLog(Protocol):
     def close(self) -> Any: ...
 
 
-def presumed_abort(gtid: Gtid, now: float, by: str) -> Record:
-    return Record(gtid, Decision.ABORT, [], now, by, TOO_LATE)
+def presumed_abort(gtid: Gtid, now: float, by: str) -> DecisionRecord:
+    return DecisionRecord(gtid, Decision.ABORT, [], now, by, TOO_LATE)

@@ -74,7 +74,7 @@ def call(point: str, function: Callable[..., Any], *arguments: Any, blocks: bool
     return (yield Call(point, partial(function, *arguments) if arguments else function, blocks))
 
 
-def ask(point: str, owner: Any, method: str, *arguments: Any) -> Flow[Any]:
+def call_method(point: str, owner: Any, method: str, *arguments: Any) -> Flow[Any]:
     """A method of a participant or a log. ``owner.blocks``: its methods may keep their thread waiting."""
     return (yield Call(point, partial(getattr(owner, method), *arguments), getattr(owner, "blocks", False)))
 
@@ -88,13 +88,13 @@ def sleep(seconds: float) -> Flow[None]:
     yield Sleep(seconds)
 
 
-def side_by_side(flows: Sequence[Flow[Any]], seconds: float | None = None) -> Flow[list[Done[Any] | Failed]]:
+def gather(flows: Sequence[Flow[Any]], seconds: float | None = None) -> Flow[list[Done[Any] | Failed]]:
     """In the order of ``flows``. One that took too long fails with TimeUp."""
     found: list[Done[Any] | Failed] = yield All(flows, seconds)
     return found
 
 
-def within(seconds: float, flow: Flow[Value]) -> Flow[Value]:
+def with_timeout(seconds: float, flow: Flow[Value]) -> Flow[Value]:
     """What comes of the flow. A wait of it that lasts longer fails with TimeUp, also if ``seconds`` is 0 or less."""
     (found,) = yield All((flow,), seconds if seconds > 0 else 0.0)
     if isinstance(found, Failed):

@@ -33,7 +33,7 @@ class Resolution:
         self.reason = reason
 
 
-class Record:
+class DecisionRecord:
     """``branches``: of a COMMIT all that voted yes, with their tokens; of an ABORT what was found. ``at``: seconds since 1970. ``by``: who decided.
     ``done``: every branch is known to have followed. ``heuristic``: branches that somebody ended otherwise, and how; ``resolved``: an operator has seen to them."""
 
@@ -92,19 +92,19 @@ class Record:
         return _JSON.encode(found).encode()
 
     def __repr__(self) -> str:
-        return f"Record({self.pack().decode()})"
+        return f"DecisionRecord({self.pack().decode()})"
 
 
 def amended(
-    record: Record,
+    record: DecisionRecord,
     *,
     done: bool = False,
     heuristic: Mapping[str, str] | None = None,
     branches: Sequence[Branch] = (),
     resolved: Resolution | None = None,
-) -> Record:
+) -> DecisionRecord:
     """With what was found out since, besides what it says already. (A decision is never changed.)"""
-    found = Record(
+    found = DecisionRecord(
         record.gtid,
         record.decision,
         [Branch(branch.gtid, branch.participant, branch.token) for branch in record.branches],
@@ -127,11 +127,11 @@ def amended(
     return found
 
 
-def merged(stands: Record, change: Record) -> Record:
+def merged(stored: DecisionRecord, change: DecisionRecord) -> DecisionRecord:
     """What stands, with what ``change`` knows besides: neither loses what the other one found out."""
-    seen = stands.heuristic.items() <= change.heuristic.items()
+    seen = stored.heuristic.items() <= change.heuristic.items()
     return amended(
-        stands,
+        stored,
         done=change.done,
         heuristic=change.heuristic,
         branches=change.branches,
@@ -139,7 +139,7 @@ def merged(stands: Record, change: Record) -> Record:
     )
 
 
-def unpack(data: bytes) -> Record:
+def unpack(data: bytes) -> DecisionRecord:
     """Raises RemoteProtocolError: the log holds something that is no record of ours."""
     try:
         found = json.loads(data)
@@ -148,7 +148,7 @@ def unpack(data: bytes) -> Record:
         gtid = parse(found["gtid"])
         if gtid is None:
             raise RemoteProtocolError(f"a decision record of {found['gtid']!r}, which is no name of a transaction")
-        return Record(
+        return DecisionRecord(
             gtid,
             Decision(found["decision"]),
             [Branch(gtid, str(name), str(token)) for name, token in found["branches"].items()],

@@ -19,17 +19,17 @@ from typing import Any
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol.decisions import GRACE_SECONDS
 from quorate.transactions.gtid import Gtid
-from quorate.transactions.protocol.commit import Part, against, decide, finish_once
+from quorate.transactions.protocol.commit import EnlistedBranch, against, decide, finish_once
 from quorate.transactions.protocol.decision_log import TOO_LATE, DecisionLog
-from quorate.transactions.protocol.flow import Done, Failed, Flow, ask, now, side_by_side
+from quorate.transactions.protocol.flow import Done, Failed, Flow, call_method, gather, now
 from quorate.transactions.protocol.participant import Branch, Outcome, Prepared
-from quorate.transactions.protocol.records import Decision, Record, amended
+from quorate.transactions.protocol.records import Decision, DecisionRecord, amended
 
 KEEP_SECONDS = 60.0
 """How long after its deadline a finished decision is kept."""
 RESOLVED_KEEP_SECONDS = 7 * 86400.0
 """How long a decision is kept after an operator has acknowledged that a branch ended otherwise."""
-ASK_SECONDS = 30.0
+REQUEST_SECONDS = 30.0
 """For one participant's part of a sweep."""
 ROUNDS = 3
 AHEAD_SECONDS = 60.0
@@ -61,7 +61,7 @@ class SweepReport:
         self.unresolved: list[tuple[str, str, str]] = []
         self.forgotten = 0
 
-    def tell_heuristic(self, gtid: Gtid, participant: str, what: str) -> None:
+    def add_heuristic(self, gtid: Gtid, participant: str, what: str) -> None:
         if (gtid.text, participant, what) not in self.heuristic:
             self.heuristic.append((gtid.text, participant, what))
 
@@ -71,12 +71,13 @@ def sweep(
 ) -> Flow[SweepReport]:
     """One round over all participants and all decisions. Raises QuorateError if the log is unavailable."""
     report = SweepReport()
-    known: dict[Gtid, Record] = {
-        record.gtid: record for record in (yield from ask("sweep log: records", log, "records"))
+    known: dict[Gtid, DecisionRecord] = {
+        record.gtid: record for record in (yield from call_method("sweep log: records", log, "records"))
     }
     report.unreadable = list(getattr(log, "unreadable", ()))
-    results = yield from side_by_side(
-        [_sweep_one(participant, log, space, by, known, report) for participant in participants.values()], ASK_SECONDS
+    results = yield from gather(
+        [_sweep_one(participant, log, space, by, known, report) for participant in participants.values()],
+        REQUEST_SECONDS,
     )
     listed: dict[str, set[Gtid]] = {}
     for name, result in zip(participants, results, strict=True):
@@ -84,7 +85,7 @@ def sweep(
             report.unreachable[name] = str(result.error) or type(result.error).__name__
         else:
             listed[name] = result.value
-    yield from _ask_after(participants, log, known, listed, report)
+    yield from _verify_decisions(participants, log, known, listed, report)
     report.unresolved = [
         (record.gtid.text, participant, what)
         for record in known.values()
@@ -96,12 +97,12 @@ def sweep(
 
 
 def _sweep_one(
-    participant: Any, log: DecisionLog, space: str, by: str, known: dict[Gtid, Record], report: SweepReport
+    participant: Any, log: DecisionLog, space: str, by: str, known: dict[Gtid, DecisionRecord], report: SweepReport
 ) -> Flow[set[Gtid]]:
     """What is still prepared at the end, for whatever reason."""
     name = participant.name
     for again in range(ROUNDS):
-        found: Sequence[Prepared] = yield from ask(f"sweep {name}: recover", participant, "recover")
+        found: Sequence[Prepared] = yield from call_method(f"sweep {name}: recover", participant, "recover")
         time = yield from now()
         ended = 0
         left: set[Gtid] = set()
@@ -112,7 +113,7 @@ def _sweep_one(
                 if not again:
                     report.foreign.append((name, prepared.name))
                 continue
-            if (yield from _end(Part(branch, participant), prepared, log, by, known, report, time)):
+            if (yield from _end(EnlistedBranch(branch, participant), prepared, log, by, known, report, time)):
                 ended += 1
             else:
                 left.add(branch.gtid)
@@ -134,11 +135,11 @@ def _is_late(gtid: Gtid, time: float, age: float | None = None) -> bool:
 
 
 def _end(
-    part: Part,
+    part: EnlistedBranch,
     prepared: Prepared,
     log: DecisionLog,
     by: str,
-    known: dict[Gtid, Record],
+    known: dict[Gtid, DecisionRecord],
     report: SweepReport,
     time: float,
 ) -> Flow[bool]:
@@ -149,11 +150,11 @@ def _end(
     try:
         if record is None:
             # the list may be older than the decision
-            record = yield from ask("sweep log: read", log, "read", gtid)
+            record = yield from call_method("sweep log: read", log, "read", gtid)
         if record is None:
             if not late:
                 return False
-            abort = Record(gtid, Decision.ABORT, [part.branch], time, by, "undecided, and its time is up")
+            abort = DecisionRecord(gtid, Decision.ABORT, [part.branch], time, by, "undecided, and its time is up")
             record = yield from decide(log, abort, None, time)
     except RemoteProtocolError as error:
         # its record cannot be read: others' can
@@ -167,56 +168,63 @@ def _end(
     if kept is not None:
         part.branch.token = kept.token or part.branch.token
     elif record.decision is Decision.COMMIT:
-        yield from _against(record, part.name, "prepared, though the decision does not name it", known, log, report)
+        yield from _report_heuristic(
+            record, part.name, "prepared, though the decision does not name it", known, log, report
+        )
         return False
     try:
         if record.reason == TOO_LATE:
             # whatever it was, everybody had followed it: this list is old, or the branch came later or came back
             if (
-                yield from ask(f"sweep {part.name}: outcome", part.participant, "outcome", part.branch)
+                yield from call_method(f"sweep {part.name}: outcome", part.participant, "outcome", part.branch)
             ) is Outcome.COMMITTED:
                 return True
         elif kept is None or kept.token != part.branch.token:
             # so that it can be asked for if it turns out not to be there
             record = known[gtid] = amended(known[gtid], branches=[part.branch])
-            yield from ask("sweep log: amend", log, "amend", [record])
-        yield from ask(f"sweep {part.name}: fence", part.participant, "fence", part.branch)
+            yield from call_method("sweep log: amend", log, "amend", [record])
+        yield from call_method(f"sweep {part.name}: fence", part.participant, "fence", part.branch)
         outcome = yield from finish_once(record.decision, part)
     except Exception as error:
         report.unreachable[part.name] = str(error) or type(error).__name__
         return False
     if outcome is not (Outcome.COMMITTED if record.decision is Decision.COMMIT else Outcome.ABORTED):
-        yield from _against(record, part.name, outcome.value, known, log, report)
+        yield from _report_heuristic(record, part.name, outcome.value, known, log, report)
     elif not part.ended_before:
         # else the list was old: under load, coordinators end branches while a sweep runs
         (report.committed if outcome is Outcome.COMMITTED else report.aborted).append((gtid.text, part.name))
     return True
 
 
-def _against(
-    record: Record, participant: str, what: str, known: dict[Gtid, Record], log: DecisionLog, report: SweepReport
+def _report_heuristic(
+    record: DecisionRecord,
+    participant: str,
+    what: str,
+    known: dict[Gtid, DecisionRecord],
+    log: DecisionLog,
+    report: SweepReport,
 ) -> Flow[None]:
     """Report what is against the decision, and write it down if that is new."""
     if not (yield from against(record, {participant: what}, log)):
         return
-    report.tell_heuristic(record.gtid, participant, what)
-    stands = known[record.gtid]
-    if stands.heuristic.get(participant) != what:
-        change = amended(stands, heuristic={participant: what})
-        yield from ask("sweep log: amend", log, "amend", [change])
+    report.add_heuristic(record.gtid, participant, what)
+    stored = known[record.gtid]
+    if stored.heuristic.get(participant) != what:
+        change = amended(stored, heuristic={participant: what})
+        yield from call_method("sweep log: amend", log, "amend", [change])
         known[record.gtid] = change
 
 
-def _ask_after(
+def _verify_decisions(
     participants: Mapping[str, Any],
     log: DecisionLog,
-    known: dict[Gtid, Record],
+    known: dict[Gtid, DecisionRecord],
     listed: Mapping[str, set[Gtid]],
     report: SweepReport,
 ) -> Flow[None]:
     """Close the decisions that all have followed, and find those that one has not."""
     time = yield from now()
-    closed: list[Record] = []
+    closed: list[DecisionRecord] = []
     for record in list(known.values()):
         if record.done or record.reason == TOO_LATE or not _is_late(record.gtid, time):
             continue
@@ -227,14 +235,14 @@ def _ask_after(
             known[record.gtid] = amended(known[record.gtid], done=True)
             closed.append(known[record.gtid])
     if closed:
-        yield from ask("sweep log: amend", log, "amend", closed)
+        yield from call_method("sweep log: amend", log, "amend", closed)
 
 
 def _all_committed(
-    record: Record,
+    record: DecisionRecord,
     participants: Mapping[str, Any],
     log: DecisionLog,
-    known: dict[Gtid, Record],
+    known: dict[Gtid, DecisionRecord],
     listed: Mapping[str, set[Gtid]],
     report: SweepReport,
 ) -> Flow[bool]:
@@ -248,11 +256,11 @@ def _all_committed(
             followed = False
             continue
         if branch.participant in record.heuristic:
-            report.tell_heuristic(record.gtid, branch.participant, record.heuristic[branch.participant])
+            report.add_heuristic(record.gtid, branch.participant, record.heuristic[branch.participant])
             continue
         outcome = yield from _outcome(participant, branch)
         if outcome is Outcome.ABORTED:
-            yield from _against(record, branch.participant, outcome.value, known, log, report)
+            yield from _report_heuristic(record, branch.participant, outcome.value, known, log, report)
         elif outcome is not Outcome.COMMITTED:
             followed = False
             report.unknown.append((record.gtid.text, branch.participant))
@@ -260,10 +268,10 @@ def _all_committed(
 
 
 def _none_committed(
-    record: Record,
+    record: DecisionRecord,
     participants: Mapping[str, Any],
     log: DecisionLog,
-    known: dict[Gtid, Record],
+    known: dict[Gtid, DecisionRecord],
     listed: Mapping[str, set[Gtid]],
     report: SweepReport,
 ) -> Flow[bool]:
@@ -274,12 +282,12 @@ def _none_committed(
     followed = True
     for name, participant in participants.items():
         if name in record.heuristic:
-            report.tell_heuristic(record.gtid, name, record.heuristic[name])
+            report.add_heuristic(record.gtid, name, record.heuristic[name])
             continue
         kept = record.branch(name)
         outcome = yield from _outcome(participant, kept or Branch(record.gtid, name))
         if outcome is Outcome.COMMITTED:
-            yield from _against(record, name, outcome.value, known, log, report)
+            yield from _report_heuristic(record, name, outcome.value, known, log, report)
         elif outcome is not Outcome.ABORTED and kept is not None and kept.token:
             followed = False
             report.unknown.append((record.gtid.text, name))
@@ -287,8 +295,8 @@ def _none_committed(
 
 
 def _outcome(participant: Any, branch: Branch) -> Flow[Outcome]:
-    (result,) = yield from side_by_side(
-        [ask(f"sweep {participant.name}: outcome", participant, "outcome", branch)], ASK_SECONDS
+    (result,) = yield from gather(
+        [call_method(f"sweep {participant.name}: outcome", participant, "outcome", branch)], REQUEST_SECONDS
     )
     found: Outcome = result.value if isinstance(result, Done) else Outcome.UNKNOWN
     return found
@@ -298,7 +306,7 @@ def _forget(
     participants: Mapping[str, Any],
     log: DecisionLog,
     space: str,
-    known: Mapping[Gtid, Record],
+    known: Mapping[Gtid, DecisionRecord],
     report: SweepReport,
     keep: float,
 ) -> Flow[None]:
@@ -308,24 +316,24 @@ def _forget(
     old = [
         record.gtid
         for record in known.values()
-        if record.done and record.gtid.deadline < before and not _seen_by_operators(record, time)
+        if record.done and record.gtid.deadline < before and not _kept_for_operators(record, time)
     ]
     horizon = 0.0
     if old:
         # no higher than it must be: all that is undecided below it is aborted, and a clock may be wrong
         horizon = max(gtid.deadline for gtid in old) + 0.001
-        yield from ask("sweep log: forget", log, "forget", old, horizon)
+        yield from call_method("sweep log: forget", log, "forget", old, horizon)
         report.forgotten = len(old)
     # what cannot be read may be a decision that is not finished
     tidying = [] if report.unreadable else list(participants.values())
     if old and tidying:
         # What a participant keeps to tell outcomes by is asked for as long as a decision is not finished. Below the horizon there are no new ones now;
         # a coordinator whose clock is slow may have taken one since the sweep began.
-        records: Sequence[Record] = yield from ask("sweep log: records again", log, "records")
+        records: Sequence[DecisionRecord] = yield from call_method("sweep log: records again", log, "records")
         horizon = min([horizon, *[record.gtid.deadline for record in records if not record.done]])
     for participant in tidying:
-        (tidied,) = yield from side_by_side(
-            [ask(f"sweep {participant.name}: tidy", participant, "tidy", horizon, space)], ASK_SECONDS
+        (tidied,) = yield from gather(
+            [call_method(f"sweep {participant.name}: tidy", participant, "tidy", horizon, space)], REQUEST_SECONDS
         )
         if isinstance(tidied, Failed):
             why = str(tidied.error) or type(tidied.error).__name__
@@ -334,7 +342,7 @@ def _forget(
             )
 
 
-def _seen_by_operators(record: Record, time: float) -> bool:
+def _kept_for_operators(record: DecisionRecord, time: float) -> bool:
     """Whether they still have to see it, or may want to see who closed it."""
     return record.waits_for_operator or (
         record.resolved is not None and time < record.resolved.at + RESOLVED_KEEP_SECONDS

@@ -16,18 +16,18 @@ from sqlalchemy.engine.default import DefaultDialect
 
 from quorate.errors import UsageError
 from quorate.transactions.drivers.session import MARIADB, POSTGRES
-from quorate.transactions.framework_api import Coordinator, Transaction
+from quorate.transactions.framework_api import CoordinatorApi, TransactionApi
 from quorate.transactions.gtid import Gtid, parse
 from quorate.transactions.participants.database import DatabaseParticipant
 from quorate.transactions.protocol.records import Decision
 from quorate.transactions.sqlalchemy import manual_recovery
 from quorate.transactions.sqlalchemy.scope import (
     KEY,
-    Seat,
-    TwoPhase,
-    Unit,
+    ConnectionScope,
+    Enlistment,
+    TransactionScope,
     check_kind,
-    seat_of,
+    enlistment_of,
 )
 
 _KINDS = {"postgresql": POSTGRES, "mysql": MARIADB, "mariadb": MARIADB}
@@ -38,7 +38,7 @@ class Binding:
 
     __slots__ = ("coordinator", "participant", "timeout")
 
-    def __init__(self, coordinator: Coordinator, participant: Any, timeout: float | None) -> None:
+    def __init__(self, coordinator: CoordinatorApi, participant: Any, timeout: float | None) -> None:
         self.coordinator = coordinator
         self.participant = participant
         self.timeout = timeout
@@ -51,7 +51,7 @@ class Binding:
         text, _, name = str(xid).rpartition("/")
         return parse(text) if name == self.participant.name else None
 
-    def new_transaction(self, gtid: Gtid) -> Transaction:
+    def new_transaction(self, gtid: Gtid) -> TransactionApi:
         self.coordinator.engine.metrics.begun()
         return self.coordinator.begin(gtid)
 
@@ -73,34 +73,34 @@ class Coordinated(DefaultDialect):
         if self.quorate is None or self.quorate.gtid(xid) is None:
             super().do_begin_twophase(connection, xid)
         else:
-            Seat(connection, xid)
+            Enlistment(connection, xid)
 
     def do_prepare_twophase(self, connection: Connection, xid: Any) -> None:
-        seat = seat_of(connection, xid)
-        if seat is None:
+        enlistment = enlistment_of(connection, xid)
+        if enlistment is None:
             super().do_prepare_twophase(connection, xid)
             return
-        self._unit(connection, seat).prepare()
+        self._scope(connection, enlistment).prepare()
 
     def do_commit_twophase(
         self, connection: Connection, xid: Any, is_prepared: bool = True, recover: bool = False
     ) -> None:
-        seat = seat_of(connection, xid)
-        if seat is not None:
+        enlistment = enlistment_of(connection, xid)
+        if enlistment is not None:
             try:
-                self._unit(connection, seat).commit(seat)
+                self._scope(connection, enlistment).commit(enlistment)
             finally:
-                seat.leave()
-        elif not self._by_hand(Decision.COMMIT, xid):
+                enlistment.leave()
+        elif not self._resolve_manually(Decision.COMMIT, xid):
             super().do_commit_twophase(connection, xid, is_prepared, recover)
 
     def do_rollback_twophase(
         self, connection: Connection, xid: Any, is_prepared: bool = True, recover: bool = False
     ) -> None:
-        seat = seat_of(connection, xid)
-        if seat is not None:
-            self._roll_back(connection.connection, seat)
-        elif not self._by_hand(Decision.ABORT, xid):
+        enlistment = enlistment_of(connection, xid)
+        if enlistment is not None:
+            self._roll_back(connection.connection, enlistment)
+        elif not self._resolve_manually(Decision.ABORT, xid):
             super().do_rollback_twophase(connection, xid, is_prepared, recover)
 
     def do_recover_twophase(self, connection: Connection) -> list[Any]:
@@ -113,7 +113,7 @@ class Coordinated(DefaultDialect):
         foreign = [xid for xid, text in zip(listed, texts, strict=True) if parse(text.partition("/")[0]) is None]
         return [*manual_recovery.prepared(binding.coordinator, binding.participant), *foreign]
 
-    def _by_hand(self, decision: Decision, xid: Any) -> bool:
+    def _resolve_manually(self, decision: Decision, xid: Any) -> bool:
         """Whether the xid is that of a branch of ours."""
         gtid = None if self.quorate is None else self.quorate.gtid(xid)
         if self.quorate is None or gtid is None:
@@ -121,91 +121,91 @@ class Coordinated(DefaultDialect):
         manual_recovery.resolve(self.quorate.coordinator, gtid, decision)
         return True
 
-    def _unit(self, connection: Connection, seat: Seat) -> Unit:
+    def _scope(self, connection: Connection, enlistment: Enlistment) -> TransactionScope:
         """A connection that no Session has taken up by now is one by itself."""
-        unit = seat.unit
-        if unit is None:
+        scope = enlistment.scope
+        if scope is None:
             binding = self.quorate
             assert binding is not None
-            gtid = binding.gtid(seat.xid)
+            gtid = binding.gtid(enlistment.xid)
             assert gtid is not None
-            unit = TwoPhase(binding.coordinator, binding.new_transaction(gtid))
-            unit.take(seat, connection, binding.participant)
-        elif seat.part is None:
+            scope = ConnectionScope(binding.coordinator, binding.new_transaction(gtid))
+            scope.take(enlistment, connection, binding.participant)
+        elif enlistment.part is None:
             # it could not be begun
-            unit.check()
-        return unit
+            scope.check()
+        return scope
 
     # ---- statements
 
     def do_execute(self, cursor: Any, statement: Any, parameters: Any, context: Any = None) -> None:
-        self._at_work(context)
+        self._ensure_begun(context)
         super().do_execute(cursor, statement, parameters, context)  # type: ignore[no-untyped-call]  # see create_xid
 
     def do_executemany(self, cursor: Any, statement: Any, parameters: Any, context: Any = None) -> None:
-        self._at_work(context)
+        self._ensure_begun(context)
         super().do_executemany(cursor, statement, parameters, context)  # type: ignore[no-untyped-call]  # see create_xid
 
     def do_execute_no_params(self, cursor: Any, statement: Any, context: Any = None) -> None:
-        self._at_work(context)
+        self._ensure_begun(context)
         super().do_execute_no_params(cursor, statement, context)  # type: ignore[no-untyped-call]  # see create_xid
 
-    def _at_work(self, context: Any) -> None:
+    def _ensure_begun(self, context: Any) -> None:
         if context is None:
             return
-        seat = seat_of(context.root_connection)
-        if seat is not None and seat.part is None:
-            self._unit(context.root_connection, seat)
+        enlistment = enlistment_of(context.root_connection)
+        if enlistment is not None and enlistment.part is None:
+            self._scope(context.root_connection, enlistment)
 
     # ---- the ends of other transactions
 
     def do_commit(self, dbapi_connection: Any) -> None:
-        seat = _seat_at(dbapi_connection)
-        if seat is None:
+        enlistment = _enlistment_at(dbapi_connection)
+        if enlistment is None:
             super().do_commit(dbapi_connection)  # type: ignore[no-untyped-call]  # see create_xid
             return
         try:
-            if seat.unit is not None:
-                seat.unit.commit(seat)
+            if enlistment.scope is not None:
+                enlistment.scope.commit(enlistment)
         finally:
-            seat.leave()
+            enlistment.leave()
 
     def do_rollback(self, dbapi_connection: Any) -> None:
-        seat = _seat_at(dbapi_connection)
-        if seat is None:
+        enlistment = _enlistment_at(dbapi_connection)
+        if enlistment is None:
             super().do_rollback(dbapi_connection)  # type: ignore[no-untyped-call]  # see create_xid
         else:
-            self._roll_back(dbapi_connection, seat)
+            self._roll_back(dbapi_connection, enlistment)
 
-    def _roll_back(self, dbapi_connection: Any, seat: Seat) -> None:
+    def _roll_back(self, dbapi_connection: Any, enlistment: Enlistment) -> None:
         try:
-            if seat.unit is not None:
-                seat.unit.rollback(seat)
+            if enlistment.scope is not None:
+                enlistment.scope.rollback(enlistment)
         finally:
-            seat.leave()
-        if seat.part is None:
+            enlistment.leave()
+        if enlistment.part is None:
             # nothing was begun, but maybe by a cursor of the driver's own
             self.do_rollback(dbapi_connection)
 
 
-def _seat_at(fairy: Any) -> Seat | None:
+def _enlistment_at(fairy: Any) -> Enlistment | None:
     """Of what the pool handed out."""
     try:
-        seat: Seat | None = fairy.info.get(KEY)
+        enlistment: Enlistment | None = fairy.info.get(KEY)
     except NotImplementedError:
         # SQLAlchemy looks at the first connection of an engine before its pool has it
         return None
-    if seat is None or seat.is_of(fairy):
-        return seat
+    if enlistment is None or enlistment.is_of(fairy):
+        return enlistment
     del fairy.info[KEY]
-    seat.abandon()
+    enlistment.abandon()
     return None
 
 
 def _closed(dbapi_connection: Any, record: Any) -> None:
-    seat: Seat | None = record.info.get(KEY)
-    if seat is not None:
-        seat.lost()
+    enlistment: Enlistment | None = record.info.get(KEY)
+    if enlistment is not None:
+        enlistment.lost()
 
 
 _classes: dict[type[Any], type[Any]] = {}
@@ -226,7 +226,7 @@ def install(engine: Engine) -> Coordinated:
     return cast(Coordinated, dialect)
 
 
-def bind(coordinator: Coordinator, engine: Any, participant: Any = None, *, timeout: float | None = None) -> Any:
+def bind(coordinator: CoordinatorApi, engine: Any, participant: Any = None, *, timeout: float | None = None) -> Any:
     """Make ``coordinator`` decide the two-phase transactions of ``engine`` (an Engine or AsyncEngine), which is given back. ``participant``: the coordinator's, or
     its name, that is this engine's database; may be left out if that can be seen from the engine's URL. ``timeout``: seconds, of its
     transactions; by default the coordinator's.
@@ -245,7 +245,7 @@ def bind(coordinator: Coordinator, engine: Any, participant: Any = None, *, time
     return engine
 
 
-def _participant(coordinator: Coordinator, engine: Engine, participant: Any) -> Any:
+def _participant(coordinator: CoordinatorApi, engine: Engine, participant: Any) -> Any:
     known = coordinator.engine.participants
     kind = _KINDS.get(engine.dialect.name)
     if kind is None:

@@ -1,4 +1,4 @@
-"""What ``Transaction.enlist`` does with SQLAlchemy's objects.
+"""What ``TransactionApi.enlist`` does with SQLAlchemy's objects.
 
 A *Connection* takes part until the end, and is the caller's again then, outside of a transaction. Of an *Engine* one is checked out, and given back at the
 end. A *Session* takes part with every connection that it takes up until the end, whichever engines it is bound to; a *sessionmaker* makes one, which
@@ -20,10 +20,10 @@ from sqlalchemy.util import await_only, greenlet_spawn
 
 from quorate.errors import UsageError
 from quorate.transactions.engine import COMMITTED
-from quorate.transactions.errors import Aborted, HeuristicOutcome, NotYetApplied
-from quorate.transactions.framework_api import Transaction
+from quorate.transactions.errors import AbortedError, HeuristicOutcomeError, NotYetAppliedError
+from quorate.transactions.framework_api import TransactionApi
 from quorate.transactions.sqlalchemy.listeners import join
-from quorate.transactions.sqlalchemy.scope import KEY, Joined, check_kind, seat_of
+from quorate.transactions.sqlalchemy.scope import KEY, JoinedScope, check_kind, enlistment_of
 
 
 async def in_greenlet(function: Callable[..., Any], *arguments: Any) -> Any:
@@ -31,18 +31,18 @@ async def in_greenlet(function: Callable[..., Any], *arguments: Any) -> Any:
     return await greenlet_spawn(function, *arguments)
 
 
-class Enlisted:
+class EnlistedResources:
     """Of one transaction. Its methods run in the calling thread, or in a greenlet."""
 
-    def __init__(self, transaction: Transaction) -> None:
-        self._unit = Joined(transaction.coordinator, transaction)
+    def __init__(self, transaction: TransactionApi) -> None:
+        self._scope = JoinedScope(transaction.coordinator, transaction)
         self._sessions: list[tuple[Session, bool]] = []
         self._connections: list[tuple[Connection, Any]] = []
         """And what has to be called to give each back."""
 
     def enlist(self, what: Any, resource: Any) -> Any:
         """What can be worked with: of a maker what it made."""
-        self._unit.transaction._work.check_active()
+        self._scope.transaction._txn.check_active()
         if isinstance(what, (sessionmaker, scoped_session)) or _is(what, "async_sessionmaker", "async_scoped_session"):
             made = what()
             self._session(getattr(made, "sync_session", made), resource, not hasattr(what, "registry"))
@@ -52,12 +52,12 @@ class Enlisted:
         elif _is(what, "AsyncSession"):
             self._session(what.sync_session, resource, False)
         elif isinstance(what, Engine):
-            check_kind(self._unit.coordinator, what.dialect)
+            check_kind(self._scope.coordinator, what.dialect)
             connection = what.connect()
             self._connection(connection, resource, connection.close)
             return connection
         elif _is(what, "AsyncEngine"):
-            check_kind(self._unit.coordinator, what.dialect)
+            check_kind(self._scope.coordinator, what.dialect)
             opened: Any = await_only(what.connect().start())
             self._connection(opened.sync_connection, resource, lambda: await_only(opened.close()))
             return opened
@@ -74,28 +74,28 @@ class Enlisted:
 
     def _session(self, session: Session, resource: Any, close: bool) -> None:
         known = session.info.get(KEY)
-        if known is not None and known[0] is self._unit:
+        if known is not None and known[0] is self._scope:
             return
         if known is not None:
             raise UsageError("the Session takes part in another transaction, which has not ended")
         if session.in_transaction():
             raise UsageError("the Session is in a transaction already; commit or roll back before it is enlisted")
-        session.info[KEY] = (self._unit, resource)
+        session.info[KEY] = (self._scope, resource)
         self._sessions.append((session, close))
 
     def _connection(self, connection: Connection, resource: Any, give_back: Any) -> None:
-        seat = seat_of(connection)
-        if seat is not None and seat.unit is self._unit:
+        enlistment = enlistment_of(connection)
+        if enlistment is not None and enlistment.scope is self._scope:
             return
         try:
-            check_kind(self._unit.coordinator, connection.dialect)
+            check_kind(self._scope.coordinator, connection.dialect)
             if connection.in_transaction():
                 raise UsageError(
                     "the Connection is in a transaction already; commit or roll back before it is enlisted"
                 )
             connection.begin()
             try:
-                join(self._unit, connection, None, resource)
+                join(self._scope, connection, None, resource)
             except BaseException:
                 connection.rollback()
                 raise
@@ -108,13 +108,13 @@ class Enlisted:
     # ---- the end
 
     def commit(self) -> None:
-        """Raises what ``Transaction.commit`` does, and what SQLAlchemy does of a flush that fails."""
-        unit = self._unit
-        unit.transaction._work.check_active()
+        """Raises what ``TransactionApi.commit`` does, and what SQLAlchemy does of a flush that fails."""
+        scope = self._scope
+        scope.transaction._txn.check_active()
         try:
-            if unit.doomed:
-                raise Aborted(unit.transaction.gtid, unit.doomed)
-            unit.ending = True
+            if scope.doomed:
+                raise AbortedError(scope.transaction.gtid, scope.doomed)
+            scope.ending = True
             self._commit_session(0)
             for connection, _ in self._connections:
                 # of one that was lost meanwhile there is nothing to commit
@@ -123,44 +123,44 @@ class Enlisted:
             self._roll_back()
             raise
         self._part()
-        if unit.late is not None:
-            raise unit.late
+        if scope.deferred_error is not None:
+            raise scope.deferred_error
 
     def _commit_session(self, number: int) -> None:
         """This one and those after it, and then all."""
-        unit = self._unit
+        scope = self._scope
         if number == len(self._sessions):
             self._decide()
             return
-        unit.next = partial(self._commit_session, number + 1)
+        scope.next = partial(self._commit_session, number + 1)
         self._sessions[number][0].commit()
-        if unit.next is not None:
+        if scope.next is not None:
             # it had nothing to do with any connection
-            unit.next = None
+            scope.next = None
             self._commit_session(number + 1)
 
     def _decide(self) -> None:
-        unit = self._unit
-        if unit.doomed:
-            raise Aborted(unit.transaction.gtid, unit.doomed)
+        scope = self._scope
+        if scope.doomed:
+            raise AbortedError(scope.transaction.gtid, scope.doomed)
         try:
-            unit.wait(unit.transaction.end_by_commit())
-        except (NotYetApplied, HeuristicOutcome) as error:
-            if unit.state != COMMITTED:
+            scope.wait(scope.transaction.end_by_commit())
+        except (NotYetAppliedError, HeuristicOutcomeError) as error:
+            if scope.state != COMMITTED:
                 raise
-            unit.late = error
+            scope.deferred_error = error
 
     def rollback(self) -> None:
-        self._unit.transaction._work.check_open()
+        self._scope.transaction._txn.check_open()
         self._roll_back()
 
     def _roll_back(self) -> None:
         """Everywhere, unless it is decided; and SQLAlchemy is told."""
-        unit = self._unit
-        unit.ending = True
-        unit.next = None
+        scope = self._scope
+        scope.ending = True
+        scope.next = None
         try:
-            unit.rollback()
+            scope.rollback()
         finally:
             for session, _ in self._sessions:
                 # what ends here has its own exception already, or has none

@@ -17,80 +17,80 @@ from sqlalchemy.orm import Session, SessionTransaction
 
 from quorate.errors import UsageError
 from quorate.transactions.sqlalchemy.dialect import install
-from quorate.transactions.sqlalchemy.scope import KEY, Seat, SessionsTwoPhase, Unit, seat_of
+from quorate.transactions.sqlalchemy.scope import KEY, Enlistment, SessionScope, TransactionScope, enlistment_of
 
-_units: "weakref.WeakKeyDictionary[SessionTransaction, SessionsTwoPhase]" = weakref.WeakKeyDictionary()
+_scopes: "weakref.WeakKeyDictionary[SessionTransaction, SessionScope]" = weakref.WeakKeyDictionary()
 
 
 @event.listens_for(Session, "after_begin", insert=True)
 def _after_begin(session: Session, transaction: SessionTransaction, connection: Connection) -> None:
-    seat = seat_of(connection)
+    enlistment = enlistment_of(connection)
     joined: Any = session.info.get(KEY)
     if joined is not None:
-        unit, resource = joined
-        if seat is None or seat.part is None:
-            join(unit, connection, seat, resource)
-        elif seat.unit is not unit:
+        scope, resource = joined
+        if enlistment is None or enlistment.part is None:
+            join(scope, connection, enlistment, resource)
+        elif enlistment.scope is not scope:
             raise UsageError("the connection takes part in another transaction")
         return
-    if seat is None or isinstance(seat.unit, SessionsTwoPhase):
+    if enlistment is None or isinstance(enlistment.scope, SessionScope):
         # no business of ours, or taken up before, and begins a savepoint now
         return
     binding = connection.dialect.quorate  # type: ignore[attr-defined]  # who has a seat has a bound engine
     root = transaction
     while root.parent is not None:
         root = root.parent
-    known = _units.get(root)
+    known = _scopes.get(root)
     if known is None:
-        known = SessionsTwoPhase(binding.coordinator, binding.new_transaction(binding.gtid(seat.xid)))
-        _units[root] = known
+        known = SessionScope(binding.coordinator, binding.new_transaction(binding.gtid(enlistment.xid)))
+        _scopes[root] = known
         _watch(root, known)
-    _rename(seat, connection, binding.xid(known.transaction._work.gtid))
-    known.take(seat, connection, binding.participant)
+    _rename(enlistment, connection, binding.xid(known.transaction._txn.gtid))
+    known.take(enlistment, connection, binding.participant)
 
 
-def _rename(seat: Seat, connection: Connection, xid: str) -> None:
-    seat.xid = xid
+def _rename(enlistment: Enlistment, connection: Connection, xid: str) -> None:
+    enlistment.xid = xid
     connection.get_transaction().xid = xid  # type: ignore[union-attr]  # it is a TwoPhaseTransaction
 
 
-def _watch(root: SessionTransaction, unit: SessionsTwoPhase) -> None:
+def _watch(root: SessionTransaction, scope: SessionScope) -> None:
     """Whether a prepare is what the user asked for."""
     own, transaction = root.prepare, weakref.ref(root)
-    asked = False
+    explicit = False
 
     def prepare() -> None:
-        nonlocal asked
-        asked = True
+        nonlocal explicit
+        explicit = True
         own()
 
     def alone() -> bool:
         found = transaction()
-        return not asked and found is not None and len(found.connections) == 1
+        return not explicit and found is not None and len(found.connections) == 1
 
     root.prepare = prepare  # type: ignore[method-assign]  # of this transaction alone
-    unit.alone = alone
+    scope.alone = alone
 
 
 @event.listens_for(Session, "after_transaction_end")
 def _after_transaction_end(session: Session, transaction: SessionTransaction) -> None:
-    unit = _units.pop(transaction, None)
-    if unit is not None and unit.late is not None:
+    scope = _scopes.pop(transaction, None)
+    if scope is not None and scope.deferred_error is not None:
         # the Session knows that it is committed
-        raise unit.late
+        raise scope.deferred_error
 
 
-def join(unit: Unit, connection: Connection, seat: Seat | None, resource: Any) -> None:
+def join(scope: TransactionScope, connection: Connection, enlistment: Enlistment | None, resource: Any) -> None:
     """Take a connection into the transaction that the user began."""
     dialect = install(connection.engine)
     binding = dialect.quorate
-    if binding is not None and binding.coordinator is not unit.coordinator:
-        unit.doom("a connection could not take part: its engine is bound to another coordinator")
+    if binding is not None and binding.coordinator is not scope.coordinator:
+        scope.doom("a connection could not take part: its engine is bound to another coordinator")
         raise UsageError("the engine is bound to another coordinator than that of the transaction")
     if binding is not None and resource is None:
         resource = binding.participant
-    if seat is None:
-        seat = Seat(connection, unit.transaction.gtid)
+    if enlistment is None:
+        enlistment = Enlistment(connection, scope.transaction.gtid)
     elif binding is not None:
-        _rename(seat, connection, binding.xid(unit.transaction._work.gtid))
-    unit.take(seat, connection, resource)
+        _rename(enlistment, connection, binding.xid(scope.transaction._txn.gtid))
+    scope.take(enlistment, connection, resource)

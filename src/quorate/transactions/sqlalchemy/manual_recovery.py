@@ -11,15 +11,15 @@ from typing import Any
 
 from sqlalchemy.util import await_only
 
-from quorate.transactions.admin.operator import Carried, Operator
+from quorate.transactions.admin.operator import CompletionReport, Operator
 from quorate.transactions.engine import Engine
-from quorate.transactions.errors import HeuristicOutcome, NotYetApplied
+from quorate.transactions.errors import HeuristicOutcomeError, NotYetAppliedError
 from quorate.transactions.gtid import Gtid
 from quorate.transactions.protocol.commit import DECISION_SECONDS, decide
-from quorate.transactions.protocol.flow import Flow, ask, now, within
+from quorate.transactions.protocol.flow import Flow, call_method, now, with_timeout
 from quorate.transactions.protocol.participant import Branch, Prepared
-from quorate.transactions.protocol.records import Decision, Record
-from quorate.transactions.protocol.recovery import ASK_SECONDS
+from quorate.transactions.protocol.records import Decision, DecisionRecord
+from quorate.transactions.protocol.recovery import REQUEST_SECONDS
 
 REASON = "decided by hand, through SQLAlchemy"
 
@@ -30,8 +30,8 @@ def _wait(found: Any) -> Any:
 
 def prepared(coordinator: Any, participant: Any) -> list[str]:
     """The xids of the participant's branches in the coordinator's space."""
-    asking = ask(f"{participant.name}: recover", participant, "recover")
-    listed: Sequence[Prepared] = _wait(coordinator.shell.run(within(ASK_SECONDS, asking)))
+    request = call_method(f"{participant.name}: recover", participant, "recover")
+    listed: Sequence[Prepared] = _wait(coordinator.executor.run(with_timeout(REQUEST_SECONDS, request)))
     space = coordinator.engine.space
     return [one.name for one in listed if one.branch is not None and one.branch.gtid.space == space]
 
@@ -39,25 +39,25 @@ def prepared(coordinator: Any, participant: Any) -> list[str]:
 def resolve(coordinator: Any, gtid: Gtid, decision: Decision) -> None:
     """Raises UsageError if it is decided otherwise, nothing is prepared, or it is of another space; NotYetApplied, HeuristicOutcome; InDoubt; ParticipantError if a
     participant cannot be asked what is prepared there."""
-    carried: Carried = _wait(coordinator.shell.run(_resolve(coordinator.engine, gtid, decision)))
-    against = carried.against()
+    report: CompletionReport = _wait(coordinator.executor.run(_resolve(coordinator.engine, gtid, decision)))
+    against = report.against()
     if against:
-        raise HeuristicOutcome(gtid.text, decision.value, against)
-    if carried.waiting:
-        raise NotYetApplied(gtid.text, carried.waiting)
+        raise HeuristicOutcomeError(gtid.text, decision.value, against)
+    if report.waiting:
+        raise NotYetAppliedError(gtid.text, report.waiting)
 
 
-def _resolve(engine: Engine, gtid: Gtid, decision: Decision) -> Flow[Carried]:
+def _resolve(engine: Engine, gtid: Gtid, decision: Decision) -> Flow[CompletionReport]:
     operator = Operator(engine.participants, engine.log, engine.space, engine.by)
     operator.gtid(gtid.text)
     if decision is Decision.ABORT:
         return (yield from operator.abort(gtid, REASON))
-    record: Record | None = yield from ask("by hand: read", engine.log, "read", gtid)
+    record: DecisionRecord | None = yield from call_method("by hand: read", engine.log, "read", gtid)
     if record is None:
         branches = yield from _branches(engine, gtid)
         if branches:
             time = yield from now()
-            record = Record(gtid, decision, branches, time, engine.by, REASON)
+            record = DecisionRecord(gtid, decision, branches, time, engine.by, REASON)
             yield from decide(engine.log, record, None, time + DECISION_SECONDS)
     return (yield from operator.commit(gtid))
 
@@ -66,7 +66,7 @@ def _branches(engine: Engine, gtid: Gtid) -> Flow[list[Branch]]:
     """All that are prepared, wherever. Raises if somebody cannot be asked."""
     found: list[Branch] = []
     for participant in engine.participants.values():
-        asking = ask(f"{participant.name}: recover", participant, "recover")
-        listed: Sequence[Prepared] = yield from within(ASK_SECONDS, asking)
+        request = call_method(f"{participant.name}: recover", participant, "recover")
+        listed: Sequence[Prepared] = yield from with_timeout(REQUEST_SECONDS, request)
         found += [one.branch for one in listed if one.branch is not None and one.branch.gtid == gtid]
     return found

@@ -21,28 +21,28 @@ from quorate.errors import UsageError
 from quorate.transactions.drivers import session as sessions
 from quorate.transactions.drivers.session import Session
 from quorate.transactions.engine import ABORTED, COMMITTED, COMMITTING, OPEN, PREPARED
-from quorate.transactions.errors import Aborted, HeuristicOutcome, InDoubt, NotYetApplied
-from quorate.transactions.framework_api import Coordinator, Transaction
-from quorate.transactions.protocol.commit import Part, abort
+from quorate.transactions.errors import AbortedError, HeuristicOutcomeError, InDoubtError, NotYetAppliedError
+from quorate.transactions.framework_api import CoordinatorApi, TransactionApi
+from quorate.transactions.protocol.commit import EnlistedBranch, abort
 
 KEY = "quorate"
 """Of a seat in ``info`` of a pool's entry, and of a joined unit in ``info`` of a Session."""
 
-_by_connection: "weakref.WeakKeyDictionary[Connection, Seat]" = weakref.WeakKeyDictionary()
+_by_connection: "weakref.WeakKeyDictionary[Connection, Enlistment]" = weakref.WeakKeyDictionary()
 
 
-class Seat:
-    """One connection's. ``unit`` is None until it is known, ``part`` until the branch is begun."""
+class Enlistment:
+    """One connection's. ``scope`` is None until it is known, ``part`` until the branch is begun."""
 
-    __slots__ = ("__weakref__", "_autocommit", "_connection", "_fairy", "finalizer", "part", "session", "unit", "xid")
+    __slots__ = ("__weakref__", "_autocommit", "_connection", "_fairy", "finalizer", "part", "scope", "session", "xid")
 
     def __init__(self, connection: Connection, xid: str) -> None:
         fairy: Any = connection.connection
         self._connection = weakref.ref(connection)
         self._fairy = weakref.ref(fairy)
         self._autocommit: bool | None = None
-        self.unit: Unit | None = None
-        self.part: Part | None = None
+        self.scope: TransactionScope | None = None
+        self.part: EnlistedBranch | None = None
         self.session: Session | None = None
         self.finalizer: Any = None
         self.xid = xid
@@ -53,16 +53,16 @@ class Seat:
         return self._fairy() is fairy
 
     def begin(self, resource: Any) -> None:
-        """Start the branch. Raises what ``Transaction.enlist`` does."""
-        unit, fairy = self.unit, self._fairy()
-        assert unit is not None
+        """Start the branch. Raises what ``TransactionApi.enlist`` does."""
+        scope, fairy = self.scope, self._fairy()
+        assert scope is not None
         assert fairy is not None
-        work = unit.transaction._work
+        txn = scope.transaction._txn
         driver = fairy.driver_connection
-        participant, session, part = work.find(driver, resource)
+        participant, session, part = txn.find(driver, resource)
         assert session is not None
         if participant is None:
-            participant, _, part = unit.wait(unit.coordinator.shell.run(work.recognise(session)))
+            participant, _, part = scope.wait(scope.coordinator.executor.run(txn.identify(session)))
         assert part is None
         if type(driver).__module__.startswith("asyncpg"):
             # SQLAlchemy begins asyncpg's transactions itself, where other drivers do
@@ -72,11 +72,11 @@ class Seat:
             self._autocommit = adapted.autocommit
             adapted.autocommit = True
         try:
-            unit.wait(unit.coordinator.shell.run(work.begin(participant, session)))
+            scope.wait(scope.coordinator.executor.run(txn.begin(participant, session)))
         except BaseException:
             self._restore(fairy)
             raise
-        self.part = work.parts[-1]
+        self.part = txn.parts[-1]
         self.session = session
         self.finalizer = weakref.finalize(self._connection(), _let_go, self.part)
         self.finalizer.atexit = False
@@ -98,10 +98,10 @@ class Seat:
         if fairy.info.get(KEY) is self:
             del fairy.info[KEY]
         self._restore(fairy)
-        busy = self.unit is not None and self.unit.state == COMMITTING
+        busy = self.scope is not None and self.scope.state == COMMITTING
         if self.session is not None and (busy or self.session.state() != sessions.IDLE):
             # whoever waits for its answer hears of it before it is closed
-            self.session.hang_up()
+            self.session.disconnect()
             if connection is not None and not connection.closed:
                 connection.invalidate()
             else:
@@ -109,29 +109,29 @@ class Seat:
 
     def lost(self) -> None:
         """SQLAlchemy closes the driver's connection."""
-        unit, part = self.unit, self.part
-        if unit is None or part is None:
+        scope, part = self.scope, self.part
+        if scope is None or part is None:
             return
-        if unit.state == COMMITTING and self.session is not None:
+        if scope.state == COMMITTING and self.session is not None:
             # a commit that was cancelled goes on without it
-            self.session.hang_up()
-        if unit.state not in OPEN:
+            self.session.disconnect()
+        if scope.state not in OPEN:
             return
-        if unit.state != PREPARED:
-            unit.doom(f"the connection of {part.name} was lost")
+        if scope.state != PREPARED:
+            scope.doom(f"the connection of {part.name} was lost")
         _let_go(part)
 
     def abandon(self) -> None:
         """Its connection went back to its pool and nobody ended it."""
-        if self.unit is not None:
-            self.unit.doom("a connection went back to its pool before the end")
+        if self.scope is not None:
+            self.scope.doom("a connection went back to its pool before the end")
         if self.part is not None:
             _let_go(self.part)
         if self.finalizer is not None:
             self.finalizer.detach()
 
 
-def _let_go(part: Part) -> None:
+def _let_go(part: EnlistedBranch) -> None:
     part.participant.let_go(part.branch)
 
 
@@ -142,30 +142,30 @@ def _options_of(adapted: Any) -> str:
     return options + (" read only" if adapted.readonly else "") + (" deferrable" if adapted.deferrable else "")
 
 
-def seat_of(connection: Connection, xid: str | None = None) -> Seat | None:
+def enlistment_of(connection: Connection, xid: str | None = None) -> Enlistment | None:
     """The one of this connection; with ``xid``: in that transaction."""
-    seat = _by_connection.get(connection)
-    return seat if seat is not None and (xid is None or seat.xid == xid) else None
+    enlistment = _by_connection.get(connection)
+    return enlistment if enlistment is not None and (xid is None or enlistment.xid == xid) else None
 
 
-class Unit:
+class TransactionScope:
     """``joined``: to a transaction that the user began."""
 
     joined = False
 
-    def __init__(self, coordinator: Coordinator, transaction: Transaction) -> None:
+    def __init__(self, coordinator: CoordinatorApi, transaction: TransactionApi) -> None:
         self.coordinator = coordinator
         self.transaction = transaction
         self.doomed = ""
         """Why it cannot be committed any more."""
-        self.late: Exception | None = None
+        self.deferred_error: Exception | None = None
         """What is told when SQLAlchemy has seen the commit, which it was."""
         # the connection goes back to its pool when the commit returns
-        transaction._work.early = False
+        transaction._txn.early = False
 
     @property
     def state(self) -> str:
-        return self.transaction._work.state
+        return self.transaction._txn.state
 
     @property
     def over(self) -> bool:
@@ -182,22 +182,22 @@ class Unit:
     def check(self) -> None:
         """Raises Aborted, UsageError if nothing can be done in it any more."""
         if self.doomed:
-            raise Aborted(self.transaction.gtid, self.doomed)
-        self.transaction._work.check_active()
+            raise AbortedError(self.transaction.gtid, self.doomed)
+        self.transaction._txn.check_active()
 
-    def take(self, seat: Seat, connection: Connection, resource: Any) -> None:
+    def take(self, enlistment: Enlistment, connection: Connection, resource: Any) -> None:
         """Give the connection its seat, and begin its branch. Whatever goes wrong then, the unit cannot be committed: it would be without what
         the connection does."""
-        if seat.unit is not None:
+        if enlistment.scope is not None:
             raise UsageError(
                 "the connection worked before its Session took it up, so that it is in a transaction of its own; "
                 "let no listener of after_begin come before Quorate's"
             )
         check_kind(self.coordinator, connection.dialect)
-        seat.unit = self
+        enlistment.scope = self
         try:
             self.check()
-            seat.begin(resource)
+            enlistment.begin(resource)
         except BaseException as error:
             self.doom(f"a connection could not take part: {error}")
             raise
@@ -206,42 +206,42 @@ class Unit:
         """SQLAlchemy prepares one of the connections. Raises Aborted."""
         raise NotImplementedError
 
-    def commit(self, seat: Seat) -> None:
+    def commit(self, enlistment: Enlistment) -> None:
         """SQLAlchemy commits one of the connections. Raises Aborted, InDoubt, NotYetApplied, HeuristicOutcome."""
         raise NotImplementedError
 
-    def rollback(self, seat: Seat | None = None) -> None:
+    def rollback(self, enlistment: Enlistment | None = None) -> None:
         """SQLAlchemy rolls one of the connections back."""
         if not self.over:
             self.wait(self.transaction.end_by_rollback())
 
 
-class TwoPhase(Unit):
+class ConnectionScope(TransactionScope):
     """That of one Connection. If its user prepares it, he is to find it prepared, from anywhere."""
 
     def prepare(self) -> None:
         if self.state == PREPARED:
             return
-        self._still_good()
+        self._check_committable()
         self.wait(self.transaction.prepare())
 
-    def commit(self, seat: Seat) -> None:
+    def commit(self, enlistment: Enlistment) -> None:
         if self.state == COMMITTED:
             return
-        self._still_good()
+        self._check_committable()
         self.wait(self.transaction.end_by_commit())
 
-    def _still_good(self) -> None:
+    def _check_committable(self) -> None:
         if not self.over and not self.doomed:
             return
         self.rollback()
         gtid = self.transaction.gtid
         if self.state == ABORTED:
-            raise Aborted(gtid, self.doomed or "it was rolled back")
-        raise InDoubt(gtid, "its end is not known here")
+            raise AbortedError(gtid, self.doomed or "it was rolled back")
+        raise InDoubtError(gtid, "its end is not known here")
 
 
-class SessionsTwoPhase(TwoPhase):
+class SessionScope(ConnectionScope):
     """That of a Session's connections. ``alone``: it has one, and was not told to prepare it, so that the commit may do without, though SQLAlchemy calls
     for a prepare always. The Session is to see that it is committed before it is told that something else is amiss."""
 
@@ -250,20 +250,20 @@ class SessionsTwoPhase(TwoPhase):
     def prepare(self) -> None:
         if self.state == PREPARED:
             return
-        self._still_good()
+        self._check_committable()
         if not self.alone():
             self.wait(self.transaction.prepare())
 
-    def commit(self, seat: Seat) -> None:
+    def commit(self, enlistment: Enlistment) -> None:
         try:
-            super().commit(seat)
-        except (NotYetApplied, HeuristicOutcome) as error:
+            super().commit(enlistment)
+        except (NotYetAppliedError, HeuristicOutcomeError) as error:
             if self.state != COMMITTED:
                 raise
-            self.late = error
+            self.deferred_error = error
 
 
-class Joined(Unit):
+class JoinedScope(TransactionScope):
     joined = True
     ending = False
     """The user's transaction is at its end, so that SQLAlchemy's may be."""
@@ -273,9 +273,9 @@ class Joined(Unit):
     def prepare(self) -> None:
         """Nothing can be said before all have flushed."""
 
-    def commit(self, seat: Seat) -> None:
+    def commit(self, enlistment: Enlistment) -> None:
         if not self.ending:
-            self.rollback(seat)
+            self.rollback(enlistment)
             raise UsageError(
                 "what was enlisted is committed with the coordinator's transaction, at the end of its block, and not by itself"
             )
@@ -283,21 +283,21 @@ class Joined(Unit):
         if following is not None:
             following()
 
-    def rollback(self, seat: Seat | None = None) -> None:
+    def rollback(self, enlistment: Enlistment | None = None) -> None:
         """One connection is rolled back by itself: the others are when the transaction ends, which it cannot do otherwise any more."""
-        if seat is None:
+        if enlistment is None:
             super().rollback()
             return
-        part = seat.part
+        part = enlistment.part
         if part is None or self.over:
             return
         self.doom(f"the connection of {part.name} was ended by itself")
-        self.transaction._work.parts.remove(part)
-        self.wait(self.coordinator.shell.run(abort([part])))
+        self.transaction._txn.parts.remove(part)
+        self.wait(self.coordinator.executor.run(abort([part])))
         _let_go(part)
 
 
-def check_kind(coordinator: Coordinator, dialect: sqlalchemy.Dialect) -> None:
+def check_kind(coordinator: CoordinatorApi, dialect: sqlalchemy.Dialect) -> None:
     """Raises UsageError if one has an event loop and the other has none."""
     if dialect.is_async != coordinator.engine.asynchronous:
         raise UsageError(
