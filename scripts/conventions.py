@@ -43,6 +43,8 @@ RETIRED_WORDS = {
 """Words that no identifier may contain, each with the usual replacement."""
 STANDARD_TERMS = re.compile(r"look_?up|ask_period|ASK_PERIOD", re.IGNORECASE)
 """Terms of the field or of an original that contain a retired word."""
+DOCUMENTED_ALIASES = {(PACKAGE / "zookeeper/client/connection.py", "ask")}
+"""Old names of the public API that stay as aliases, so that users' programs keep working."""
 RETIRED_PROSE = re.compile(r"\b(whoever|nobody|somebody|anybody|patience|dear)\b", re.IGNORECASE)
 VAGUE_OPENING = re.compile(r"(What|Who|Whom|Whose|Which|Where|When|Why|How|Of)\b")
 CORES = (
@@ -81,7 +83,7 @@ def identifiers(tree: ast.AST) -> Iterator[tuple[str, int]]:
 def check_names(path: Path, tree: ast.AST) -> Iterator[Problem]:
     for name, line in dict(identifiers(tree)).items():
         for word in re.findall(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])", STANDARD_TERMS.sub("", name)):
-            if word.lower() in RETIRED_WORDS:
+            if word.lower() in RETIRED_WORDS and (path, name) not in DOCUMENTED_ALIASES:
                 yield path, line, f"{name} has a retired word; expected a term such as {RETIRED_WORDS[word.lower()]!r}"
 
 

@@ -17,7 +17,7 @@ from collections.abc import Collection
 from typing import Any
 
 from quorate.consensus.zab.messages import NewLeader, State, ZabEntry, epoch_of
-from quorate.consensus.zab.peer import Drained, Peer
+from quorate.consensus.zab.peer import Peer, ZabOutput
 from quorate.consensus.zab.replica import (
     Append,
     InstallSnapshot,
@@ -133,7 +133,7 @@ class _Recorder:
         self._leads = role.state == State.LEADING
         self._change_role(role)
 
-    def send(self, drained: Drained) -> None:
+    def send(self, drained: ZabOutput) -> None:
         if self._leads:
             for messages in drained.messages.values():
                 for message in messages:

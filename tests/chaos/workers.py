@@ -25,7 +25,7 @@ from tests.support.raw import NO_PASSWORD, Closed, Frame, RawClient
 from quorate.simulation.zookeeper import requests
 from quorate.verification.history import History, Operation
 from quorate.zookeeper.client.requests import HEADER, read_event
-from quorate.zookeeper.client.watches import Watches
+from quorate.zookeeper.client.watches import ClientWatchManager
 from quorate.zookeeper.protocol.constants import SET_WATCHES_XID, Code
 
 PATIENCE = 2.0
@@ -93,7 +93,7 @@ class Session:
         self._client: RawClient | None = None
         self._id, self._password = 0, NO_PASSWORD
         self._zxid = 0
-        self._watches = Watches()
+        self._watches = ClientWatchManager()
         self.number = 0
 
     @property
@@ -186,7 +186,7 @@ class Session:
         self.hang_up()
         self._id, self._password = 0, NO_PASSWORD
         self._zxid = 0
-        self._watches = Watches()
+        self._watches = ClientWatchManager()
 
     def close(self) -> bool:
         """Close the session; whether that was acknowledged."""

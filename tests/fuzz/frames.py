@@ -34,7 +34,7 @@ from quorate.consensus.zab.messages import (
     UpToDate,
     Vote,
 )
-from quorate.consensus.zab.wire import UNKNOWN_OBSERVER, encode, encode_notification, greeting
+from quorate.consensus.zab.wire import UNKNOWN_OBSERVER, encode, encode_initial_message, encode_notification
 from quorate.zookeeper.protocol.constants import Op
 
 EDGES = (-(2**31), -65536, -2, -1, 0, 1, 7, 8, 1024, 65536, 2**20, 2**20 + 1, 2**24, 2**31 - 1)
@@ -132,7 +132,7 @@ def _request(random: Random) -> tuple[int, bytes]:
 def election_bytes(random: Random) -> bytes:
     """A greeting of a peer, mostly of one that there is not, and a few notifications."""
     sid = random.choice((0, 4, 5, 200, UNKNOWN_OBSERVER, UNKNOWN_OBSERVER, 3, *LONGS))
-    parts = [greeting(sid, random.choice(("127.0.0.1:3888", "[::1]:1", "", "a" * 3000)))]
+    parts = [encode_initial_message(sid, random.choice(("127.0.0.1:3888", "[::1]:1", "", "a" * 3000)))]
     for _ in range(random.randint(0, 4)):
         vote = Vote(random.choice((1, 2, 3, *LONGS)), random.choice(LONGS), random.choice((0, 1, 2, *LONGS)))
         config = random.choice((b"", b"", b"version=100000000\n", random.randbytes(400)))

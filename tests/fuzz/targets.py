@@ -14,7 +14,7 @@ from tests.fuzz.recording import Streams, recorded
 from tests.fuzz.waves import Line, Steps, Target
 
 from quorate.cluster.data_dir import CONTROL
-from quorate.consensus.paxos.handshake import NONCE_SIZE, Greeting
+from quorate.consensus.paxos.handshake import NONCE_SIZE, Handshake
 from quorate.consensus.paxos.host import HostSettings
 from quorate.kv.protocol import coordinator_auth, wire
 from quorate.kv.server.admin import SOCKET
@@ -78,9 +78,9 @@ class _Talks:
         # a second link of the same guest would end the first
         guest = GUEST + line.number
         cluster, key = self._clusters[name]
-        greeting = Greeting(cluster, guest, member, random.randbytes(NONCE_SIZE), [key])
+        greeting = Handshake(cluster, guest, member, random.randbytes(NONCE_SIZE), [key])
         data = greeting.begin()
-        while not greeting.over:
+        while not greeting.done:
             if random.random() < 0.03:
                 return frames.mutated(random, data)
             data = greeting.feed((yield from line.ask(data)))

@@ -10,7 +10,7 @@ from tests.support.ensembles import Ensemble, Member
 from tests.support.processes import wait_until
 
 from quorate.consensus.zab.messages import Acks, FollowerInfo, Service, Snap
-from quorate.consensus.zab.wire import encode, greeting
+from quorate.consensus.zab.wire import encode, encode_initial_message
 
 CONNECT = struct.pack(">iiqiqi", 44, 0, 0, 4000, 0, 16) + bytes(16)
 
@@ -48,9 +48,17 @@ CLEAR = {
     "an unknown request": ("client", CONNECT + struct.pack(">iii", 8, 1, 77), r"unknown request type 77"),
     "an unknown election protocol": ("election", struct.pack(">q", -7), r"unknown protocol -7"),
     "an address too long": ("election", struct.pack(">qqi", -65536, 9, 99999), r"address of 99999 bytes"),
-    "a negative sid": ("election", greeting(-9, "a:1"), r"greeting with sid -9"),
-    "a notification too long": ("election", greeting(9, "a:1") + OVERSIZED, r"notification of 2147483647 bytes"),
-    "a notification too short": ("election", greeting(9, "a:1") + struct.pack(">ii", 4, 0), r"notification of 4 bytes"),
+    "a negative sid": ("election", encode_initial_message(-9, "a:1"), r"greeting with sid -9"),
+    "a notification too long": (
+        "election",
+        encode_initial_message(9, "a:1") + OVERSIZED,
+        r"notification of 2147483647 bytes",
+    ),
+    "a notification too short": (
+        "election",
+        encode_initial_message(9, "a:1") + struct.pack(">ii", 4, 0),
+        r"notification of 4 bytes",
+    ),
     "a packet of two gigabytes": ("quorum", struct.pack(">iqii", 11, 0, 2**31 - 1, 0), r"2147483647 bytes of data"),
     "an unknown packet": ("quorum", struct.pack(">iqii", 99, 0, -1, -1), r"99"),
     "identities without end": ("quorum", struct.pack(">iqii", 1, 0, -1, 10**6), r"packet with 1000000 identities"),

@@ -11,7 +11,7 @@ from tests.support.processes import wait_until
 from tests.support.raw import Closed, RawClient, create_body
 
 from quorate.common.jute import pack_buffer, pack_string
-from quorate.consensus.zab.wire import greeting
+from quorate.consensus.zab.wire import encode_initial_message
 from quorate.zookeeper.protocol.constants import AUTH_XID, Op
 
 PATIENCE = 30.0
@@ -59,10 +59,10 @@ def test_a_flood_keeps_no_member_out(ensemble: Ensemble, port: str) -> None:
     ("port", "said"),
     [
         ("election", b"\0"),
-        ("election", greeting(9, "x:1") + struct.pack(">i", 1 << 30)),
-        ("election", greeting(9, "x:1") + struct.pack(">i", -1)),
-        ("election", greeting(9, "x:1") + struct.pack(">i", 4) + b"abcd"),
-        ("election", greeting(-5, "x:1")),
+        ("election", encode_initial_message(9, "x:1") + struct.pack(">i", 1 << 30)),
+        ("election", encode_initial_message(9, "x:1") + struct.pack(">i", -1)),
+        ("election", encode_initial_message(9, "x:1") + struct.pack(">i", 4) + b"abcd"),
+        ("election", encode_initial_message(-5, "x:1")),
         ("election", struct.pack(">qqi", -65536, 9, 1 << 30)),
         ("quorum", struct.pack(">iqii", 1, 0, 1 << 30, 0)),
         ("quorum", struct.pack(">iqi", 15, 0, -1) + b"\xff" * 4),
@@ -109,7 +109,7 @@ def test_silence_and_half_a_message_have_an_end(ensemble: Ensemble) -> None:
         socket.create_connection(("127.0.0.1", leader.election_port), PATIENCE) as vote,
     ):
         half.sendall(INFO[:20])
-        vote.sendall(greeting(9, "x:1") + struct.pack(">i", 100) + b"x")
+        vote.sendall(encode_initial_message(9, "x:1") + struct.pack(">i", 100) + b"x")
         for line in (silent, half, vote):
             assert is_hung_up(line)
     wait_until(lambda: leader.mode == "leader", PATIENCE, "the leader leads on")

@@ -27,7 +27,7 @@ from quorate.zookeeper.persistence.snapshot import load_snapshot_file, snapshot_
 from quorate.zookeeper.protocol.acl import PACKED_OPEN_ACL
 from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.protocol.txns import Multi, Txn, unpack_txn
-from quorate.zookeeper.tree.data_node import Node
+from quorate.zookeeper.tree.data_node import DataNode
 from quorate.zookeeper.tree.data_tree import DataTree
 
 JAR = Path("/usr/share/java/zookeeper.jar")
@@ -229,7 +229,7 @@ def replay(tree: DataTree, txns: list[Txn]) -> int:
 
 
 def contents(tree: DataTree) -> dict[str, tuple[object, ...]]:
-    fields = [name for name in fields_of(Node) if name != "packed_stat"]
+    fields = [name for name in fields_of(DataNode) if name != "packed_stat"]
     return {path: tuple(getattr(node, name) for name in fields) for path, node in tree.nodes.items()}
 
 

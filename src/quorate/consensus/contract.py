@@ -22,7 +22,7 @@ from typing import Final, Generic, Protocol, TypeVar
 
 Message = TypeVar("Message")
 MessageIn = TypeVar("MessageIn", contravariant=True)
-Drained = TypeVar("Drained", covariant=True)
+Output = TypeVar("Output", covariant=True)
 
 NEVER: Final = -1
 """A deadline that never comes."""
@@ -108,7 +108,7 @@ class Outbox(Generic[Message]):
         return max(token - self._durable, 0)
 
 
-class Core(Protocol[MessageIn, Drained]):
+class Core(Protocol[MessageIn, Output]):
     """The calls a driver makes; see the module's text."""
 
     def tick(self, now: int) -> None: ...
@@ -120,7 +120,7 @@ class Core(Protocol[MessageIn, Drained]):
 
     def persisted(self, token: int) -> None: ...
 
-    def drain(self) -> Drained:
+    def drain(self) -> Output:
         """Everything to be done since the last drain."""
 
     def state(self) -> Hashable:

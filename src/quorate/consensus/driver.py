@@ -63,9 +63,9 @@ class Driver:
             self._carry_out()
             self._arm()
         except Exception:
-            self._broken()
+            self._internal_error()
 
-    def _broken(self) -> None:
+    def _internal_error(self) -> None:
         """An exception is a bug of ours. A committed entry may be half applied: this state must never be served or built upon."""
         log.exception("a bug of ours; this member stops")
         self.failed("an internal error")

@@ -21,10 +21,10 @@ from quorate.runtime.disk.file_disk import FileDisk
 from quorate.runtime.disk.secret_files import describe_access_error, restrict_umask
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.zookeeper.client import requests
-from quorate.zookeeper.client.oneshot import ask, session
+from quorate.zookeeper.client.oneshot import send_all, session
 from quorate.zookeeper.config import parser as zoocfg
 from quorate.zookeeper.config.member_config import WILDCARD, MemberConfig
-from quorate.zookeeper.persistence.backup import Files
+from quorate.zookeeper.persistence.backup import BackupReader
 from quorate.zookeeper.persistence.recovery import snapshot_paths
 from quorate.zookeeper.persistence.snapshot import snapshot_file
 from quorate.zookeeper.tree.data_tree import DataTree
@@ -112,7 +112,7 @@ async def _tree(config: MemberConfig, address: str) -> DataTree:
     try:
         while True:
             try:
-                files = Files(log_disk, data_disk, f"{config.data_log_dir}/", f"{config.data_dir}/")
+                files = BackupReader(log_disk, data_disk, f"{config.data_log_dir}/", f"{config.data_dir}/")
                 zxid = await _reached(address, _credentials(config))
                 while (tree := files.tree(zxid)) is None:
                     if loop.time() > until:
@@ -159,7 +159,7 @@ async def _reached(address: str, credentials: list[tuple[str, bytes]]) -> int:
     environment = AsyncioEnvironment(asyncio.get_running_loop())
     try:
         async with asyncio.timeout(_TIMEOUT_S), session(environment, address, credentials=credentials) as client:
-            (reply,) = await ask(client, [requests.exists("/")])
+            (reply,) = await send_all(client, [requests.exists("/")])
             if reply.code:
                 raise QuorateError(f"the member at {address} answers error {reply.code}")
             return reply.zxid

@@ -23,7 +23,7 @@ from quorate.runtime.disk.file_disk import LOCK_FILE, FileDisk
 from quorate.runtime.disk.secret_files import restrict_umask, switch_to_owner
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.zookeeper.config import parser as zoocfg
-from quorate.zookeeper.persistence.backup import Files
+from quorate.zookeeper.persistence.backup import BackupReader
 from quorate.zookeeper.persistence.txn_log import FOLDER
 
 _PROBE_SECONDS: Final = 2.0
@@ -90,7 +90,7 @@ def _zookeeper(file: str, backup: str, times: int) -> str:
     if not os.path.isdir(os.path.join(backup, FOLDER)):
         raise UsageError(f"{backup} has no folder {FOLDER}, expected a backup of an ensemble")
     with opened(backup) as disk:
-        files = Files(disk, disk, f"{backup}/", f"{backup}/")
+        files = BackupReader(disk, disk, f"{backup}/", f"{backup}/")
         if files.empty:
             raise UsageError(f"{backup}/{FOLDER} has no whole snapshot, expected one")
         files.check_complete()

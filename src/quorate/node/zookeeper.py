@@ -29,8 +29,8 @@ from quorate.security.tls_settings import (
     TlsSettings,
 )
 from quorate.zookeeper.admin.commands import AdminCommands
-from quorate.zookeeper.admin.four_letter_words import answer
-from quorate.zookeeper.admin.member_status import MemberReport
+from quorate.zookeeper.admin.four_letter_words import execute
+from quorate.zookeeper.admin.member_status import MemberStatus
 from quorate.zookeeper.admin.metrics import MetricsEndpoint
 from quorate.zookeeper.config.member_config import WILDCARD, MemberConfig
 from quorate.zookeeper.persistence.purge import Purger
@@ -78,12 +78,12 @@ class MemberProcess:
         file = Watermark(env, data_disk, 0 if config.standalone else config.my_id, settings.data_folder)
         store = Store(log_disk, data_disk, env, settings, HistoryWatermark(file, config.voter))
         initial = _initial(config.file)
-        report = MemberReport(config, initial, _properties(initial, config.file), usage, host_environment)
+        report = MemberStatus(config, initial, _properties(initial, config.file), usage, host_environment)
         self.member = ZooKeeperMember(
             env,
             config,
             store,
-            lambda word, argument, secure: answer(word, report, config.four_letter_words, argument, secure),
+            lambda word, argument, secure: execute(word, report, config.four_letter_words, argument, secure),
             self._fail,
             lambda: env.report_role(report.role.value if self.member.role.serving else ELECTING),
             ports,

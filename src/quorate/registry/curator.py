@@ -20,7 +20,7 @@ from quorate.registry.catalog.ensemble import Ensemble
 from quorate.registry.catalog.members import Members
 from quorate.registry.catalog.records import CRITICAL, Instance, Key, Node, encode_name
 from quorate.registry.catalog.tree_cache import Found
-from quorate.zookeeper.client import Reply, Unsent, requests
+from quorate.zookeeper.client import Reply, UnsentError, requests
 from quorate.zookeeper.client.requests import Request, Stat
 from quorate.zookeeper.protocol.constants import Code
 
@@ -99,7 +99,7 @@ class Curator:
         def ask() -> None:
             try:
                 self._ensemble.ask(requests.delete(f"{self._base}/{paths[0]}"), deleted)
-            except Unsent as error:
+            except UnsentError as error:
                 done(str(error))
 
         if paths:
@@ -238,7 +238,7 @@ class Curator:
 
         try:
             self._ensemble.ask(request, done)
-        except Unsent:
+        except UnsentError:
             return  # everything is looked at again with the next connection
 
     def _make_parents(self, parent: str, path: str) -> None:
@@ -252,7 +252,7 @@ class Curator:
 
         try:
             self._ensemble.ask(self._ensemble.create(parent, container=True), made)
-        except Unsent:
+        except UnsentError:
             return
 
 

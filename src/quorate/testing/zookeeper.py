@@ -6,7 +6,7 @@ from quorate.cluster.control_client import ClusterError
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.testing.members import Service
 from quorate.zookeeper.client import Client, requests
-from quorate.zookeeper.client.oneshot import ask, session
+from quorate.zookeeper.client.oneshot import send_all, session
 from quorate.zookeeper.protocol.constants import Code
 
 _KEPT: Final = ("zookeeper", "quorate")
@@ -55,7 +55,7 @@ class ZooKeeper(Service):
         async def work(env: AsyncioEnvironment) -> None:
             async with session(env, self.hosts) as client:
                 while found := await self._found(client):
-                    replies = await ask(client, [requests.delete(path) for path in reversed(found)])
+                    replies = await send_all(client, [requests.delete(path) for path in reversed(found)])
                     codes = {reply.code for reply in replies} - {0, Code.NO_NODE, Code.NOT_EMPTY}
                     if codes:
                         raise ClusterError(f"the ensemble cannot be emptied: it answers {sorted(codes)}")
@@ -67,7 +67,7 @@ class ZooKeeper(Service):
         found: list[str] = []
         level = [""]
         while level:
-            replies = await ask(client, [requests.get_children(path or "/") for path in level])
+            replies = await send_all(client, [requests.get_children(path or "/") for path in level])
             level = [
                 f"{path}/{name}"
                 for path, reply in zip(level, replies, strict=True)

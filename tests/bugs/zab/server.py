@@ -18,20 +18,20 @@ from quorate.zookeeper.protocol.paths import parent_path
 from quorate.zookeeper.protocol.requests import RequestError
 from quorate.zookeeper.protocol.txns import Create, Multi, SetData, Txn
 from quorate.zookeeper.server import connection, prep_request_processor, reads
-from quorate.zookeeper.server.connection import ClientConnection, Pending
+from quorate.zookeeper.server.connection import ClientConnection, PendingRequest
 from quorate.zookeeper.server.member import ZooKeeperMember
-from quorate.zookeeper.server.prep_request_processor import Preparer
+from quorate.zookeeper.server.prep_request_processor import PrepRequestProcessor
 from quorate.zookeeper.server.reads import READS, ReadClient
-from quorate.zookeeper.server.request import Request
-from quorate.zookeeper.server.server import HERE, Server
+from quorate.zookeeper.server.request import ServerRequest
+from quorate.zookeeper.server.server import LOCAL, Server
 from quorate.zookeeper.tree import watches
 from quorate.zookeeper.tree.data_tree import DataTree, TxnResult
-from quorate.zookeeper.tree.outstanding_changes import Change
-from quorate.zookeeper.tree.watches import Watcher, Watches, WatchTable
+from quorate.zookeeper.tree.outstanding_changes import ChangeRecord
+from quorate.zookeeper.tree.watches import Watcher, WatchManager, WatchTable
 
-_create = Preparer._create
-_set_data = Preparer._set_data
-_take_back = Preparer._take_back
+_create = PrepRequestProcessor._create
+_set_data = PrepRequestProcessor._set_data
+_roll_back = PrepRequestProcessor._roll_back
 _next_version = prep_request_processor._next_version
 _process = Server._process
 _route = Server._route
@@ -50,7 +50,13 @@ def _any_version(current: int, expected: int) -> int:
 
 
 def _compare_with_applied(
-    self: Preparer, request: Request, zxid: int, time: int, path: str, data: bytes | None, expected: int
+    self: PrepRequestProcessor,
+    request: ServerRequest,
+    zxid: int,
+    time: int,
+    path: str,
+    data: bytes | None,
+    expected: int,
 ) -> SetData:
     node = self._tree.nodes.get(path)
     if node is not None and expected != -1:
@@ -61,8 +67,8 @@ def _compare_with_applied(
 
 
 def _number_by_children(
-    self: Preparer,
-    request: Request,
+    self: PrepRequestProcessor,
+    request: ServerRequest,
     zxid: int,
     time: int,
     op: int,
@@ -79,18 +85,18 @@ def _number_by_children(
     return _create(self, request, zxid, time, op, path, data, acl, flags, ttl)
 
 
-def _keep_parents(self: Preparer, undo: dict[str, Change | None], zxid: int, digest: int) -> None:
+def _keep_parents(self: PrepRequestProcessor, undo: dict[str, ChangeRecord | None], zxid: int, digest: int) -> None:
     parents = {parent_path(path) for path in undo if path != "/"}
     changed = {path: self._changes[path] for path in sorted(parents) if path in self._changes}
-    _take_back(self, undo, zxid, digest)
+    _roll_back(self, undo, zxid, digest)
     for path, change in changed.items():
         self._changes[path] = change
         self._order.append((zxid, path))
 
 
-def _twice(self: Server, request: Request) -> None:
+def _twice(self: Server, request: ServerRequest) -> None:
     _process(self, request)
-    if request.origin != HERE and request.op in (Op.CREATE, Op.CREATE2, Op.SET_DATA, Op.DELETE):
+    if request.origin != LOCAL and request.op in (Op.CREATE, Op.CREATE2, Op.SET_DATA, Op.DELETE):
         _process(self, request)
 
 
@@ -124,9 +130,9 @@ def _read_on_arrival(self: ClientConnection, xid: int, op: int, body: bytes, now
     except RequestError as error:
         answer, code = None, error.code
     if answer is None:
-        self.pending.append(Pending(xid, 0, _REFUSAL, LONG.pack(code), False, now))
+        self.pending.append(PendingRequest(xid, 0, _REFUSAL, LONG.pack(code), False, now))
     else:
-        self.pending.append(Pending(xid, 0, _ANSWER, answer, False, now))
+        self.pending.append(PendingRequest(xid, 0, _ANSWER, answer, False, now))
 
 
 def _answer_whoever_waits(self: ClientConnection, txn: Txn, result: TxnResult) -> None:
@@ -135,7 +141,7 @@ def _answer_whoever_waits(self: ClientConnection, txn: Txn, result: TxnResult) -
     _committed(self, txn, result)
 
 
-def _sync_here(self: Server, request: Request) -> None:
+def _sync_here(self: Server, request: ServerRequest) -> None:
     core = self._core
     if request.op == Op.SYNC and core is not None and core.following:
         client = self.by_session.get(request.session)
@@ -186,14 +192,14 @@ def _restore_what_fires_once(tree: DataTree, body: bytes, client: ReadClient, ki
     return _restore_watches(tree, body, client, 3)
 
 
-def _tell_the_parent(self: Watches, path: str, told: dict[Watcher, int]) -> None:
+def _tell_the_parent(self: WatchManager, path: str, told: dict[Watcher, int]) -> None:
     if path != "/":
         watchers = self.data_watchers.get(parent_path(path), {})
         told.update((watcher, mode) for watcher, mode in watchers.items() if mode & _RECURSIVE)
 
 
 def _silent_multi(self: DataTree, multi: Multi, txn: Txn, reply: bool) -> TxnResult:
-    watches, self.watches = self.watches, Watches()
+    watches, self.watches = self.watches, WatchManager()
     try:
         return _apply_multi(self, multi, txn, reply)
     finally:
@@ -211,17 +217,17 @@ BUGS: Final = (
     _bug(
         "version-of-applied",
         "A version is compared with that of the tree as it is, not as it will be after what is proposed already.",
-        Patch(Preparer, "_set_data", _compare_with_applied),
+        Patch(PrepRequestProcessor, "_set_data", _compare_with_applied),
     ),
     _bug(
         "sequence-by-children",
         "A sequential node's number is how many children there are, not how many there ever were.",
-        Patch(Preparer, "_create", _number_by_children),
+        Patch(PrepRequestProcessor, "_create", _number_by_children),
     ),
     _bug(
         "multi-leaks",
         "What a failed multi predicted of its nodes' parents is not taken back.",
-        Patch(Preparer, "_take_back", _keep_parents),
+        Patch(PrepRequestProcessor, "_roll_back", _keep_parents),
         issue="ZK-1624",
     ),
     _bug(
@@ -303,7 +309,7 @@ BUGS: Final = (
     _bug(
         "recursive-watch-of-one-level",
         "A recursive watch hears of its node's children, and not of what is below these.",
-        Patch(Watches, "_add_recursive_above", _tell_the_parent),
+        Patch(WatchManager, "_add_recursive_above", _tell_the_parent),
         without=("failing_read", "liar"),
     ),
 )

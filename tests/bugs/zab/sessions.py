@@ -16,19 +16,19 @@ from quorate.zookeeper.protocol.txns import CloseSession, Txn
 from quorate.zookeeper.server import member
 from quorate.zookeeper.server.connection import ClientConnection
 from quorate.zookeeper.server.member import ZooKeeperMember
-from quorate.zookeeper.server.prep_request_processor import Preparer
-from quorate.zookeeper.server.request import Request
-from quorate.zookeeper.server.server import HERE, Replication, Server
+from quorate.zookeeper.server.prep_request_processor import PrepRequestProcessor
+from quorate.zookeeper.server.request import ServerRequest
+from quorate.zookeeper.server.server import LOCAL, Replication, Server
 from quorate.zookeeper.server.session_tracker import SessionIds, SessionTracker
 from quorate.zookeeper.tree.data_tree import DataTree
 
 _lead = Server.lead
-_gone = Server.gone
+_gone = Server.remove_connection
 _create_session = Server.create_session
 _reopen_session = Server.reopen_session
 _expired = SessionTracker.expired
 _check = SessionTracker.check
-_prepare = Preparer.prepare
+_prepare = PrepRequestProcessor.prepare
 _ids = SessionIds.__init__
 _stream = snapshot.snapshot_stream
 
@@ -79,7 +79,7 @@ def _ends_with_the_connection(self: Server, connection: ClientConnection) -> Non
     _gone(self, connection)
     if lost and self.tracker is not None and session in self.tracker:
         self.tracker.set_closing(session)
-        self._propose(Request(session, 0, Op.CLOSE_SESSION, b"", (), HERE))
+        self._propose(ServerRequest(session, 0, Op.CLOSE_SESSION, b"", (), LOCAL))
 
 
 def _expire_unlogged(self: Server, now: int) -> None:
@@ -98,7 +98,7 @@ def _never_closing(self: SessionTracker, session: int) -> None:
     """Nothing is remembered: that is the bug."""
 
 
-def _forget_the_closing(self: Preparer, request: Request, zxid: int, time_ms: int) -> Txn:
+def _forget_the_closing(self: PrepRequestProcessor, request: ServerRequest, zxid: int, time_ms: int) -> Txn:
     self._closing.clear()
     return _prepare(self, request, zxid, time_ms)
 
@@ -106,7 +106,7 @@ def _forget_the_closing(self: Preparer, request: Request, zxid: int, time_ms: in
 # ---- ephemerals
 
 
-def _close_the_applied(self: Preparer, session: int, zxid: int) -> CloseSession:
+def _close_the_applied(self: PrepRequestProcessor, session: int, zxid: int) -> CloseSession:
     paths = [path for path in sorted(self._tree.ephemerals.get(session, ())) if self._exists(path)]
     for path in paths:
         change = self._find(path)
@@ -114,7 +114,7 @@ def _close_the_applied(self: Preparer, session: int, zxid: int) -> CloseSession:
         parent = self._find(above)
         assert change is not None
         assert parent is not None
-        self._gone(path, change, above, parent, zxid)
+        self._deleted(path, change, above, parent, zxid)
     self._closing[session] = zxid
     return CloseSession(paths)
 
@@ -175,7 +175,7 @@ BUGS: Final = (
     _bug(
         "expires-with-connection",
         "A session ends when its connection to the leader breaks.",
-        Patch(Server, "gone", _ends_with_the_connection),
+        Patch(Server, "remove_connection", _ends_with_the_connection),
     ),
     _bug(
         "expiry-not-logged",
@@ -188,14 +188,14 @@ BUGS: Final = (
         "Requests of a session whose end is proposed already are still carried out.",
         Patch(SessionTracker, "set_closing", _never_closing),
         Patch(SessionTracker, "expired", _expired_still_open),
-        Patch(Preparer, "prepare", _forget_the_closing),
+        Patch(PrepRequestProcessor, "prepare", _forget_the_closing),
         issue="ZK-1208",
         options={**SLOW_WRITES, "enabled": ["silent_client", "slow_disk"], "faults": 40, "session_ticks": 4},
     ),
     _bug(
         "ephemeral-outlives-session",
         "The end of a session removes those of its ephemeral nodes that were applied when it was proposed.",
-        Patch(Preparer, "_close_session", _close_the_applied),
+        Patch(PrepRequestProcessor, "_close_session", _close_the_applied),
         Patch(DataTree, "_close_session", _delete_the_named),
     ),
     _bug(

@@ -17,7 +17,7 @@ from quorate.zookeeper.persistence.snapshot_install import Installation, Step
 from quorate.zookeeper.persistence.store import Store
 from quorate.zookeeper.persistence.txn_log import FOLDER, LogReader, LogTail, TxnLog
 from quorate.zookeeper.server.member import ZooKeeperMember
-from quorate.zookeeper.tree.data_node import Node
+from quorate.zookeeper.tree.data_node import DataNode
 from quorate.zookeeper.tree.data_tree import DataTree
 
 _pack = TxnLog._pack
@@ -83,7 +83,7 @@ def _named_by_the_log(self: Store, tree: DataTree, done: Done) -> None:
         tree.last_zxid = applied
 
 
-def _over_the_living_tree(nodes: dict[str, Node], paths: list[str], *more: Any) -> Iterator[bytes]:
+def _over_the_living_tree(nodes: dict[str, DataNode], paths: list[str], *more: Any) -> Iterator[bytes]:
     return _stream(nodes, nodes, *more)  # type: ignore[arg-type]  # that is the bug
 
 

@@ -27,7 +27,7 @@ from quorate.consensus.zab.messages import (
     ZabEntry,
     first_zxid,
 )
-from quorate.consensus.zab.peer import Drained, Peer
+from quorate.consensus.zab.peer import Peer, ZabOutput
 from quorate.consensus.zab.replica import (
     Append,
     InstallSnapshot,
@@ -84,13 +84,13 @@ class Solo:
         self.disconnects: list[int] = []
         self.dialled: list[int] = []
         self.sent: dict[int, list[Message]] = {}
-        self.drains: list[Drained] = []
+        self.drains: list[ZabOutput] = []
         self.peer.start(0)
         self.drain()
 
     # ---- driving
 
-    def drain(self) -> Drained:
+    def drain(self) -> ZabOutput:
         drained = self.peer.drain()
         self.writes += drained.writes
         self.events += drained.events

@@ -23,7 +23,7 @@ from quorate.consensus.zab.messages import (
     ZabEntry,
     first_zxid,
 )
-from quorate.consensus.zab.peer import CONNECT_ATTEMPTS, CONNECT_ATTEMPTS_UNHEARD, CONNECT_RETRY_MAX
+from quorate.consensus.zab.peer import CONNECT_ATTEMPTS, CONNECT_ATTEMPTS_UNREACHABLE, CONNECT_RETRY_MAX
 from quorate.consensus.zab.replica import Append, LearnerLost, Received, Synced, Touched
 from quorate.errors import LocalProtocolError, RemoteProtocolError
 
@@ -361,7 +361,7 @@ def test_a_leader_that_is_dead_is_given_up_soon() -> None:
     for sid in (2, 3):
         solo.look(sid, first_vote(3))
     solo.peer.reachable(0, frozenset({2}))
-    for _ in range(CONNECT_ATTEMPTS_UNHEARD):
+    for _ in range(CONNECT_ATTEMPTS_UNREACHABLE):
         assert solo.role.state == State.FOLLOWING
         solo.peer.dial_failed(solo.now)
         solo.drain()

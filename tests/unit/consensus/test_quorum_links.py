@@ -6,7 +6,7 @@ from tests.support.clock import Clock
 from tests.support.line import Line
 
 from quorate.consensus.zab.messages import REQUEST, FollowerInfo, Packet, Service
-from quorate.consensus.zab.quorum_links import CALLERS_MAX, QuorumLink, QuorumLinks
+from quorate.consensus.zab.quorum_links import PARTIAL_BYTES_MAX, QuorumLink, QuorumLinks
 from quorate.consensus.zab.wire import SnapshotParser, encode
 
 PACKET = 64 << 20
@@ -63,7 +63,7 @@ def test_callers_that_begin_large_packets_share_a_bounded_memory() -> None:
             if line.is_open():
                 link.received(CHUNK)
             member.clock.go()
-        assert sum(each.buffered for each in member.links.links.values()) <= CALLERS_MAX
+        assert sum(each.buffered for each in member.links.links.values()) <= PARTIAL_BYTES_MAX
     honest.received(small[1000:])
     assert honest_line.is_open()
     (_, request) = member.received[honest.number]

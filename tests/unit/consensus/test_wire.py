@@ -180,14 +180,14 @@ def test_malformed_notifications_are_refused(body: bytes) -> None:
 
 
 def test_greeting() -> None:
-    data = wire.greeting(2, "127.0.0.1:3888")
-    assert wire.read_greeting(data) == (2, len(data))
-    assert all(wire.read_greeting(data[:size]) is None for size in range(len(data)))
-    assert wire.read_greeting(struct.pack(">q", 4)) == (4, 8)
+    data = wire.encode_initial_message(2, "127.0.0.1:3888")
+    assert wire.decode_initial_message(data) == (2, len(data))
+    assert all(wire.decode_initial_message(data[:size]) is None for size in range(len(data)))
+    assert wire.decode_initial_message(struct.pack(">q", 4)) == (4, 8)
     with pytest.raises(RemoteProtocolError, match="unknown protocol"):
-        wire.read_greeting(struct.pack(">q", -7))
+        wire.decode_initial_message(struct.pack(">q", -7))
     with pytest.raises(RemoteProtocolError, match="address of 9999 bytes"):
-        wire.read_greeting(struct.pack(">qqi", -65536, 1, 9999))
+        wire.decode_initial_message(struct.pack(">qqi", -65536, 1, 9999))
 
 
 @pytest.mark.parametrize(("first", "count"), [(1, 2), (0xFF, 2), (0xFFF0, 700), (0xFFFFFF00, 256)])

@@ -30,12 +30,12 @@ from quorate.consensus.zab.messages import (
     Vote,
     ZabEntry,
 )
-from quorate.consensus.zab.wire import SNAPSHOT_SIGNATURE, encode, encode_notification, greeting
+from quorate.consensus.zab.wire import SNAPSHOT_SIGNATURE, encode, encode_initial_message, encode_notification
 from quorate.simulation.zookeeper.trace_format import PortKind, ZooKeeperFormatter
 from quorate.zookeeper.persistence.snapshot import snapshot_stream
 from quorate.zookeeper.protocol.acl import OPEN_ACL, pack_acl
 from quorate.zookeeper.protocol.constants import Code, Event, Op
-from quorate.zookeeper.protocol.handshake import encode_connect_response, encode_refusal
+from quorate.zookeeper.protocol.handshake import encode_connect_response, encode_expired_response
 from quorate.zookeeper.protocol.txns import Create, CreateSession, Error, Multi, Record, SetData, Txn
 from quorate.zookeeper.tree.data_tree import DataTree
 from quorate.zookeeper.tree.watches import event_frame
@@ -120,7 +120,7 @@ def test_the_election_port() -> None:
         ZooKeeperFormatter("election", toward_server=False),
     )
     words = "Notification LOOKING round 2 vote 3 (epoch 1, 0x100000004)"
-    data = greeting(5, "10.0.0.5:3888") + encode_notification(vote)
+    data = encode_initial_message(5, "10.0.0.5:3888") + encode_notification(vote)
     assert caller.feed(data[:6]) == "partial frame, 6 bytes so far"
     assert caller.feed(data[6:]) == f"greeting from 5; {words}"
     assert called.feed(encode_notification(vote) * 2) == f"{words}; {words}"
@@ -158,7 +158,7 @@ def test_what_servers_answer() -> None:
         == "reply xid 5 zxid 0x100000001 OK; reply xid 6 zxid 0x100000001 NO_NODE; pong zxid 0x100000000"
     )
     assert describer.feed(event_frame("/a", Event.DELETED, -1)) == "event DELETED /a zxid -1"
-    assert ZooKeeperFormatter("client", toward_server=False).feed(encode_refusal(False)) == "expired session"
+    assert ZooKeeperFormatter("client", toward_server=False).feed(encode_expired_response(False)) == "expired session"
 
 
 def test_a_four_letter_word_and_its_answer() -> None:

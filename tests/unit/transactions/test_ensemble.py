@@ -8,7 +8,7 @@ import pytest
 
 from quorate.transactions.drivers.ensemble import Ensemble, EnsembleError, Rejection, check, describe_rejection, replace
 from quorate.transactions.drivers.zookeeper import OwnConnection
-from quorate.zookeeper.client import Reply, Unsent
+from quorate.zookeeper.client import Reply, UnsentError
 
 NEWER = -999
 """An error of a server that is newer than we are."""
@@ -45,7 +45,7 @@ def test_a_batch_of_which_some_was_sent_is_not_sent_again() -> None:
         def request(self, request: Any, done: Any) -> None:
             if len(sent) % 2:
                 sent.append(None)
-                raise Unsent("many requests wait for their replies")
+                raise UnsentError("many requests wait for their replies")
             sent.append(request)
 
     address = OwnConnection("zookeeper://127.0.0.1:1")

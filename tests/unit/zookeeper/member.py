@@ -6,10 +6,10 @@ from quorate.common.process_usage import ProcessUsage
 from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.server.stats import ConnectionStats, ServerStats
 from quorate.zookeeper.server.status import (
+    ConfigSummary,
     ConnectionInfo,
     EnsembleMember,
     LearnerInfo,
-    MemberConfig,
     MemberView,
     Phase,
     Role,
@@ -78,8 +78,8 @@ class Member(MemberView):
         self._role, self._phase, self._serving = role, phase, serving
 
     @property
-    def config(self) -> MemberConfig:
-        return MemberConfig(
+    def config(self) -> ConfigSummary:
+        return ConfigSummary(
             server_id=0 if self._phase is None else 3,
             client_port=2181,
             secure_client_port=-1,

@@ -7,19 +7,19 @@ import pytest
 
 from quorate.common.environment import MILLISECOND
 from quorate.errors import RemoteProtocolError
-from quorate.zookeeper.client import Reply, Unsent, WatchedEvent, requests
-from quorate.zookeeper.client.session import OPEN_BYTES_MAX, Session
-from quorate.zookeeper.client.watches import Watches
+from quorate.zookeeper.client import Reply, UnsentError, WatchedEvent, requests
+from quorate.zookeeper.client.session import OPEN_BYTES_MAX, ClientSession
+from quorate.zookeeper.client.watches import ClientWatchManager
 from quorate.zookeeper.protocol.constants import PING_XID, Event, KeeperState, Op
 from quorate.zookeeper.protocol.handshake import (
     NO_PASSWORD,
     decode_connect_request,
     encode_connect_response,
-    encode_refusal,
+    encode_expired_response,
 )
 
 
-class Core(Session):
+class Core(ClientSession):
     """A session that keeps what it tells."""
 
     def __init__(self) -> None:
@@ -32,7 +32,7 @@ class Core(Session):
         self.received(encode_connect_response(1000, session, NO_PASSWORD, False), 0)
 
     def put(self, request: requests.Request) -> None:
-        self.ask(request, self.replies.append, 0)
+        self.send(request, self.replies.append, 0)
 
 
 def reply(xid: int) -> bytes:
@@ -41,11 +41,11 @@ def reply(xid: int) -> bytes:
 
 def test_what_is_not_sent_is_told_from_what_was_lost() -> None:
     core = Core()
-    with pytest.raises(Unsent, match="not connected"):
+    with pytest.raises(UnsentError, match="not connected"):
         core.put(requests.sync("/"))
     core.connect()
     core.put(requests.sync("/"))
-    with pytest.raises(Unsent, match="expected at most 1000"):
+    with pytest.raises(UnsentError, match="expected at most 1000"):
         core.put(requests.set_data("/", bytes(1000)))
     assert core.replies == []
     core.closed()
@@ -60,7 +60,7 @@ def test_requests_that_wait_are_bounded() -> None:
         for _ in range(OPEN_BYTES_MAX // 900):
             core.put(requests.set_data("/", bytes(900)))
 
-    with pytest.raises(Unsent, match="wait for their replies"):
+    with pytest.raises(UnsentError, match="wait for their replies"):
         fill()
     # the session can still be closed
     core.put(requests.CLOSE)
@@ -91,7 +91,7 @@ def test_after_an_expired_session_comes_another() -> None:
     core.closed()
     core.opened(0)
     assert decode_connect_request(core.out[0][4:]).session == 7
-    core.received(encode_refusal(False), 0)
+    core.received(encode_expired_response(False), 0)
     assert core.over
     assert core.events[-1] == WatchedEvent(Event.NONE, KeeperState.EXPIRED)
     core.closed()
@@ -100,7 +100,7 @@ def test_after_an_expired_session_comes_another() -> None:
 
 
 def test_many_watches_are_set_again_in_several_requests() -> None:
-    watches = Watches()
+    watches = ClientWatchManager()
     paths = [f"/{number:05}" + "x" * 1000 for number in range(500)]
     for number, path in enumerate(paths):
         watches.add((requests.get_data, requests.get_children, requests.add_watch)[number % 3](path, True), True)
@@ -110,7 +110,7 @@ def test_many_watches_are_set_again_in_several_requests() -> None:
 
 
 def test_watches_that_stay_are_set_again_by_a_request_of_their_own_type() -> None:
-    watches = Watches()
+    watches = ClientWatchManager()
     watches.add(requests.get_data("/data", watch=True), True)
     assert [op for op, _ in watches.pack(1)] == [Op.SET_WATCHES]
     watches.add(requests.add_watch("/persistent"), True)

@@ -16,12 +16,12 @@ from quorate.security.tls_settings import StoreFile, TlsSettings
 from quorate.zookeeper.config import parser, sasl, tls
 from quorate.zookeeper.config.member_config import Address, MemberConfig, PeerType, ServerSpec
 from quorate.zookeeper.config.unsupported_keys import (
-    CLIENT_TLS_UNDONE,
-    MEMBER_TLS_UNDONE,
+    CLIENT_TLS_UNSUPPORTED,
+    MEMBER_TLS_UNSUPPORTED,
     REFUSE,
-    UNDONE,
-    UNDONE_PREFIXES,
-    Undone,
+    UNSUPPORTED,
+    UNSUPPORTED_PREFIXES,
+    Unsupported,
 )
 from quorate.zookeeper.protocol.constants import FOUR_LETTER_WORDS
 
@@ -500,7 +500,10 @@ def test_what_would_be_unsafe_to_leave_out_is_refused(line: str) -> None:
 
 
 def test_every_undone_key_is_warned_of_or_refused_unless_it_asks_for_nothing() -> None:
-    for key, instead in [*UNDONE.items(), *((prefix + "x", family) for prefix, family in UNDONE_PREFIXES.items())]:
+    for key, instead in [
+        *UNSUPPORTED.items(),
+        *((prefix + "x", family) for prefix, family in UNSUPPORTED_PREFIXES.items()),
+    ]:
         if instead.action == REFUSE:
             assert refusal(f"{key}=on").startswith(f"zoo.cfg:3: {key} is refused: ")
         else:
@@ -510,9 +513,9 @@ def test_every_undone_key_is_warned_of_or_refused_unless_it_asks_for_nothing() -
 
 
 def test_done_and_undone_do_not_overlap() -> None:
-    assert set(parser._DONE).isdisjoint(UNDONE)
-    assert tls.CLIENT_KEYS.isdisjoint(CLIENT_TLS_UNDONE)
-    assert tls.MEMBER_KEYS.isdisjoint(MEMBER_TLS_UNDONE)
+    assert set(parser._SUPPORTED).isdisjoint(UNSUPPORTED)
+    assert tls.CLIENT_KEYS.isdisjoint(CLIENT_TLS_UNSUPPORTED)
+    assert tls.MEMBER_KEYS.isdisjoint(MEMBER_TLS_UNSUPPORTED)
 
 
 # The secure port
@@ -620,11 +623,11 @@ def test_tls_between_members() -> None:
 @pytest.mark.parametrize(
     ("undone", "needed", "port", "line"),
     [
-        (CLIENT_TLS_UNDONE, "secureClientPort", SECURE, 6),
-        (MEMBER_TLS_UNDONE, "sslQuorum or admin.forceHttps", MEMBERS, 12),
+        (CLIENT_TLS_UNSUPPORTED, "secureClientPort", SECURE, 6),
+        (MEMBER_TLS_UNSUPPORTED, "sslQuorum or admin.forceHttps", MEMBERS, 12),
     ],
 )
-def test_keys_of_tls_matter_with_tls_only(undone: dict[str, Undone], needed: str, port: str, line: int) -> None:
+def test_keys_of_tls_matter_with_tls_only(undone: dict[str, Unsupported], needed: str, port: str, line: int) -> None:
     for key, instead in undone.items():
         assert warned(f"{key}=on") == [f"zoo.cfg:3: {key} has no effect: it matters with {needed} only"]
         for value in instead.harmless:
@@ -675,10 +678,12 @@ def test_every_field_is_used_by_the_server() -> None:
 
 def test_the_page_names_every_key() -> None:
     text = (Path(__file__).parents[3] / "docs" / "zookeeper.md").read_text(encoding="utf-8")
-    done = [*parser._DONE, *sasl.KEYS, *tls.CLIENT_KEYS, "ssl.quorum.…"]
-    undone = {**UNDONE, **CLIENT_TLS_UNDONE}
-    named = [*done, *undone, *(prefix + "…" for prefix in UNDONE_PREFIXES)]
+    done = [*parser._SUPPORTED, *sasl.KEYS, *tls.CLIENT_KEYS, "ssl.quorum.…"]
+    undone = {**UNSUPPORTED, **CLIENT_TLS_UNSUPPORTED}
+    named = [*done, *undone, *(prefix + "…" for prefix in UNSUPPORTED_PREFIXES)]
     assert [key for key in named if f"`{key}`" not in text] == []
     assert [
-        instead.instead for instead in (*undone.values(), *MEMBER_TLS_UNDONE.values()) if instead.instead not in text
+        instead.instead
+        for instead in (*undone.values(), *MEMBER_TLS_UNSUPPORTED.values())
+        if instead.instead not in text
     ] == []

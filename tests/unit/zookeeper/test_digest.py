@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from quorate.zookeeper.protocol.acl import OPEN_ACL, READ_ACL
 from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.protocol.txns import Create, CreateSession, Txn
-from quorate.zookeeper.tree.data_node import Node
+from quorate.zookeeper.tree.data_node import DataNode
 from quorate.zookeeper.tree.data_tree import DataTree
 from quorate.zookeeper.tree.digest import node_digest
 
@@ -16,8 +16,8 @@ longs = st.integers(-(1 << 63), (1 << 63) - 1)
 ints = st.integers(-(1 << 31), (1 << 31) - 1)
 
 
-def node_of(data: bytes | None, numbers: tuple[int, ...], versions: tuple[int, ...]) -> Node:
-    node = Node(data, OPEN_ACL, numbers[5], numbers[0], numbers[3])
+def node_of(data: bytes | None, numbers: tuple[int, ...], versions: tuple[int, ...]) -> DataNode:
+    node = DataNode(data, OPEN_ACL, numbers[5], numbers[0], numbers[3])
     node.mzxid, node.pzxid, node.mtime = numbers[1], numbers[2], numbers[4]
     node.version, node.cversion, node.aversion = versions
     return node
@@ -43,12 +43,12 @@ def test_digest_is_the_crc_of_path_data_and_stat(
 
 
 def test_nodes_below_zookeeper_count_nothing() -> None:
-    assert node_digest("/zookeeper/quota", Node(b"", OPEN_ACL, 0, 1, 1)) == 0
-    assert node_digest("/zookeeper", Node(b"", OPEN_ACL, 0, 1, 1)) != 0
+    assert node_digest("/zookeeper/quota", DataNode(b"", OPEN_ACL, 0, 1, 1)) == 0
+    assert node_digest("/zookeeper", DataNode(b"", OPEN_ACL, 0, 1, 1)) != 0
 
 
 def test_access_list_does_not_count() -> None:
-    assert node_digest("/a", Node(b"", OPEN_ACL, 0, 1, 1)) == node_digest("/a", Node(b"", READ_ACL, 0, 1, 1))
+    assert node_digest("/a", DataNode(b"", OPEN_ACL, 0, 1, 1)) == node_digest("/a", DataNode(b"", READ_ACL, 0, 1, 1))
 
 
 def test_digests_that_apache_logged() -> None:

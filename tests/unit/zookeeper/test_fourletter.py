@@ -8,7 +8,7 @@ from kazoo.client import ENVI_VERSION, ENVI_VERSION_KEY
 from tests.unit.zookeeper.member import Member
 
 from quorate import __version__
-from quorate.zookeeper.admin.four_letter_words import answer, java_date
+from quorate.zookeeper.admin.four_letter_words import execute, java_date
 from quorate.zookeeper.config.member_config import MemberConfig
 from quorate.zookeeper.protocol.constants import FOUR_LETTER_WORDS
 from quorate.zookeeper.server.status import Phase, Role
@@ -21,7 +21,7 @@ NOT_SERVING = "This ZooKeeper instance is not currently serving requests\n"
 
 
 def ask(word: str, member: Member | None = None, allowed: frozenset[str] = EVERY) -> str:
-    text = answer(word.encode(), member or Member(), allowed)
+    text = execute(word.encode(), member or Member(), allowed)
     assert text is not None, f"{word} waits for an argument"
     return text.decode()
 
@@ -195,10 +195,10 @@ def test_the_short_answers_have_no_newline() -> None:
 
 def test_stmk_takes_a_long() -> None:
     member = Member()
-    assert answer(b"stmk", member, EVERY, (127).to_bytes(8, "big") + b"\n") == b"127"
+    assert execute(b"stmk", member, EVERY, (127).to_bytes(8, "big") + b"\n") == b"127"
     assert ask("gtmk", member) == "127"
-    assert answer(b"stmk", member, EVERY, b"\xff" * 8) == b"-1"
-    assert answer(b"stmk", member, EVERY, b"\0" * 7) is None  # more may come
+    assert execute(b"stmk", member, EVERY, b"\xff" * 8) == b"-1"
+    assert execute(b"stmk", member, EVERY, b"\0" * 7) is None  # more may come
     assert member.trace_mask == -1
 
 

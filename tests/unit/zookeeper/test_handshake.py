@@ -11,7 +11,7 @@ from quorate.zookeeper.protocol.handshake import (
     MAX_REQUEST_BYTES,
     decode_connect_request,
     encode_connect_response,
-    encode_refusal,
+    encode_expired_response,
     negotiate_timeout,
 )
 from quorate.zookeeper.protocol.session_password import password_matches, session_password
@@ -95,8 +95,8 @@ def test_the_response_is_byte_for_byte_apaches() -> None:
 
 def test_the_refusal_is_byte_for_byte_apaches() -> None:
     # what 3.8.0 answers to a wrong password
-    assert encode_refusal(False).hex() == "00000025" + "00" * 16 + "00000010" + "00" * 17
-    assert encode_refusal(None).hex() == "00000024" + "00" * 16 + "00000010" + "00" * 16
+    assert encode_expired_response(False).hex() == "00000025" + "00" * 16 + "00000010" + "00" * 17
+    assert encode_expired_response(None).hex() == "00000024" + "00" * 16 + "00000010" + "00" * 16
 
 
 @pytest.mark.parametrize(

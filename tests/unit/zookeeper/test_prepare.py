@@ -37,8 +37,8 @@ from quorate.zookeeper.protocol.txns import (
     unpack_txn,
 )
 from quorate.zookeeper.server.auth import SUPER, digest_id
-from quorate.zookeeper.server.prep_request_processor import RECORD_SLACK, Preparer
-from quorate.zookeeper.server.request import Request
+from quorate.zookeeper.server.prep_request_processor import RECORD_SLACK, PrepRequestProcessor
+from quorate.zookeeper.server.request import ServerRequest
 from quorate.zookeeper.server.server import Server
 from quorate.zookeeper.tree.data_tree import VERSIONS_SKIPPED, DataTree, TxnResult
 from quorate.zookeeper.tree.digest import node_digest
@@ -87,14 +87,16 @@ class Leader:
         self.settings = RequestSettings()
         for name, value in options.items():
             setattr(self.settings, name, value)
-        self.preparer = Preparer(self.tree, self.settings)
+        self.preparer = PrepRequestProcessor(self.tree, self.settings)
         self.zxid = 0
         self.proposed: list[Txn] = []
         self.do(Op.CREATE_SESSION, INT.pack(10000))
 
     def propose(self, op: int, body: bytes, session: int = SESSION, identities: tuple[Id, ...] = (LOCAL,)) -> Txn:
         self.zxid += 1
-        txn = self.preparer.prepare(Request(session, self.zxid, op, body, identities), self.zxid, 1000 + self.zxid)
+        txn = self.preparer.prepare(
+            ServerRequest(session, self.zxid, op, body, identities), self.zxid, 1000 + self.zxid
+        )
         self.proposed.append(txn)
         return txn
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from tests.unit.zookeeper.folders import FOLDER, Session, apply, create, recover, zxids
 
 from quorate.errors import StorageError
-from quorate.zookeeper.persistence.purge import Purger, looks_whole
+from quorate.zookeeper.persistence.purge import Purger, is_valid_snapshot
 
 
 def fill(path: Path) -> None:
@@ -112,6 +112,6 @@ def test_compressed_snapshots_are_told_by_their_beginning(tmp_path: Path) -> Non
         session.settle()
         (tmp_path / FOLDER / "snapshot.1.gz").write_bytes(b"\x1f\x8b\x08")
         (tmp_path / FOLDER / "snapshot.2.gz").write_bytes(b"ZKSN")
-        assert looks_whole(session.data_disk, f"{FOLDER}/snapshot.1.gz")
-        assert not looks_whole(session.data_disk, f"{FOLDER}/snapshot.2.gz")
-        assert looks_whole(session.data_disk, f"{FOLDER}/snapshot.0")
+        assert is_valid_snapshot(session.data_disk, f"{FOLDER}/snapshot.1.gz")
+        assert not is_valid_snapshot(session.data_disk, f"{FOLDER}/snapshot.2.gz")
+        assert is_valid_snapshot(session.data_disk, f"{FOLDER}/snapshot.0")

@@ -24,7 +24,7 @@ from quorate.common.jute import INT, LONG, pack_buffer, pack_string
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.zookeeper.persistence.compression import SNAPPY, compress
 from quorate.zookeeper.persistence.snapshot import (
-    MalformedSnapshot,
+    MalformedSnapshotError,
     SnapshotParser,
     load_snapshot_file,
     snapshot_file,
@@ -461,7 +461,7 @@ def test_headers_that_are_none(data: bytes) -> None:
 def test_malformed_streams(stream: bytes, reason: str) -> None:
     for pieces in ([stream], [stream[i : i + 1] for i in range(len(stream))]):
         parser = SnapshotParser()
-        with pytest.raises(MalformedSnapshot, match=reason):
+        with pytest.raises(MalformedSnapshotError, match=reason):
             feed_all(parser, pieces)
         assert not parser.done
 
@@ -527,7 +527,7 @@ def test_damaged_streams_are_refused_or_read_whole(seed: int, chance: st.DataObj
     try:
         parser.feed(bytes(stream[:cut]))
         parser.feed(bytes(stream[cut:]))
-    except MalformedSnapshot:
+    except MalformedSnapshotError:
         return
     if parser.done:
         # what was read is a tree like any other, if not the one that was written

@@ -9,11 +9,11 @@ from quorate.zookeeper.server.stats import (
     AMOUNTS,
     COUNTERS,
     LATENCIES,
-    NOTHING_MEASURED,
     OP_COUNTS,
+    UNUSED_SUMMARIES,
+    BufferStats,
     ConnectionStats,
     ServerStats,
-    Sizes,
 )
 
 MS = 1_000_000
@@ -84,7 +84,7 @@ def test_a_histogram_that_is_reset_forgets() -> None:
 
 
 def test_sizes_are_minus_one_before_the_first() -> None:
-    sizes = Sizes()
+    sizes = BufferStats()
     assert str(sizes) == "-1/-1/-1"
     for size in (48, 0, 91, 50):
         sizes.record(size)
@@ -120,7 +120,7 @@ def test_every_name_is_an_attribute_and_reset_clears_it() -> None:
     counts = {summary.name: summary.histogram.count for summary in stats.summaries()}
     assert counts.pop("readlatency") == 2, "those that waited and those that did not"
     assert counts.pop("propagation_latency") == 2, "while it led and while it followed"
-    assert {name for name, count in counts.items() if count != 1} == set(NOTHING_MEASURED)
+    assert {name for name, count in counts.items() if count != 1} == set(UNUSED_SUMMARIES)
 
     stats.reset()
     assert set(dict(stats.counters()).values()) == {0}

@@ -23,7 +23,7 @@ from quorate.zookeeper.protocol.txns import (
     SetData,
     Txn,
 )
-from quorate.zookeeper.tree.data_node import Node
+from quorate.zookeeper.tree.data_node import DataNode
 from quorate.zookeeper.tree.data_tree import DataTree, TxnResult
 from quorate.zookeeper.tree.digest import node_digest
 from quorate.zookeeper.tree.quota import limits_path, stats_path
@@ -77,7 +77,7 @@ class History:
         parent = self.tree.nodes[path[: path.rindex("/")] or "/"]
         return Create(op, path, data, acl, ephemeral, parent.cversion + 1, ttl)
 
-    def __getitem__(self, path: str) -> Node:
+    def __getitem__(self, path: str) -> DataNode:
         return self.tree.nodes[path]
 
 
@@ -124,7 +124,7 @@ def check(tree: DataTree) -> None:
 
 def everything(tree: DataTree) -> tuple[object, ...]:
     """All that replicas of a tree must agree on."""
-    fields = [name for name in fields_of(Node) if name not in ("packed_stat", "children")]
+    fields = [name for name in fields_of(DataNode) if name not in ("packed_stat", "children")]
     nodes = {
         path: (sorted(node.children or ()), [getattr(node, name) for name in fields])
         for path, node in tree.nodes.items()
@@ -312,7 +312,7 @@ def test_error_and_check_change_nothing() -> None:
 @pytest.mark.parametrize(("stored", "shown"), [(0x7FFFFFFF, -2), (-0x80000000 + 5, 10), (-0x40000000, -0x80000000)])
 def test_a_shown_cversion_wraps_around(stored: int, shown: int) -> None:
     """A snapshot that others wrote may hold any number."""
-    node = Node(b"", OPEN_ACL, 0, 1, 1)
+    node = DataNode(b"", OPEN_ACL, 0, 1, 1)
     node.cversion = stored
     assert STAT.unpack(node.stat())[5] == shown
 

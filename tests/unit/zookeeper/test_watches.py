@@ -10,7 +10,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from quorate.common.jute import INT, Reader
 from quorate.zookeeper.protocol.acl import OPEN_ACL, READ_ACL, Acl, AclEntry, Id
 from quorate.zookeeper.protocol.constants import Event, WatcherType
-from quorate.zookeeper.tree.watches import Watches, event_frame
+from quorate.zookeeper.tree.watches import WatchManager, event_frame
 
 
 class Client:
@@ -53,7 +53,7 @@ def test_frame() -> None:
 
 
 def test_data_watch_fires_once() -> None:
-    watches, client = Watches(), Client()
+    watches, client = WatchManager(), Client()
     watches.add_data("/a", client)
     watches.add_data("/a", client)
     watches.trigger("/b", Event.DATA_CHANGED, 1, OPEN_ACL)
@@ -66,7 +66,7 @@ def test_data_watch_fires_once() -> None:
 
 
 def test_child_watch_fires_once_and_not_for_data() -> None:
-    watches, client = Watches(), Client()
+    watches, client = WatchManager(), Client()
     watches.add_child("/a", client)
     watches.trigger("/a", Event.DATA_CHANGED, 1, OPEN_ACL)
     watches.trigger("/a", Event.CREATED, 1, OPEN_ACL)
@@ -76,7 +76,7 @@ def test_child_watch_fires_once_and_not_for_data() -> None:
 
 
 def test_deletion_is_told_once_to_a_watcher_of_data_and_children() -> None:
-    watches, both, child = Watches(), Client(), Client()
+    watches, both, child = WatchManager(), Client(), Client()
     watches.add_child("/a", child)
     watches.add_child("/a", both)
     watches.add_data("/a", both)
@@ -87,7 +87,7 @@ def test_deletion_is_told_once_to_a_watcher_of_data_and_children() -> None:
 
 
 def test_persistent_watch_stays() -> None:
-    watches, client = Watches(), Client()
+    watches, client = WatchManager(), Client()
     watches.add_persistent("/a", client)
     events = [Event.CREATED, Event.DATA_CHANGED, Event.CHILDREN_CHANGED, Event.DELETED, Event.CREATED]
     for event in events:
@@ -97,7 +97,7 @@ def test_persistent_watch_stays() -> None:
 
 
 def test_recursive_watch_sees_all_below_but_no_changes_of_children() -> None:
-    watches, client, other = Watches(), Client(), Client()
+    watches, client, other = WatchManager(), Client(), Client()
     watches.add_recursive("/a", client)
     watches.add_data("/a/b/c", client)
     watches.add_recursive("/", other)
@@ -109,7 +109,7 @@ def test_recursive_watch_sees_all_below_but_no_changes_of_children() -> None:
 
 
 def test_modes_on_one_path_do_not_touch_each_other() -> None:
-    watches, client = Watches(), Client()
+    watches, client = WatchManager(), Client()
     watches.add_data("/a", client)
     watches.add_persistent("/a", client)
     watches.add_recursive("/a", client)
@@ -137,7 +137,7 @@ def test_modes_on_one_path_do_not_touch_each_other() -> None:
     ],
 )
 def test_removal_by_type(type_: int, data_left: bool, child_left: bool) -> None:
-    watches, client, other = Watches(), Client(), Client()
+    watches, client, other = WatchManager(), Client(), Client()
     for each in (client, other):
         watches.add_data("/a", each)
         watches.add_child("/a", each)
@@ -152,7 +152,7 @@ def test_removal_by_type(type_: int, data_left: bool, child_left: bool) -> None:
 
 
 def test_watchers_are_told_in_the_order_of_their_watches_with_one_frame() -> None:
-    watches = Watches()
+    watches = WatchManager()
     order: list[int] = []
 
     class Ordered(Client):
@@ -188,7 +188,7 @@ WRITE_ONLY: Acl = (AclEntry(2, "world", "anyone"),)
     ],
 )
 def test_event_of_a_node_that_may_not_be_read_is_kept_back(acl: Acl, identities: tuple[Id, ...], allowed: bool) -> None:
-    watches, client, reader = Watches(), Client(1, *identities), Client(2, Id("super", ""))
+    watches, client, reader = WatchManager(), Client(1, *identities), Client(2, Id("super", ""))
     watches.add_data("/a", client)
     watches.add_data("/a", reader)
     watches.trigger("/a", Event.DATA_CHANGED, 1, acl)
@@ -199,7 +199,7 @@ def test_event_of_a_node_that_may_not_be_read_is_kept_back(acl: Acl, identities:
 
 
 def test_a_watcher_may_vanish_while_it_is_told() -> None:
-    watches = Watches()
+    watches = WatchManager()
 
     class Fragile(Client):
         def notify(self, frame: bytes) -> None:
@@ -217,7 +217,7 @@ def test_a_watcher_may_vanish_while_it_is_told() -> None:
 
 
 def test_reports() -> None:
-    watches, first, second = Watches(), Client(20), Client(10)
+    watches, first, second = WatchManager(), Client(20), Client(10)
     watches.add_data("/b", first)
     watches.add_data("/a", first)
     watches.add_data("/a", second)
@@ -249,7 +249,7 @@ class WatchesAgainstAList(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.watches = Watches()
+        self.watches = WatchManager()
         self.clients = [Client(session) for session in range(3)]
         self.model: set[tuple[str, str, int]] = set()
 

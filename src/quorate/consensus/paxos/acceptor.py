@@ -16,8 +16,8 @@ from quorate.consensus.paxos.messages import (
     Accept,
     Accepted,
     AcceptSync,
-    Adopt,
-    Append,
+    AdoptLog,
+    AppendLog,
     Chosen,
     Entries,
     Event,
@@ -99,14 +99,14 @@ class Acceptor:
         self.log.replace(first, entries)
         self.accepted = self.promised = self._synced = ballot
         token = self._outbox.token()
-        self.writes.append(Adopt(ballot, first, entries, token))
+        self.writes.append(AdoptLog(ballot, first, entries, token))
         return token
 
     def append(self, entries: Entries) -> int:
         """``entries`` follow the log, in the ballot it was adopted in; the token to wait for."""
         self.log.append(entries)
         token = self._outbox.token()
-        self.writes.append(Append(entries, token))
+        self.writes.append(AppendLog(entries, token))
         return token
 
     def accept_sync(self, sender: int, message: AcceptSync) -> None:
@@ -165,7 +165,7 @@ class Acceptor:
 
     # ---- what is chosen
 
-    def hear(self, ballot: int, decided: int) -> None:
+    def learn_from_heartbeat(self, ballot: int, decided: int) -> None:
         """What the leader says between entries. It counts only for a log that this member follows: of another one, what is chosen may be less than what is here."""
         if ballot == self._synced:
             if decided > self.log.last:

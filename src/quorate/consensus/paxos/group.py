@@ -15,12 +15,12 @@ from quorate.consensus.paxos.messages import (
     Event,
     Kind,
     Lagging,
+    LeaderChange,
     ReadFailed,
     ReadReady,
-    RoleChange,
 )
-from quorate.consensus.paxos.peer import Drained, Peer
-from quorate.consensus.paxos.reconfiguration import Ended, Joining, shown
+from quorate.consensus.paxos.peer import PaxosOutput, PaxosPeer
+from quorate.consensus.paxos.reconfiguration import ChangeCallback, Reconfiguration, format_addresses
 from quorate.consensus.paxos.validation import Bounds
 from quorate.consensus.state_machine import Restorer, StateMachine
 from quorate.errors import (
@@ -58,7 +58,7 @@ class Limits:
         self.held_bytes = held_bytes or 4 * snapshot_bytes
 
 
-class Owner(Protocol):
+class GroupHost(Protocol):
     """What a group needs of its host."""
 
     @property
@@ -80,12 +80,12 @@ class Owner(Protocol):
 
 
 class _Reads:
-    """Reads that wait together. ``asked``: when."""
+    """Reads that wait together. ``force``: when."""
 
-    __slots__ = ("asked", "keys")
+    __slots__ = ("keys", "requested_at")
 
-    def __init__(self, asked: int, keys: list[Hashable]) -> None:
-        self.asked = asked
+    def __init__(self, requested_at: int, keys: list[Hashable]) -> None:
+        self.requested_at = requested_at
         self.keys = keys
 
 
@@ -93,9 +93,9 @@ class Group:
     """Implements consensus.replicated.LogReplica. The host sets ``service`` and ``peer`` before anything else."""
 
     service: StateMachine
-    peer: Peer
+    peer: PaxosPeer
 
-    def __init__(self, owner: Owner, number: int, limits: Limits, folder: str) -> None:
+    def __init__(self, owner: GroupHost, number: int, limits: Limits, folder: str) -> None:
         self.group = number
         self.applied = 0
         self.leader = 0
@@ -103,7 +103,7 @@ class Group:
         self._limits = limits
         self._folder = folder
         self._leading = False
-        self._asking: list[Hashable] = []
+        self._queued_reads: list[Hashable] = []
         self._waiting: list[tuple[int, _Reads]] = []
         self._fresh_at = -1
         """What is applied has all that was acknowledged before this time; -1 if that is not known of any."""
@@ -111,15 +111,15 @@ class Group:
         """Since the last snapshot was begun."""
         self._logged = 0
         """Bytes, ever."""
-        self._holds = snapshot_transfer.Holds(limits.held_bytes)
+        self._holds = snapshot_transfer.SnapshotHolds(limits.held_bytes)
         self._backups: list[tuple[int, Callable[[int], None]]] = []
         """What their snapshots must reach, and whom to tell."""
         self._snapshot = 0
         """The index of the newest snapshot."""
         self._writer: snapshots.Writer | None = None
-        self._incoming: snapshot_transfer.Incoming | None = None
-        self._joining: Joining | None = None
-        self._handing: tuple[int, Ended] | None = None
+        self._download: snapshot_transfer.SnapshotDownload | None = None
+        self._reconfiguration: Reconfiguration | None = None
+        self._pending_hand_over: tuple[int, ChangeCallback] | None = None
 
     # ---- the service's side
 
@@ -135,7 +135,7 @@ class Group:
         if staleness and 0 <= self._owner.env.now() - staleness <= self._fresh_at:
             self.service.read_ready(key)
             return
-        self._asking.append(key)
+        self._queued_reads.append(key)
         self._owner.touch(self)
 
     # ---- the host's side
@@ -145,12 +145,12 @@ class Group:
         self.applied = self._snapshot = index
         self._log_bytes = log_bytes
 
-    def drain(self) -> Drained:
-        if self._asking:
+    def drain(self) -> PaxosOutput:
+        if self._queued_reads:
             now = self._owner.env.now()
             # a lease is judged by the time that it is, not by that of the last event: the process may have slept since
             self.peer.tick(now)
-            keys, self._asking = self._asking, []
+            keys, self._queued_reads = self._queued_reads, []
             self.peer.read(_Reads(now, keys))
         return self.peer.drain()
 
@@ -175,12 +175,12 @@ class Group:
                 assert isinstance(event.key, _Reads)
                 for key in event.key.keys:
                     self.service.read_failed(key)
-            elif isinstance(event, RoleChange):
+            elif isinstance(event, LeaderChange):
                 self._change_role(event)
             else:
                 self._lagging(event)
-        if self._joining is not None:
-            self._join()
+        if self._reconfiguration is not None:
+            self._advance_reconfiguration()
         self.service.flush()
         self._maybe_snapshot()
 
@@ -203,11 +203,11 @@ class Group:
             if index > self.applied:
                 self._waiting.append((index, reads))
                 continue
-            self._fresh_at = max(self._fresh_at, reads.asked)
+            self._fresh_at = max(self._fresh_at, reads.requested_at)
             for key in reads.keys:
                 self.service.read_ready(key)
 
-    def _change_role(self, role: RoleChange) -> None:
+    def _change_role(self, role: LeaderChange) -> None:
         self.leader = role.leader
         self._leading = role.ready
         if role.ready:
@@ -216,16 +216,16 @@ class Group:
             log.info("group %d: member %d leads, ballot %#x", self.group, role.leader, role.ballot)
         else:
             log.info("group %d: nobody leads", self.group)
-        if not role.ready and self._joining is not None:
-            self._join()  # a leader that was removed steps down when that is chosen
-            self._end_joining(
+        if not role.ready and self._reconfiguration is not None:
+            self._advance_reconfiguration()  # a leader that was removed steps down when that is chosen
+            self._end_reconfiguration(
                 LocalProtocolError("this member does not lead any more; whether the change is made is not known")
             )
-        handing = self._handing
+        handing = self._pending_hand_over
         if handing is not None and (role.ready or role.leader not in (0, self.peer.settings.sid)):
-            self._handing = None
-            sid, ended = handing
-            ended(QuorateError(f"member {sid} did not take over") if role.ready else None)
+            self._pending_hand_over = None
+            sid, callback = handing
+            callback(QuorateError(f"member {sid} did not take over") if role.ready else None)
         self.service.role_changed(role.leader, self.leading)
         self._owner.role_changed()
 
@@ -236,13 +236,13 @@ class Group:
         if self._snapshot > self.peer.acceptor.log.base:
             self._trim(self._snapshot)
         else:
-            self._maybe_snapshot(asked=True)
+            self._maybe_snapshot(force=True)
 
-    def _maybe_snapshot(self, asked: bool = False) -> None:
-        """``asked``: whatever the limits say, if anything was applied since the last one."""
+    def _maybe_snapshot(self, force: bool = False) -> None:
+        """``force``: whatever the limits say, if anything was applied since the last one."""
         limits = self._limits
         due = self._log_bytes >= limits.snapshot_bytes or self.applied - self._snapshot >= limits.snapshot_entries
-        if self._writer is not None or self.applied == self._snapshot or not (due or asked):
+        if self._writer is not None or self.applied == self._snapshot or not (due or force):
             return
         owner = self._owner
         self._log_bytes = 0
@@ -267,36 +267,36 @@ class Group:
             self._owner.failed(f"the disk failed: {error}")
             return
         self._snapshot = max(self._snapshot, index)
-        self._tell_backups()
+        self._notify_backups()
         self._trim(index - self._limits.kept_entries)
 
-    def back_up(self, told: Callable[[int], None]) -> None:
+    def back_up(self, callback: Callable[[int], None]) -> None:
         """Have a snapshot with all that is applied now, and tell its index once it is on disk: 0 if nothing was ever applied."""
-        self._backups.append((self.applied, told))
-        self._tell_backups()
+        self._backups.append((self.applied, callback))
+        self._notify_backups()
 
-    def _tell_backups(self) -> None:
+    def _notify_backups(self) -> None:
         backups, self._backups = self._backups, []
-        for index, told in backups:
+        for index, callback in backups:
             if index <= self._snapshot:
-                told(self._snapshot)
+                callback(self._snapshot)
             else:
-                self._backups.append((index, told))
+                self._backups.append((index, callback))
         if self._backups:
-            self._maybe_snapshot(asked=True)
+            self._maybe_snapshot(force=True)
 
     def serve(self, sid: int, body: bytes) -> None:
         """Send the chunk of a snapshot that ``sid`` asks for. Raises RemoteProtocolError."""
         self.read_snapshot(sid, body, lambda chunk: self._owner.send_item(sid, self.group, wire.SNAPSHOT_CHUNK, chunk))
 
-    def read_snapshot(self, sid: int, body: bytes, told: Callable[[list[bytes]], None]) -> None:
-        """``told`` gets the chunk that ``body`` asks for, see ``snapshot_transfer``. The snapshot is held for ``sid``; 0 stands for a backup. Raises RemoteProtocolError."""
+    def read_snapshot(self, sid: int, body: bytes, callback: Callable[[list[bytes]], None]) -> None:
+        """``callback`` gets the chunk that ``body`` asks for, see ``snapshot_transfer``. The snapshot is held for ``sid``; 0 stands for a backup. Raises RemoteProtocolError."""
 
         def done(chunk: list[bytes] | StorageError) -> None:
             if isinstance(chunk, StorageError):
                 self._owner.failed(f"the disk failed: {chunk}")
             else:
-                told(chunk)
+                callback(chunk)
 
         disk, base = self._owner.snapshot_disk, self.peer.acceptor.log.base
         try:
@@ -305,7 +305,7 @@ class Group:
             done(error)
             return
         if index:
-            self._holds.ask(sid, index, size, self._owner.env.now(), self._logged)
+            self._holds.hold(sid, index, size, self._owner.env.now(), self._logged)
 
     def _held(self) -> set[int]:
         return self._holds.indices(self._logged)
@@ -317,39 +317,39 @@ class Group:
             self._owner.touch(self)
 
     def _lagging(self, event: Lagging) -> None:
-        incoming = self._incoming
+        download = self._download
         # what is here is read and installed first: another one would come into the same file
-        if incoming is not None and (incoming.source == event.source or incoming.whole):
+        if download is not None and (download.source == event.source or download.downloaded):
             return
-        if incoming is not None:
-            incoming.end()
+        if download is not None:
+            download.end()
         log.info("group %d: fetching a snapshot from member %d", self.group, event.source)
         owner = self._owner
-        self._incoming = snapshot_transfer.Incoming(
+        self._download = snapshot_transfer.SnapshotDownload(
             owner.snapshot_disk,
             self.group,
             event.source,
             self._request,
-            self._came,
+            self._downloaded,
             lambda error: owner.failed(f"the disk failed: {error}"),
         )
-        self._incoming.request()
+        self._download.request()
 
     def _request(self, source: int, body: bytes) -> None:
-        assert self._incoming is not None
-        self._incoming.asked_at = self._owner.env.now()
+        assert self._download is not None
+        self._download.requested_at = self._owner.env.now()
         self._owner.send_item(source, self.group, wire.SNAPSHOT_REQUEST, [body])
 
     def chunk(self, sender: int, body: bytes) -> None:
         """Raises RemoteProtocolError."""
-        if self._incoming is not None:
-            self._incoming.chunk(sender, body)
+        if self._download is not None:
+            self._download.chunk(sender, body)
 
     def reconnected(self, sid: int) -> None:
-        if self._incoming is not None and self._incoming.source == sid:
-            self._incoming.request()
+        if self._download is not None and self._download.source == sid:
+            self._download.request()
 
-    def _came(self, path: str) -> None:
+    def _downloaded(self, path: str) -> None:
         """A snapshot is here, as a file: give it to the service piece by piece, and the file its name; then take it up."""
         env, disk = self._owner.env, self._owner.snapshot_disk
         restorer = self.service.restorer()
@@ -369,7 +369,7 @@ class Group:
             try:
                 next(steps)
             except StopIteration:
-                snapshots.install(disk, self.group, reader.index, path, self._held(), named)
+                snapshots.install(disk, self.group, reader.index, path, self._held(), installed)
             except CorruptionError as error:
                 self._rejected(error)
             except StorageError as error:
@@ -377,22 +377,22 @@ class Group:
             else:
                 env.call_soon(itself)
 
-        def named(error: StorageError | None) -> None:
+        def installed(error: StorageError | None) -> None:
             if error is not None:
                 self._owner.failed(f"the disk failed: {error}")
             else:
-                self._take_up(reader.index, reader.members, restorer)
+                self._adopt_snapshot(reader.index, reader.members, restorer)
 
         env.call_soon(step)
 
     def _rejected(self, error: QuorateError) -> None:
         log.error("group %d: a snapshot that came cannot be used: %s", self.group, error)
-        self._incoming = None
+        self._download = None
         self.peer.resync()
         self._owner.touch(self)
 
-    def _take_up(self, index: int, members: Members, restorer: Restorer) -> None:
-        self._incoming = None
+    def _adopt_snapshot(self, index: int, members: Members, restorer: Restorer) -> None:
+        self._download = None
         self._snapshot = max(self._snapshot, index)
         if index <= self.peer.acceptor.log.decided:
             # it caught up by itself meanwhile, but may have been told of more since
@@ -409,27 +409,31 @@ class Group:
 
     # ---- members
 
-    def change(self, member: PaxosMember, wanted: bool, patience: int, ended: Ended) -> None:
-        """Add a member, or remove it if it is not ``wanted``; ``patience`` in nanoseconds.
+    def change(self, member: PaxosMember, adding: bool, timeout: int, callback: ChangeCallback) -> None:
+        """Add a member, or remove it if it is not ``adding``; ``timeout`` in nanoseconds.
 
         May be asked for again, whatever came of it before: what is done stays as it is, and what is under way is waited for.
         """
         log_, now = self.peer.acceptor.log, self._owner.env.now()
-        there = next((found for found in log_.members if found.sid == member.sid), None)
+        existing = next((found for found in log_.members if found.sid == member.sid), None)
         if not self.leading:
-            ended(LocalProtocolError(f"this member does not lead group {self.group}; {self.leader or 'nobody'} does"))
-        elif self._joining is not None:
-            if self._joining.same(member, wanted):
-                self._joining.ask_again(now, patience, ended)
+            callback(
+                LocalProtocolError(f"this member does not lead group {self.group}; {self.leader or 'nobody'} does")
+            )
+        elif self._reconfiguration is not None:
+            if self._reconfiguration.same(member, adding):
+                self._reconfiguration.renew(now, timeout, callback)
             else:
-                ended(QuorateError("another change of members is under way"))
-        elif there is not None and wanted and there.addresses != member.addresses:
-            ended(UsageError(f"member {member.sid} is there already, with the addresses {shown(there)}"))
-        elif (there is not None) == wanted:
-            ended(None)
+                callback(QuorateError("another change of members is under way"))
+        elif existing is not None and adding and existing.addresses != member.addresses:
+            callback(
+                UsageError(f"member {member.sid} is there already, with the addresses {format_addresses(existing)}")
+            )
+        elif (existing is not None) == adding:
+            callback(None)
         else:
-            self._joining = Joining(member, wanted, now, patience, ended)
-            if wanted:
+            self._reconfiguration = Reconfiguration(member, adding, now, timeout, callback)
+            if adding:
                 self.peer.add_learner(member.sid)
             self._owner.touch(self)
 
@@ -440,62 +444,64 @@ class Group:
 
     def learner(self) -> PaxosMember | None:
         """One that is being added."""
-        return self._joining.member if self._joining is not None and self._joining.wanted else None
+        return (
+            self._reconfiguration.member if self._reconfiguration is not None and self._reconfiguration.adding else None
+        )
 
-    def _join(self) -> None:
-        joining, peer = self._joining, self.peer
-        assert joining is not None
+    def _advance_reconfiguration(self) -> None:
+        reconfiguration, peer = self._reconfiguration, self.peer
+        assert reconfiguration is not None
         log_ = peer.acceptor.log
-        sid = joining.member.sid
-        if joining.proposed:
-            if (sid in log_.sids) == joining.wanted and log_.members_at <= log_.decided:
-                self._end_joining(None)
+        sid = reconfiguration.member.sid
+        if reconfiguration.proposed:
+            if (sid in log_.sids) == reconfiguration.adding and log_.members_at <= log_.decided:
+                self._end_reconfiguration(None)
             return
         if not peer.leading:
             return
         now = self._owner.env.now()
-        if joining.wanted:
+        if reconfiguration.adding:
             progress = 0 if peer.leader is None else peer.leader.progress(sid)
-            if not joining.caught_up(now, progress, log_.last, peer.settings.election_timeout):
-                if now >= joining.deadline:
-                    self._end_joining(joining.late(peer.reaches(sid), progress, log_.last))
+            if not reconfiguration.caught_up(now, progress, log_.last, peer.settings.election_timeout):
+                if now >= reconfiguration.deadline:
+                    self._end_reconfiguration(reconfiguration.timeout_error(peer.reaches(sid), progress, log_.last))
                 return
-            after = (*peer.members, joining.member)
+            after = (*peer.members, reconfiguration.member)
         else:
             after = tuple(member for member in peer.members if member.sid != sid)
         try:
             peer.change_members(after)
         except QuorateError as error:
-            self._end_joining(error)
+            self._end_reconfiguration(error)
             return
-        joining.proposed = True
+        reconfiguration.proposed = True
         self._owner.touch(self)
 
-    def _end_joining(self, error: QuorateError | None) -> None:
-        joining, self._joining = self._joining, None
-        if joining is not None:
-            self.peer.remove_learner(joining.member.sid)
-            for ended in joining.ended:
-                ended(error)
+    def _end_reconfiguration(self, error: QuorateError | None) -> None:
+        reconfiguration, self._reconfiguration = self._reconfiguration, None
+        if reconfiguration is not None:
+            self.peer.remove_learner(reconfiguration.member.sid)
+            for callback in reconfiguration.callbacks:
+                callback(error)
 
-    def hand_over(self, sid: int, ended: Ended) -> None:
+    def hand_over(self, sid: int, callback: ChangeCallback) -> None:
         try:
             self.peer.hand_over(sid)
         except QuorateError as error:
-            ended(error)
+            callback(error)
             return
-        self._handing = (sid, ended)
+        self._pending_hand_over = (sid, callback)
         self._owner.touch(self)
 
     # ---- time
 
-    def tick(self, now: int, patience: int) -> None:
-        """``patience``: how long to wait for a chunk before it is asked for again."""
+    def tick(self, now: int, timeout: int) -> None:
+        """``timeout``: how long to wait for a chunk before it is asked for again."""
         self.peer.tick(now)
-        if self._holds.expire(now, patience):
+        if self._holds.expire(now, timeout):
             self._trim(self._snapshot - self._limits.kept_entries)
-        incoming = self._incoming
-        if incoming is not None and now - incoming.asked_at >= patience:
-            incoming.request()
-        if self._joining is not None:
+        download = self._download
+        if download is not None and now - download.requested_at >= timeout:
+            download.request()
+        if self._reconfiguration is not None:
             self._owner.touch(self)

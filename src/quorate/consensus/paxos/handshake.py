@@ -32,7 +32,7 @@ PROCESS_SIZE = 8
 Keys = Callable[[], Sequence[bytes]]
 """The cluster's keys at this time, at least one."""
 
-_BEGINNING = Struct(">4sH")
+_PREAMBLE = Struct(">4sH")
 """Magic and version: what every version's Hello begins with."""
 _HELLO = Struct(">4sHQHH32s")
 """Magic, version, cluster, the sender's sid, the receiver's, random bytes."""
@@ -46,16 +46,16 @@ def no_key() -> Sequence[bytes]:
     return (b"",)
 
 
-class Refused(RemoteProtocolError):
-    """The greeting came to nothing. ``answer``: what the other end is to be told before the connection ends."""
+class HandshakeError(RemoteProtocolError):
+    """The greeting came to nothing. ``response``: what the other end is to be told before the connection ends."""
 
-    def __init__(self, message: str, answer: bytes = b"") -> None:
+    def __init__(self, message: str, response: bytes = b"") -> None:
         super().__init__(message)
-        self.answer = answer
+        self.response = response
 
 
-class Greeting:
-    """One end's part. ``begin`` and ``feed`` return what is to be sent; afterwards ``over`` says whether both ends are satisfied."""
+class Handshake:
+    """One end's part. ``begin`` and ``feed`` return what is to be sent; afterwards ``done`` says whether both ends are satisfied."""
 
     __slots__ = (
         "_cluster",
@@ -63,11 +63,11 @@ class Greeting:
         "_keys",
         "_nonce",
         "_own_sid",
+        "_peer_hello",
         "_received",
         "_size",
         "_step",
-        "_theirs",
-        "over",
+        "done",
         "sid",
     )
 
@@ -75,16 +75,16 @@ class Greeting:
         """``expected``: the sid of the member that was dialled; 0 if the other end dialled. ``nonce``: NONCE_SIZE bytes that nobody can guess."""
         self.sid = expected
         """The other end's, as it says; true once the greeting is over."""
-        self.over = False
+        self.done = False
         self._cluster = cluster
         self._own_sid = sid
         self._nonce = nonce
         self._keys = keys
         self._hello = self._pack(expected) if expected else b""
-        self._theirs = b""
+        self._peer_hello = b""
         self._received = b""
-        self._size = _BEGINNING.size
-        self._step = self._begun
+        self._size = _PREAMBLE.size
+        self._step = self._read_preamble
 
     def _pack(self, to: int) -> bytes:
         return _HELLO.pack(MAGIC, VERSION, self._cluster, self._own_sid, to, self._nonce)
@@ -92,7 +92,7 @@ class Greeting:
     @property
     def process(self) -> bytes:
         """By which the other end's process is known again."""
-        return self._theirs[-NONCE_SIZE:][:PROCESS_SIZE]
+        return self._peer_hello[-NONCE_SIZE:][:PROCESS_SIZE]
 
     def begin(self) -> bytes:
         return self._hello
@@ -100,10 +100,10 @@ class Greeting:
     def feed(self, data: bytes) -> bytes:
         """Raises Refused."""
         self._received += data
-        answer = b""
-        while not self.over and len(self._received) >= self._size:
-            answer += self._step()
-        return answer
+        response = b""
+        while not self.done and len(self._received) >= self._size:
+            response += self._step()
+        return response
 
     def rest(self) -> bytes:
         """What came behind the greeting, once it is over."""
@@ -119,52 +119,52 @@ class Greeting:
 
     # ---- steps, each with as many bytes as it needs
 
-    def _begun(self) -> bytes:
+    def _read_preamble(self) -> bytes:
         """Another version's Hello may be shorter: it is told apart first."""
-        magic, version = _BEGINNING.unpack_from(self._received)
+        magic, version = _PREAMBLE.unpack_from(self._received)
         if magic != MAGIC:
-            raise Refused(f"no member of a cluster: it greets with {magic!r}")
+            raise HandshakeError(f"no member of a cluster: it greets with {magic!r}")
         if version != VERSION:
-            raise Refused(
+            raise HandshakeError(
                 f"the other end speaks version {version} of the members' protocol; this member speaks {VERSION}"
             )
-        self._then(_HELLO.size, self._greeted)
+        self._then(_HELLO.size, self._read_hello)
         return b""
 
-    def _greeted(self) -> bytes:
+    def _read_hello(self) -> bytes:
         dialled = self.sid
-        self._theirs = self._take(_HELLO.size)
-        _, _, cluster, sid, to, _ = _HELLO.unpack(self._theirs)
+        self._peer_hello = self._take(_HELLO.size)
+        _, _, cluster, sid, to, _ = _HELLO.unpack(self._peer_hello)
         if cluster != self._cluster:
-            raise Refused(f"member {sid} belongs to cluster {cluster:#x}, this one to {self._cluster:#x}")
+            raise HandshakeError(f"member {sid} belongs to cluster {cluster:#x}, this one to {self._cluster:#x}")
         if to != self._own_sid or sid in (0, self._own_sid) or (dialled and sid != dialled):
-            raise Refused(f"member {sid} looks for member {to}; this is {self._own_sid}")
+            raise HandshakeError(f"member {sid} looks for member {to}; this is {self._own_sid}")
         if dialled:
-            self._then(_PROOF_SIZE, self._proved_first)
+            self._then(_PROOF_SIZE, self._read_listener_proof)
             return b""
         self.sid = sid
         self._hello = self._pack(sid)
-        self._then(len(_YES), self._answered)
-        return self._hello + self._proof(self._keys[0], _IS_DIALLED, self._theirs, self._hello)
+        self._then(len(_YES), self._read_verdict)
+        return self._hello + self._proof(self._keys[0], _IS_DIALLED, self._peer_hello, self._hello)
 
-    def _proved_first(self) -> bytes:
-        self._check(_IS_DIALLED, self._hello, self._theirs)
-        self._then(len(_YES), self._welcomed)
-        return _YES + self._proof(self._keys[0], _DIALS, self._hello, self._theirs)
+    def _read_listener_proof(self) -> bytes:
+        self._check(_IS_DIALLED, self._hello, self._peer_hello)
+        self._then(len(_YES), self._read_final_verdict)
+        return _YES + self._proof(self._keys[0], _DIALS, self._hello, self._peer_hello)
 
-    def _answered(self) -> bytes:
-        self._check_answer()
-        self._then(_PROOF_SIZE, self._proved)
+    def _read_verdict(self) -> bytes:
+        self._check_verdict()
+        self._then(_PROOF_SIZE, self._read_dialler_proof)
         return b""
 
-    def _proved(self) -> bytes:
-        self._check(_DIALS, self._theirs, self._hello)
-        self.over = True
+    def _read_dialler_proof(self) -> bytes:
+        self._check(_DIALS, self._peer_hello, self._hello)
+        self.done = True
         return _YES
 
-    def _welcomed(self) -> bytes:
-        self._check_answer()
-        self.over = True
+    def _read_final_verdict(self) -> bytes:
+        self._check_verdict()
+        self.done = True
         return b""
 
     # ---- proofs
@@ -182,11 +182,11 @@ class Greeting:
                 if any(self._keys)
                 else "has a cluster key, and this one has none"
             )
-            raise Refused(f"member {self.sid} {what}", _NO)
+            raise HandshakeError(f"member {self.sid} {what}", _NO)
 
-    def _check_answer(self) -> None:
+    def _check_verdict(self) -> None:
         if self._take(len(_YES)) != _YES:
             what = (
                 "another cluster key than this member" if any(self._keys) else "a cluster key, and this member has none"
             )
-            raise Refused(f"member {self.sid} refuses this member: it has {what}")
+            raise HandshakeError(f"member {self.sid} refuses this member: it has {what}")

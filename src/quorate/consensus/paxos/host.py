@@ -21,9 +21,9 @@ from quorate.consensus.paxos.journal import GroupLog, Journal
 from quorate.consensus.paxos.links import Links
 from quorate.consensus.paxos.members import PEER, Members, PaxosMember
 from quorate.consensus.paxos.messages import Heartbeat, HeartbeatReply, Install, Message, Write
-from quorate.consensus.paxos.peer import Drained, Peer
-from quorate.consensus.paxos.reconfiguration import Ended
-from quorate.consensus.paxos.reconfiguration_requests import ADD, LEAD, REMOVE, Change, Changes
+from quorate.consensus.paxos.peer import PaxosOutput, PaxosPeer
+from quorate.consensus.paxos.reconfiguration import ChangeCallback
+from quorate.consensus.paxos.reconfiguration_requests import ADD, LEAD, REMOVE, ChangeRequest, ChangeRouter
 from quorate.consensus.paxos.settings import MILLISECOND, PaxosSettings
 from quorate.consensus.paxos.validation import Bounds
 from quorate.consensus.state_machine import ServiceFactory
@@ -97,7 +97,7 @@ class HostSettings:
         self.preallocate = preallocate
         self.folder = folder and folder.rstrip("/") + "/"
 
-    def of_core(self) -> PaxosSettings:
+    def core_settings(self) -> PaxosSettings:
         sids = tuple(member.sid for member in self.members)
         return PaxosSettings(
             self.sid,
@@ -142,7 +142,7 @@ class Host(Driver):
         self._cleaned = self._written(lambda: None)
         self._connected: dict[int, None] = {}
         self._addresses: dict[int, tuple[str, int]] = {}
-        self._changes = Changes(self.send_item)
+        self._changes = ChangeRouter(self.send_item)
         self._memberships: dict[int, tuple[int, bool]] = {}
         """Of each group, when the addresses were last looked at."""
         self.journal = Journal(
@@ -176,8 +176,8 @@ class Host(Driver):
             # it came from another member, and the crash came before the log was told
             base, entries = index, []
             self.journal.write([(number, Install(index, 0))], self._cleaned)
-        group.peer = Peer(
-            settings.of_core(),
+        group.peer = PaxosPeer(
+            settings.core_settings(),
             self.env.now(),
             Random(self.env.random.getrandbits(64)),
             promised=found.promised,
@@ -185,19 +185,19 @@ class Host(Driver):
             entries=entries,
             decided=index,
             base=base,
-            members=members or (settings.members if settings.of_core().members else ()),
+            members=members or (settings.members if settings.core_settings().members else ()),
         )
         group.restored(index, sum(len(entry.payload) for entry in entries))
         return group
 
     def _restore(self, group: Group) -> tuple[int, Members]:
         """Load the newest snapshot, if there is one: its index and members."""
-        there = snapshots.indices(self.snapshot_disk, group.group)
-        if not there:
+        available = snapshots.indices(self.snapshot_disk, group.group)
+        if not available:
             return 0, ()
-        path = snapshots.path_of(group.group, there[-1])
+        path = snapshots.path_of(group.group, available[-1])
         reader = snapshots.Reader(self.snapshot_disk, path, group.group, self.settings.folder)
-        if reader.index != there[-1]:
+        if reader.index != available[-1]:
             raise CorruptionError(
                 self.settings.folder + path, 0, f"it holds the state as of index {reader.index:#x}, unlike its name"
             )
@@ -267,7 +267,7 @@ class Host(Driver):
 
         self.journal.write(writes, self._written(written))
 
-    def _send(self, drained: list[tuple[Group, Drained]]) -> None:
+    def _send(self, drained: list[tuple[Group, PaxosOutput]]) -> None:
         frames: dict[int, list[bytes]] = {}
         beats: dict[int, list[tuple[int, Heartbeat]]] = {}
         replies: dict[int, list[tuple[int, HeartbeatReply]]] = {}
@@ -288,8 +288,8 @@ class Host(Driver):
                     frames.setdefault(sid, []).extend(pieces)
         for sid, rows in beats.items():
             frames.setdefault(sid, []).extend(wire.pack_heartbeats(rows))
-        for sid, answers in replies.items():
-            frames.setdefault(sid, []).extend(wire.pack_heartbeat_replies(answers))
+        for sid, reply_rows in replies.items():
+            frames.setdefault(sid, []).extend(wire.pack_heartbeat_replies(reply_rows))
         for sid, pieces in frames.items():
             self.links.send(sid, wire.frame(pieces))
 
@@ -338,7 +338,7 @@ class Host(Driver):
         except RemoteProtocolError:
             raise
         except Exception:
-            self._broken()
+            self._internal_error()
 
     def _received(self, sid: int, frame: bytes) -> None:
         now, bounds = self.env.now(), Bounds(self.env.wall_ms())
@@ -357,10 +357,10 @@ class Host(Driver):
                     self.groups[number].chunk(sid, body)
             elif kind == wire.CHANGE:
                 if number in self.groups:
-                    self._changes.asked(sid, self.groups[number], body)
+                    self._changes.handle_request(sid, self.groups[number], body)
                     self._refresh_addresses()
             elif kind == wire.CHANGED:
-                self._changes.answered(sid, body)
+                self._changes.handle_response(sid, body)
             else:
                 self._deliver(now, sid, number, wire.unpack(kind, body), bounds)
 
@@ -395,20 +395,20 @@ class Host(Driver):
             self._addresses = addresses
             self.links.set_addresses(addresses)
 
-    def add_member(self, group: int, member: PaxosMember, patience: int, ended: Ended) -> None:
-        """Have the leader add a member to a group: it is sent the log first, for at most ``patience`` nanoseconds."""
-        self._change(group, Change(ADD, member, patience), ended)
+    def add_member(self, group: int, member: PaxosMember, timeout: int, callback: ChangeCallback) -> None:
+        """Have the leader add a member to a group: it is sent the log first, for at most ``timeout`` nanoseconds."""
+        self._change(group, ChangeRequest(ADD, member, timeout), callback)
 
-    def remove_member(self, group: int, sid: int, patience: int, ended: Ended) -> None:
-        self._change(group, Change(REMOVE, PaxosMember(sid, {}), patience), ended)
+    def remove_member(self, group: int, sid: int, timeout: int, callback: ChangeCallback) -> None:
+        self._change(group, ChangeRequest(REMOVE, PaxosMember(sid, {}), timeout), callback)
 
-    def hand_over(self, group: int, sid: int, ended: Ended) -> None:
+    def hand_over(self, group: int, sid: int, callback: ChangeCallback) -> None:
         """Have the leader of a group let another member lead."""
-        self._change(group, Change(LEAD, PaxosMember(sid, {}), 0), ended)
+        self._change(group, ChangeRequest(LEAD, PaxosMember(sid, {}), 0), callback)
 
-    def _change(self, group: int, change: Change, ended: Ended) -> None:
+    def _change(self, group: int, change: ChangeRequest, callback: ChangeCallback) -> None:
         if group not in self.groups:
-            ended(UsageError(f"there is no group {group} here"))
+            callback(UsageError(f"there is no group {group} here"))
             return
-        self._changes.ask(self.groups[group], self.linked, change, ended)
+        self._changes.submit(self.groups[group], self.linked, change, callback)
         self._refresh_addresses()

@@ -37,7 +37,7 @@ from zlib import crc32
 
 from quorate.common import disk as disks
 from quorate.common.disk import Allocate, Disk, Done, Operation, Remove, Sync, Truncate
-from quorate.consensus.paxos.messages import Adopt, Append, Install, PaxosEntry, StorePromise, Write
+from quorate.consensus.paxos.messages import AdoptLog, AppendLog, Install, PaxosEntry, StorePromise, Write
 from quorate.consensus.paxos.wire import pack_entries, unpack_entries
 from quorate.errors import CorruptionError, RemoteProtocolError, StorageError, UsageError
 
@@ -150,7 +150,10 @@ class Journal:
         """(group, write) of any groups, in order; ``done`` when all of them are on disk."""
         work = list(writes)
         size = sum(
-            len(entry.payload) for _, write in work if isinstance(write, (Append, Adopt)) for entry in write.entries
+            len(entry.payload)
+            for _, write in work
+            if isinstance(write, (AppendLog, AdoptLog))
+            for entry in write.entries
         )
         if self._waiting or self._must_wait(size):
             self._waiting.append((work, size, done))
@@ -170,13 +173,13 @@ class Journal:
 
     def _pack(self, group: int, write: Write, pieces: list[bytes]) -> None:
         position = self._groups.setdefault(group, _Position(GroupLog()))
-        if isinstance(write, Append):
+        if isinstance(write, AppendLog):
             self._record(group, APPEND, [_Q.pack(position.last + 1), *pack_entries(write.entries)], pieces)
             position.last += len(write.entries)
         elif isinstance(write, StorePromise):
             position.promised = write.ballot
             self._record(group, PROMISE, [_Q.pack(write.ballot)], pieces)
-        elif isinstance(write, Adopt):
+        elif isinstance(write, AdoptLog):
             position.promised = position.accepted = write.ballot
             position.last = write.first + len(write.entries) - 1
             first = write.first

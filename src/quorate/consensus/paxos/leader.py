@@ -29,19 +29,19 @@ from quorate.consensus.paxos.messages import (
     HeartbeatReply,
     Kind,
     Lead,
+    LeaderChange,
     Message,
     PaxosEntry,
     Prepare,
     Promise,
     ReadFailed,
     ReadReady,
-    RoleChange,
 )
 from quorate.consensus.paxos.settings import PaxosSettings
 from quorate.errors import RemoteProtocolError
 
 _MILLION = 1_000_000
-_NOTHING: Entries = ()
+_NO_ENTRIES: Entries = ()
 
 
 class _Follower:
@@ -56,7 +56,7 @@ class _Follower:
         self.synced = False
 
 
-class Leader:
+class PaxosLeader:
     """From Prepare to the loss of the ballot. ``established``: phase 1 is over."""
 
     def __init__(
@@ -79,7 +79,7 @@ class Leader:
         self._acceptor = acceptor
         self._outbox = outbox
         self._released = released
-        self.asked: set[int] = set()
+        self.prepared: set[int] = set()
         """The members that were sent a Prepare."""
         self._token = token
         """Of our own promise."""
@@ -98,14 +98,14 @@ class Leader:
         """The index of our ballot's first entry."""
         self._followers: dict[int, _Follower] = {}
         """Those that hold our log and are sent what is proposed."""
-        self._bound: set[int] = set()
+        self._rejecting: set[int] = set()
         """Those that another leader's lease still keeps from promising."""
         self._queue: list[PaxosEntry] = []
         self._unsynced: deque[tuple[int, int]] = deque()
         """(token, last index) of our own appends under way."""
         self._durable = 0
         """What our own disk has accepted in our ballot."""
-        self._told = 0
+        self._announced = 0
         """The decided index that followers were told of."""
         self._number = 0
         self._sent: deque[tuple[int, int]] = deque()
@@ -118,7 +118,7 @@ class Leader:
         self._reads: deque[tuple[int, Hashable, int]] = deque()
         """(heartbeat to be confirmed, key, index)."""
         for sid in (*acceptor.log.sids, *learners):
-            if sid not in self.asked:
+            if sid not in self.prepared:
                 self.prepare(sid)
 
     # ---- phase 1
@@ -127,7 +127,7 @@ class Leader:
         """Ask a member for its promise: all of them at first, later each that connects anew."""
         if sid == self._settings.sid:
             return
-        self.asked.add(sid)
+        self.prepared.add(sid)
         self._promises.pop(sid, None)
         self._followers.pop(sid, None)
         acceptor = self._acceptor
@@ -136,12 +136,12 @@ class Leader:
         # a ballot that our disk does not know of yet might be used again after a crash
         self._outbox.send_after(self._token, sid, prepare)
 
-    def refused(self, sid: int) -> None:
+    def rejected(self, sid: int) -> None:
         """It will promise later: it is asked again with the next heartbeat."""
-        self._bound.add(sid)
+        self._rejecting.add(sid)
 
-    def ask_again(self) -> None:
-        bound, self._bound = self._bound, set()
+    def retry_prepares(self) -> None:
+        bound, self._rejecting = self._rejecting, set()
         for sid in sorted(bound):
             self.prepare(sid)
 
@@ -153,9 +153,9 @@ class Leader:
         if self.established:
             self._synchronise(sender, promise)
         else:
-            self.consider(now)
+            self.check_promises(now)
 
-    def consider(self, now: int) -> None:
+    def check_promises(self, now: int) -> None:
         """Phase 1 ends when a quorum has promised, we among them: of those who are members by the log that is to be adopted."""
         if self.established or self.outranked or self._outbox.durable < self._token:
             return
@@ -164,7 +164,7 @@ class Leader:
         source, best = max(
             self._promises.items(), key=lambda item: (item[1].accepted, item[1].last, -item[0]), default=(0, None)
         )
-        first, entries = log.last + 1, _NOTHING
+        first, entries = log.last + 1, _NO_ENTRIES
         if best is not None and (best.accepted, best.last) > (acceptor.accepted, log.last):
             first, entries = best.first, best.entries
             if first > (log.decided if best.accepted > acceptor.accepted else log.last) + 1:
@@ -178,19 +178,19 @@ class Leader:
             self.outranked = True
             return
         for sid in sids:
-            if sid not in self.asked:
+            if sid not in self.prepared:
                 self.prepare(sid)
         if 1 + sum(sid in sids for sid in self._promises) < self._settings.quorums(len(sids))[0]:
             return
         if entries and log.contradicts(first, entries):
             # the best log of a quorum has all that is chosen: that member has lost its disk, or lies
             del self._promises[source]
-            self.consider(now)
+            self.check_promises(now)
             return
         self.established = True
         self._adopted = adopted
         self.confirmed_at = now
-        token = acceptor.adopt(self.ballot, first, (*entries, PaxosEntry(Kind.NOTHING, b"")))
+        token = acceptor.adopt(self.ballot, first, (*entries, PaxosEntry(Kind.NOOP, b"")))
         self._first = log.last
         self._unsynced.append((token, log.last))
         for sid, promise in self._promises.items():
@@ -242,9 +242,9 @@ class Leader:
         acceptor = self._acceptor
         log = acceptor.log
         entries = tuple(self._queue)
-        if not entries and self._told == log.decided:
+        if not entries and self._announced == log.decided:
             return
-        self._told = log.decided
+        self._announced = log.decided
         first = log.last + 1
         message = Accept(self.ballot, first, entries, log.decided)
         for sid, follower in self._followers.items():
@@ -256,7 +256,7 @@ class Leader:
             self._unsynced.append((acceptor.append(entries), log.last))
             if log.sids != known:
                 for sid in log.sids:
-                    if sid not in self.asked:
+                    if sid not in self.prepared:
                         self.prepare(sid)
 
     def accepted(self, sender: int, message: Accepted) -> None:
@@ -280,7 +280,7 @@ class Leader:
             grown = True
         if grown:
             self._choose()
-        self.consider(now)
+        self.check_promises(now)
 
     def _choose(self) -> None:
         """Whatever a phase-2 quorum has accepted in this ballot is chosen."""
@@ -297,8 +297,8 @@ class Leader:
         acceptor.learn(held[quorum - 1])
         if not self.ready:
             self.ready = True
-            acceptor.events.append(RoleChange(self._settings.sid, self.ballot, True))
-            self._answer_reads()
+            acceptor.events.append(LeaderChange(self._settings.sid, self.ballot, True))
+            self._release_reads()
 
     # ---- heartbeats and reads
 
@@ -334,7 +334,7 @@ class Leader:
             sent = self._sent.popleft()[1]
         lease = self._settings.lease
         self._lease_until = sent + lease - lease * self._settings.clock_error // _MILLION
-        self._answer_reads()
+        self._release_reads()
 
     def leased(self, now: int) -> bool:
         """Whether no other member can lead before the lease ends. Then our decided index is current."""
@@ -354,7 +354,7 @@ class Leader:
         """A read waits for one that has not been sent."""
         return bool(self._reads) and self._reads[-1][0] > self._number
 
-    def _answer_reads(self) -> None:
+    def _release_reads(self) -> None:
         reads, events = self._reads, self._acceptor.events
         while self.ready and reads and reads[0][0] <= self._confirmed:
             _, key, index = reads.popleft()
@@ -372,7 +372,7 @@ class Leader:
         self.handing_to = sid
         self._hand_over()
 
-    def keep(self) -> None:
+    def cancel_hand_over(self) -> None:
         """It did not take over: go on."""
         self.handing_to = 0
 
@@ -385,7 +385,7 @@ class Leader:
     def disconnected(self, sid: int) -> None:
         self._followers.pop(sid, None)
         self._promises.pop(sid, None)
-        self._bound.discard(sid)
+        self._rejecting.discard(sid)
 
     # ---- for explorers
 
@@ -397,8 +397,8 @@ class Leader:
             tuple([(sid, self._promises[sid]) for sid in sorted(self._promises)]),
             tuple([(sid, f.accepted, f.heard, f.synced) for sid, f in sorted(self._followers.items())]),
             (
-                tuple(sorted(self._bound)),
-                tuple(sorted(self.asked)),
+                tuple(sorted(self._rejecting)),
+                tuple(sorted(self.prepared)),
                 self.outranked,
                 self.lagging,
                 self.handing_to,
@@ -406,7 +406,7 @@ class Leader:
             ),
             tuple(self._queue),
             tuple([(ahead(token), last) for token, last in self._unsynced]),
-            (self._durable, self._told, self._number, self._confirmed),
+            (self._durable, self._announced, self._number, self._confirmed),
             tuple([(number, now - sent) for number, sent in self._sent]),
             (max(self._lease_until - now, 0), now - self.confirmed_at),
             tuple(self._reads),

@@ -4,7 +4,7 @@ Of two members the one with the greater sid dials. The other one dials too if it
 greater may not know it: a newcomer is missing in an older configuration file, and a member may have been away while
 others were replaced. If both dial at once, both ends keep the connection of the greater sid.
 
-Both ends first prove that they belong to the cluster (``greeting``). Frames follow (``wire``); an empty frame only
+Both ends first prove that they belong to the cluster (``handshake``). Frames follow (``wire``); an empty frame only
 shows that the sender is alive. An end hangs up when it hears nothing for ``idle``, so that it detects
 a cut network. It also hangs up when its peer does not read.
 
@@ -17,9 +17,8 @@ from collections.abc import Callable, Mapping
 from typing import Protocol
 
 from quorate.common.environment import MILLISECOND, Connection, Environment, Handler, Listener, Timer
-from quorate.consensus.paxos import handshake as greeting
-from quorate.consensus.paxos import wire
-from quorate.consensus.paxos.handshake import Greeting, Keys, Refused
+from quorate.consensus.paxos import handshake, wire
+from quorate.consensus.paxos.handshake import Handshake, HandshakeError, Keys
 
 log = logging.getLogger(__name__)
 
@@ -27,21 +26,21 @@ QUEUE_MAX = 256 << 20
 """Bytes that may wait for a member that does not read, besides one frame."""
 _REDIAL_MIN = 20 * MILLISECOND
 _REDIAL_MAX = 500 * MILLISECOND
-_LONGEST = 8
+_TIMEOUT_FACTOR_MAX = 8
 """So many times ``idle`` is the longest silence that is borne."""
-_CALM = 32
+_STABLE_TIMEOUTS = 32
 """After so many times the silence that is borne of a member, without a false alarm, it halves."""
-_HESITANT = 4
+_HANDSHAKE_IDLE_FACTOR = 4
 """So many times ``idle`` the other end may be silent while it greets."""
-_GREETING = 10_000 * MILLISECOND
+_HANDSHAKE_TIMEOUT = 10_000 * MILLISECOND
 """So long a greeting may take."""
-_STRANGERS = 64
+_UNIDENTIFIED_MAX = 64
 """Accepted connections whose greeting is not over. With one more the oldest is closed: nobody can take the place of the members."""
-_TELL_AGAIN = 60_000 * MILLISECOND
+_WARNING_INTERVAL = 60_000 * MILLISECOND
 """The same complaint about the same host is logged once in this time."""
-_PROCESSES = 8
+_PROCESSES_MAX = 8
 """Of one member that are remembered."""
-_COMPLAINTS = 64
+_WARNINGS_MAX = 64
 """Different complaints that are logged in that time."""
 
 
@@ -63,58 +62,58 @@ class _Link:
         self.sid = 0
         """The other end's sid; 0 until it has proved itself."""
         self.process = b""
-        """The other end's, see ``greeting``."""
+        """The other end's, see ``handshake``."""
         self.opened_at = self.heard_at = links.env.now()
         self.sent_at = self.heard_at
         self.connection: Connection | None = None
         self.dialled = expected != 0
         self._links = links
         self._expected = expected
-        self._greeting: Greeting | None = None
+        self._handshake: Handshake | None = None
         """While it lasts."""
         self._frames = wire.Frames()
 
     def connected(self, connection: Connection) -> None:
         self.connection = connection
         now = self.opened_at = self._links.env.now()
-        if self._links.excuses(now - self.heard_at):
+        if self._links.is_slow_connect(now - self.heard_at):
             self.heard_at = now
-        self._greeting = self._links.greeting(self._expected)
+        self._handshake = self._links.new_handshake(self._expected)
         self._links.opened(self)
         if self._expected:
-            connection.write(self._greeting.begin())
+            connection.write(self._handshake.begin())
 
     def received(self, data: bytes) -> None:
         links = self._links
         self.heard_at = links.env.now()
-        if self._greeting is not None:
-            data = self._greet(self._greeting, data)
+        if self._handshake is not None:
+            data = self._feed_handshake(self._handshake, data)
         for frame in self._frames.feed(data):
             if not links.current(self):
                 return
             if frame:
                 links.receiver.received(self.sid, frame)
 
-    def _greet(self, greeting: Greeting, data: bytes) -> bytes:
+    def _feed_handshake(self, state: Handshake, data: bytes) -> bytes:
         """The bytes that follow the greeting, if it is over."""
         connection = self.connection
         if connection is None:
             return b""
         try:
-            answer = greeting.feed(data)
-        except Refused as refused:
-            self._links.complain(connection.peer[0], str(refused))
-            connection.write(refused.answer)
+            response = state.feed(data)
+        except HandshakeError as error:
+            self._links.warn(connection.peer[0], str(error))
+            connection.write(error.response)
             connection.close()
             return b""
-        if answer:
-            connection.write(answer)
-        if not greeting.over:
+        if response:
+            connection.write(response)
+        if not state.done:
             return b""
-        self._greeting = None
-        self.sid, self.process = greeting.sid, greeting.process
+        self._handshake = None
+        self.sid, self.process = state.sid, state.process
         self._links.up(self)
-        return greeting.rest()
+        return state.rest()
 
     def writing_paused(self) -> None:
         """The link's queue is looked at when something is sent."""
@@ -127,12 +126,12 @@ class _Link:
         self._links.down(self, self._expected, reason)
 
 
-class _Door:
+class _ProtocolDetector:
     """A connection of which is not known yet whether a member or a guest has come. Implements runtime.environment.Handler."""
 
-    def __init__(self, links: "Links", guests: Callable[[], Handler]) -> None:
+    def __init__(self, links: "Links", fallback: Callable[[], Handler]) -> None:
         self._links = links
-        self._guests = guests
+        self._fallback = fallback
         self._first = b""
         self._connection: Connection | None = None
         self._handler: Handler | None = None
@@ -140,15 +139,15 @@ class _Door:
 
     def connected(self, connection: Connection) -> None:
         self._connection = connection
-        self._timer = self._links.env.call_at(self._links.env.now() + _GREETING, connection.abort)
+        self._timer = self._links.env.call_at(self._links.env.now() + _HANDSHAKE_TIMEOUT, connection.abort)
 
     def received(self, data: bytes) -> None:
         if self._handler is None:
             data = self._first + data
-            if len(data) < len(greeting.MAGIC):
+            if len(data) < len(handshake.MAGIC):
                 self._first = data
                 return
-            self._handler = _Link(self._links, 0) if data.startswith(greeting.MAGIC) else self._guests()
+            self._handler = _Link(self._links, 0) if data.startswith(handshake.MAGIC) else self._fallback()
             assert self._connection is not None
             assert self._timer is not None
             self._timer.cancel()
@@ -179,13 +178,13 @@ class Links:
         receiver: Receiver,
         idle: int,
         eager: bool = False,
-        keys: Keys = greeting.no_key,
+        keys: Keys = handshake.no_key,
     ) -> None:
         """``idle``: nanoseconds of silence after which a member counts as gone, and at least so many before the lesser dials. ``eager``: when a member becomes known the lesser dials
         at once too, for the greater may have paused; and connections may take long to make. ``keys``: those of the cluster."""
         self.env = env
         self.receiver = receiver
-        self.guests: Callable[[], Handler] | None = None
+        self.fallback: Callable[[], Handler] | None = None
         """Serves connections at the members' port that do not greet as members do."""
         self._sid = sid
         self._cluster = cluster
@@ -195,7 +194,7 @@ class Links:
         self._process = b""
         self._processes: dict[int, dict[bytes, int]] = {}
         """Of each member, when which of its processes came first."""
-        self._complaints: dict[tuple[str, str], int] = {}
+        self._warnings: dict[tuple[str, str], int] = {}
         """By host and words: when they were logged."""
         self._addresses: dict[int, tuple[str, int]] = {}
         self._links: dict[int, _Link] = {}
@@ -206,11 +205,11 @@ class Links:
         self._redials: dict[int, Timer] = {}
         self._listener: Listener | None = None
         self._timer: Timer | None = None
-        self._look_at = 0
+        self._check_at = 0
         """When the links are to be looked at next."""
         self._silent: dict[int, int] = {}
         """Members that were hung up on because of their silence, and when."""
-        self._patience: dict[int, tuple[int, int]] = {}
+        self._idle_timeouts: dict[int, tuple[int, int]] = {}
         """Of members that were silent and alive: how much silence is borne, and since when."""
         self._closed = True
         """Not begun yet, or over."""
@@ -225,14 +224,14 @@ class Links:
         self._listener = self.env.listen(host, port, self._accept, members=True)
 
     def _accept(self) -> Handler:
-        return _Link(self, 0) if self.guests is None else _Door(self, self.guests)
+        return _Link(self, 0) if self.fallback is None else _ProtocolDetector(self, self.fallback)
 
     def begin(self) -> None:
         self._closed = False
-        self._look_at = self.env.now()
+        self._check_at = self.env.now()
         for sid in self._addresses:
             self._seek(sid)
-        self._look()
+        self._check_links()
 
     @property
     def address(self) -> tuple[str, int]:
@@ -304,21 +303,21 @@ class Links:
 
     # ---- what links tell
 
-    def greeting(self, expected: int) -> Greeting:
+    def new_handshake(self, expected: int) -> Handshake:
         """This end's part. ``expected``: the sid that we dialled, 0 if the other end dialled."""
-        nonce = self.env.secret(greeting.NONCE_SIZE)
-        self._process = self._process or nonce[: greeting.PROCESS_SIZE]
-        return Greeting(self._cluster, self._sid, expected, self._process + nonce[len(self._process) :], self._keys())
+        nonce = self.env.secret(handshake.NONCE_SIZE)
+        self._process = self._process or nonce[: handshake.PROCESS_SIZE]
+        return Handshake(self._cluster, self._sid, expected, self._process + nonce[len(self._process) :], self._keys())
 
-    def complain(self, host: str, words: str) -> None:
+    def warn(self, host: str, message: str) -> None:
         """Log what is wrong with a connection from or to ``host``, but not each time that it is tried again."""
         now = self.env.now()
-        self._complaints = {told: at for told, at in self._complaints.items() if now - at < _TELL_AGAIN}
-        if (host, words) not in self._complaints and len(self._complaints) < _COMPLAINTS:
-            self._complaints[host, words] = now
-            log.warning("members: no connection with %s: %s", host, words)
+        self._warnings = {warning: at for warning, at in self._warnings.items() if now - at < _WARNING_INTERVAL}
+        if (host, message) not in self._warnings and len(self._warnings) < _WARNINGS_MAX:
+            self._warnings[host, message] = now
+            log.warning("members: no connection with %s: %s", host, message)
 
-    def excuses(self, silence: int) -> bool:
+    def is_slow_connect(self, silence: int) -> bool:
         """Whether a connection took so long to make (TLS, a login, a busy machine) that the other end would soon count as gone, though it could not speak yet."""
         return self._eager and silence >= self._idle // 2
 
@@ -327,9 +326,9 @@ class Links:
         if self._closed and link.connection is not None:
             link.connection.abort()
         if not link.dialled:
-            strangers = [other for other in self._open if not (other.sid or other.dialled)]
-            if len(strangers) > _STRANGERS and strangers[0].connection is not None:
-                strangers[0].connection.abort()
+            unidentified = [other for other in self._open if not (other.sid or other.dialled)]
+            if len(unidentified) > _UNIDENTIFIED_MAX and unidentified[0].connection is not None:
+                unidentified[0].connection.abort()
 
     def current(self, link: _Link) -> bool:
         """Whether this is the connection with its member; it is not if there is a newer one."""
@@ -340,9 +339,9 @@ class Links:
         if link.dialled:
             self._dialling.discard(sid)
         before = self._links.get(sid)
-        if before is not None and self._is_double(link, before):
+        if before is not None and self._is_duplicate(link, before):
             if link.connection is not None:
-                self.complain(
+                self.warn(
                     link.connection.peer[0],
                     f"another process says that it is member {sid}, too: expected a node.id of its own for each",
                 )
@@ -355,8 +354,8 @@ class Links:
             return
         now = self.env.now()
         # it was back when it called, or took our call: to greet takes a starved member its time
-        if link.opened_at - self._silent.pop(sid, now) in range(1, _LONGEST * self._idle):
-            self._patience[sid] = (min(2 * self._patience_with(sid), _LONGEST * self._idle), now)
+        if link.opened_at - self._silent.pop(sid, now) in range(1, _TIMEOUT_FACTOR_MAX * self._idle):
+            self._idle_timeouts[sid] = (min(2 * self._idle_timeout(sid), _TIMEOUT_FACTOR_MAX * self._idle), now)
         timer = self._redials.pop(sid, None)
         if timer is not None:
             timer.cancel()
@@ -368,11 +367,11 @@ class Links:
         self._links[sid] = link
         self.receiver.link_up(sid)
 
-    def _is_double(self, link: _Link, before: _Link) -> bool:
+    def _is_duplicate(self, link: _Link, before: _Link) -> bool:
         """Whether two processes live that say they are the same member. One that was started again is not heard of any more when the new one has come."""
         known = self._processes.setdefault(link.sid, {})
         since = known.setdefault(link.process, self.env.now())
-        if len(known) > _PROCESSES:
+        if len(known) > _PROCESSES_MAX:
             del known[next(iter(known))]
         return link.process != before.process and before.heard_at > since + self._idle
 
@@ -404,37 +403,37 @@ class Links:
         link.sent_at = self.env.now()
         link.connection.write(frame)
 
-    def hung_up_on(self, sid: int) -> bool:
+    def timed_out(self, sid: int) -> bool:
         """Whether the last connection with this member ended because it was silent: it may live."""
         return sid in self._silent
 
-    def _patience_with(self, sid: int) -> int:
+    def _idle_timeout(self, sid: int) -> int:
         """How long a member may be silent; 0: one that has not said yet which it is."""
         if not sid:
-            return _HESITANT * self._idle
-        patience, since = self._patience.get(sid, (self._idle, 0))
-        if patience > self._idle and self.env.now() - since >= _CALM * patience:
-            patience //= 2
-            self._patience[sid] = (patience, self.env.now())
-        return patience
+            return _HANDSHAKE_IDLE_FACTOR * self._idle
+        timeout, since = self._idle_timeouts.get(sid, (self._idle, 0))
+        if timeout > self._idle and self.env.now() - since >= _STABLE_TIMEOUTS * timeout:
+            timeout //= 2
+            self._idle_timeouts[sid] = (timeout, self.env.now())
+        return timeout
 
-    def _look(self) -> None:
+    def _check_links(self) -> None:
         """Show that we are alive, and find the members that are not."""
         now = self.env.now()
         # after a pause of this process, what the others sent meanwhile has yet to be read
-        held_up = now - self._look_at >= self._idle // 4
+        stalled = now - self._check_at >= self._idle // 4
         for link in list(self._open):
             connection = link.connection
             if connection is None:
                 continue
-            if not link.sid and now - link.opened_at >= _GREETING:
+            if not link.sid and now - link.opened_at >= _HANDSHAKE_TIMEOUT:
                 connection.abort()
-            elif now - link.heard_at >= self._patience_with(link.sid) and not held_up:
+            elif now - link.heard_at >= self._idle_timeout(link.sid) and not stalled:
                 if link.sid:
                     log.info("member %d is silent: hanging up", link.sid)
                     self._silent[link.sid] = now
                 connection.abort()
             elif link.sid and now - link.sent_at >= self._idle // 4:
                 self.send(link.sid, wire.frame([]))
-        self._look_at = now + self._idle // 4
-        self._timer = self.env.call_at(self._look_at, self._look)
+        self._check_at = now + self._idle // 4
+        self._timer = self.env.call_at(self._check_at, self._check_links)

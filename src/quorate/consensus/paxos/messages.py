@@ -44,7 +44,7 @@ class Record:
 class Kind(IntEnum):
     COMMAND = 0
     """The service's."""
-    NOTHING = 1
+    NOOP = 1
     """What a new leader proposes first: once it is chosen, all before it is known to be."""
     MEMBERS = 2
     """The members from here on (``members``)."""
@@ -247,7 +247,7 @@ class StorePromise(Record):
         self.token = token
 
 
-class Adopt(Record):
+class AdoptLog(Record):
     """The log from ``first`` on becomes ``entries``, accepted (and promised) in ``ballot``: all of it or nothing, for what it replaces may
     be chosen by this member's vote."""
 
@@ -260,7 +260,7 @@ class Adopt(Record):
         self.token = token
 
 
-class Append(Record):
+class AppendLog(Record):
     """``entries`` follow the log, accepted in the ballot that it was adopted in; a crash may leave a beginning of them."""
 
     __slots__ = ("entries", "token")
@@ -280,7 +280,7 @@ class Install(Record):
         self.token = token
 
 
-Write = StorePromise | Adopt | Append | Install
+Write = StorePromise | AdoptLog | AppendLog | Install
 
 
 # ---- for the service, in order
@@ -296,7 +296,7 @@ class Chosen(Record):
         self.entries = entries
 
 
-class RoleChange(Record):
+class LeaderChange(Record):
     """``leader``: the sid of who leads as far as this member knows, 0 if nobody. ``ready``: this member leads, and what it has applied
     up to here is all that was ever chosen: it may take commands and reads."""
 
@@ -336,4 +336,4 @@ class Lagging(Record):
         self.source = source
 
 
-Event = Chosen | RoleChange | ReadReady | ReadFailed | Lagging
+Event = Chosen | LeaderChange | ReadReady | ReadFailed | Lagging

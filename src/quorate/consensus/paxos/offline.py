@@ -14,11 +14,11 @@ def read(disk: Disk, group: int, found: GroupLog, restorer: Restorer, folder: st
 
     ``folder`` is put before file names in messages. Raises CorruptionError, StorageError, UsageError.
     """
-    there = snapshots.indices(disk, group)
+    available = snapshots.indices(disk, group)
     index = 0
     members: Members = ()
-    if there:
-        reader = snapshots.Reader(disk, snapshots.path_of(group, there[-1]), group, folder)
+    if available:
+        reader = snapshots.Reader(disk, snapshots.path_of(group, available[-1]), group, folder)
         for _ in reader.feed(restorer):
             """All at once: nothing else goes on."""
         index, members = reader.index, reader.members

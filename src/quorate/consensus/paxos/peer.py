@@ -19,7 +19,7 @@ from random import Random
 
 from quorate.consensus.contract import NEVER, Outbox, until
 from quorate.consensus.paxos.acceptor import Acceptor
-from quorate.consensus.paxos.leader import Leader
+from quorate.consensus.paxos.leader import PaxosLeader
 from quorate.consensus.paxos.log import Log
 from quorate.consensus.paxos.members import Members, PaxosMember, pack
 from quorate.consensus.paxos.messages import (
@@ -33,6 +33,7 @@ from quorate.consensus.paxos.messages import (
     Kind,
     Lagging,
     Lead,
+    LeaderChange,
     Message,
     Nack,
     PaxosEntry,
@@ -45,7 +46,6 @@ from quorate.consensus.paxos.messages import (
     ReadReply,
     ReadRequest,
     Record,
-    RoleChange,
     Write,
     ballot_of,
     proposer_of,
@@ -54,13 +54,13 @@ from quorate.consensus.paxos.messages import (
 from quorate.consensus.paxos.settings import PaxosSettings
 from quorate.errors import LocalProtocolError, QuorateError, UsageError
 
-_LONGEST = 8
+_TIMEOUT_FACTOR_MAX = 8
 """The most by which an election timeout grows."""
-_CALM = 32
+_STABLE_TIMEOUTS = 32
 """For so many of its present election timeouts a member must see no false alarm before that timeout halves."""
 
 
-class _Remote(Record):
+class _RemoteRead(Record):
     """The key of a read that another member asked for."""
 
     __slots__ = ("number", "sid")
@@ -70,7 +70,7 @@ class _Remote(Record):
         self.number = number
 
 
-class Drained:
+class PaxosOutput:
     """What came of the calls since the last drain. ``messages`` by the receiver's sid."""
 
     __slots__ = ("events", "messages", "writes")
@@ -81,7 +81,7 @@ class Drained:
         self.messages = messages
 
 
-class Peer:
+class PaxosPeer:
     """``promised``, ``accepted``, ``entries`` and ``decided`` are what the disk has; ``decided`` may be less than the truth.
 
     Channels are sids. The driver keeps one connection to every other member and says when one is there (``connected``) and when it
@@ -109,7 +109,7 @@ class Peer:
         self.acceptor = Acceptor(log, promised, accepted, self.outbox)
         self.learners: dict[int, None] = {}
         """Those that are sent the log without being members yet, while this one leads."""
-        self.leader: Leader | None = None
+        self.leader: PaxosLeader | None = None
         self.following = 0
         """The ballot of the leader that this member has heard from; 0 if of none for too long."""
         self._random = random
@@ -119,30 +119,30 @@ class Peer:
         """The greatest heard of."""
         self._probe = 0
         """The ballot that we ask about; 0 if we don't."""
-        self._consents: set[int] = set()
+        self._grants: set[int] = set()
         self._deadline = 0
-        self._patience = settings.election_timeout
+        self._election_timeout = settings.election_timeout
         """The present election timeout."""
-        self._learnt_at = now
+        self._timeout_changed_at = now
         """When it was changed last."""
-        self._given_up: set[int] = set()
+        self._suspected: set[int] = set()
         """Members that were silent for too long, though they were connected."""
-        self._excused = False
+        self._paused = False
         """This process was held up, and may not have read yet what the others sent."""
         self._heard_at = now - settings.election_timeout
         """When a leader was last heard from."""
         self._reads: dict[int, Hashable] = {}
         """Asked for at the leader, by our number."""
         # an answer to what the process before this one asked may come yet: it must be nobody's
-        self._asked_reads = random.getrandbits(62)
+        self._read_number = random.getrandbits(62)
         self._handing_until = NEVER
         if settings.lease and promised:
             # to whom we were bound is not known: to nobody
             self.acceptor.bound_until = now + settings.lease
-        self._wait(now)
+        self._reset_election_timer(now)
         if settings.eager:
             # a single member has nobody to wait for
-            self._hurry()
+            self._schedule_early_probe()
 
     # ---- the contract
 
@@ -166,9 +166,9 @@ class Peer:
         if leader not in self._reachable:
             self.acceptor.events.append(ReadFailed(key))
             return
-        self._asked_reads += 1
-        self._reads[self._asked_reads] = key
-        self.outbox.send(leader, ReadRequest(self._asked_reads))
+        self._read_number += 1
+        self._reads[self._read_number] = key
+        self.outbox.send(leader, ReadRequest(self._read_number))
 
     # ---- snapshots
 
@@ -246,7 +246,7 @@ class Peer:
             )
         self.leader.hand_over(sid)
         self._handing_until = self._now + self.settings.election_timeout
-        self.acceptor.events.append(RoleChange(self.settings.sid, self.leader.ballot, False))
+        self.acceptor.events.append(LeaderChange(self.settings.sid, self.leader.ballot, False))
 
     def persisted(self, token: int) -> None:
         self.outbox.persisted(token)
@@ -261,54 +261,57 @@ class Peer:
         if now < self._deadline:
             return
         leader, settings = self.leader, self.settings
-        held_up = now - self._deadline >= settings.election_timeout // 4
-        self._excused = held_up and not self._excused and (leader is not None or self.following != 0)
-        if self._patience > settings.election_timeout and now - self._learnt_at >= _CALM * self._patience:
-            self._patience, self._learnt_at = self._patience // 2, now
+        stalled = now - self._deadline >= settings.election_timeout // 4
+        self._paused = stalled and not self._paused and (leader is not None or self.following != 0)
+        if (
+            self._election_timeout > settings.election_timeout
+            and now - self._timeout_changed_at >= _STABLE_TIMEOUTS * self._election_timeout
+        ):
+            self._election_timeout, self._timeout_changed_at = self._election_timeout // 2, now
         if leader is None:
-            if self.following and now - self._heard_at < self._patience:
-                self._wait(self._heard_at)
-            elif self._excused:
+            if self.following and now - self._heard_at < self._election_timeout:
+                self._reset_election_timer(self._heard_at)
+            elif self._paused:
                 self._deadline = now + settings.heartbeat
             else:
-                self._ask()
-        elif now - leader.confirmed_at >= self._patience and not self._excused:
-            self._given_up = {sid for sid in self.acceptor.log.sids if sid in self._reachable}
+                self._start_probe()
+        elif now - leader.confirmed_at >= self._election_timeout and not self._paused:
+            self._suspected = {sid for sid in self.acceptor.log.sids if sid in self._reachable}
             self._step_down()
         else:
             if leader.handing_to and now >= self._handing_until:
-                leader.keep()
-                self.acceptor.events.append(RoleChange(self.settings.sid, leader.ballot, True))
-            self._beat(leader)
+                leader.cancel_hand_over()
+                self.acceptor.events.append(LeaderChange(self.settings.sid, leader.ballot, True))
+            self._send_heartbeats(leader)
 
-    def drain(self) -> Drained:
+    def drain(self) -> PaxosOutput:
         leader, acceptor = self.leader, self.acceptor
         if leader is not None and leader.established:
             leader.flush()
             if leader.wants_heartbeat:
-                self._beat(leader)
+                self._send_heartbeats(leader)
             if leader.ready and self._removed():
                 self._step_down()
         writes, acceptor.writes = acceptor.writes, []
         events, acceptor.events = acceptor.events, []
         if events:
-            events = self._answer_remote(events)
-        return Drained(writes, events, self.outbox.take())
+            events = self._reply_to_remote_reads(events)
+        return PaxosOutput(writes, events, self.outbox.take())
 
     # ---- connections
 
     def connected(self, sid: int) -> None:
         self._reachable.add(sid)
         leader = self.leader
-        if leader is not None and (sid in self.acceptor.log.sids or sid in self.learners or sid in leader.asked):
+        if leader is not None and (sid in self.acceptor.log.sids or sid in self.learners or sid in leader.prepared):
             leader.prepare(sid)
         elif leader is None and self.settings.eager and proposer_of(self.following) not in self._reachable:
-            self._hurry()
+            self._schedule_early_probe()
 
     def disconnected(self, sid: int) -> None:
         self._reachable.discard(sid)
-        self._given_up.discard(sid)
-        self._consents.discard(sid)
+        self._suspected.discard(sid)
+        self._grants.discard(sid)
         self.outbox.forget(sid)
         if self.leader is not None:
             self.leader.disconnected(sid)
@@ -316,46 +319,46 @@ class Peer:
             self._fail_reads()
             if self.settings.eager:
                 # if it lives, the others hear it still, and refuse to elect another one
-                self._heard_at = self._now - self._patience
-                self._hurry()
+                self._heard_at = self._now - self._election_timeout
+                self._schedule_early_probe()
 
     # ---- elections
 
-    def _wait(self, since: int) -> None:
-        timeout = self._patience
+    def _reset_election_timer(self, since: int) -> None:
+        timeout = self._election_timeout
         self._deadline = since + timeout + self._random.randrange(timeout)
 
-    def _hurry(self) -> None:
+    def _schedule_early_probe(self) -> None:
         """Nobody seems to lead: ask soon, if a quorum can be reached. The members take turns, so that they do not outbid one another."""
         sids = self.acceptor.log.sids
-        there = sorted(sid for sid in sids if sid in self._reachable or sid == self.settings.sid)
-        if self.settings.sid in there and len(there) >= self.settings.quorums(len(sids))[0]:
-            turn = self._now + there.index(self.settings.sid) * self.settings.heartbeat
+        available = sorted(sid for sid in sids if sid in self._reachable or sid == self.settings.sid)
+        if self.settings.sid in available and len(available) >= self.settings.quorums(len(sids))[0]:
+            turn = self._now + available.index(self.settings.sid) * self.settings.heartbeat
             self._deadline = min(self._deadline, turn)
 
-    def _ask(self) -> None:
+    def _start_probe(self) -> None:
         """No leader is known: ask whether a quorum would promise us a ballot."""
         if self.following:
-            self._given_up = {proposer_of(self.following)} & self._reachable
+            self._suspected = {proposer_of(self.following)} & self._reachable
             self.following = 0
             self._fail_reads()
-            self.acceptor.events.append(RoleChange(0, self.acceptor.promised, False))
+            self.acceptor.events.append(LeaderChange(0, self.acceptor.promised, False))
         if self.settings.sid not in self.acceptor.log.sids:
-            self._wait(self._now)
+            self._reset_election_timer(self._now)
             return
         self._probe = ballot_of(self._round + 1, self.settings.sid)
-        self._consents = set()
+        self._grants = set()
         for sid in self.acceptor.log.sids:
             if sid != self.settings.sid:
                 self.outbox.send(sid, Probe(self._probe))
-        self._wait(self._now)
-        self._count_consents()
+        self._reset_election_timer(self._now)
+        self._count_grants()
 
-    def _count_consents(self) -> None:
+    def _count_grants(self) -> None:
         acceptor = self.acceptor
         sids = self.acceptor.log.sids
-        consents = 1 + sum(sid in sids for sid in self._consents)
-        if self._probe and consents >= self.settings.quorums(len(sids))[0]:
+        grants = 1 + sum(sid in sids for sid in self._grants)
+        if self._probe and grants >= self.settings.quorums(len(sids))[0]:
             if not acceptor.may_promise(self._now, self._probe):
                 return
             self._prepare(self._probe)
@@ -366,14 +369,14 @@ class Peer:
         self._fail_reads()
         self._round = round_of(ballot)
         token = self.acceptor.promise(ballot)
-        self.leader = Leader(
+        self.leader = PaxosLeader(
             self.settings, self.acceptor, self.outbox, self._now, ballot, token, self.learners, released
         )
-        self.leader.consider(self._now)
-        self._deadline = self._beat_at()
+        self.leader.check_promises(self._now)
+        self._deadline = self._next_heartbeat_time()
         self._check_outranked()
 
-    def _beat_at(self) -> int:
+    def _next_heartbeat_time(self) -> int:
         """At the same instants in all groups of a process, so that their heartbeats go out together."""
         heartbeat = self.settings.heartbeat
         return (self._now // heartbeat + 1) * heartbeat
@@ -400,8 +403,8 @@ class Peer:
         self.leader = None
         self.learners.clear()
         leader.fail_reads()
-        self.acceptor.events.append(RoleChange(0, self.acceptor.promised, False))
-        self._wait(self._now)
+        self.acceptor.events.append(LeaderChange(0, self.acceptor.promised, False))
+        self._reset_election_timer(self._now)
 
     def _follow(self, ballot: int) -> None:
         """Its proposer leads, or is about to."""
@@ -412,29 +415,31 @@ class Peer:
         if self.following != ballot:
             self._fail_reads()
             self.following = ballot
-            self.acceptor.events.append(RoleChange(proposer_of(ballot), ballot, False))
-            self._wait(self._now)
+            self.acceptor.events.append(LeaderChange(proposer_of(ballot), ballot, False))
+            self._reset_election_timer(self._now)
         self._heard_at = self._now
 
-    def _beat(self, leader: Leader) -> None:
-        leader.ask_again()
+    def _send_heartbeats(self, leader: PaxosLeader) -> None:
+        leader.retry_prepares()
         if leader.established:
             leader.heartbeat(self._now)
             acceptor, settings = self.acceptor, self.settings
             if settings.lease:
                 acceptor.bound_until, acceptor.bound_to = self._now + settings.lease, leader.ballot
-        self._deadline = self._beat_at()
+        self._deadline = self._next_heartbeat_time()
 
     # ---- messages
 
     def receive(self, sender: int, message: Message) -> None:
         """Raises RemoteProtocolError for a message that breaks the protocol: the connection must end."""
         acceptor, now = self.acceptor, self._now
-        if sender in self._given_up:
+        if sender in self._suspected:
             # it was alive all the time
-            self._given_up.clear()
-            self._patience = min(2 * self._patience, _LONGEST * self.settings.election_timeout)
-            self._learnt_at = now
+            self._suspected.clear()
+            self._election_timeout = min(
+                2 * self._election_timeout, _TIMEOUT_FACTOR_MAX * self.settings.election_timeout
+            )
+            self._timeout_changed_at = now
         if isinstance(message, Accept):
             acceptor.accept(sender, message)
             self._heard(sender, message.ballot)
@@ -471,10 +476,10 @@ class Peer:
         elif isinstance(message, ProbeReply):
             self._round = max(self._round, round_of(message.promised))
             if message.granted and message.ballot == self._probe:
-                self._consents.add(sender)
-                self._count_consents()
+                self._grants.add(sender)
+                self._count_grants()
         else:
-            self._refused(sender, message)
+            self._receive_nack(sender, message)
 
     def _heard(self, sender: int, ballot: int) -> None:
         if ballot == self.acceptor.promised and proposer_of(ballot) == sender:
@@ -486,13 +491,13 @@ class Peer:
             self.outbox.send(sender, Nack(message.ballot, acceptor.promised))
             return
         self._follow(message.ballot)
-        acceptor.hear(message.ballot, message.decided)
+        acceptor.learn_from_heartbeat(message.ballot, message.decided)
         if settings.lease:
             acceptor.bound_until, acceptor.bound_to = self._now + settings.lease, message.ballot
         self.outbox.send(sender, HeartbeatReply(message.ballot, message.number))
 
     def _probed(self, sender: int, probe: Probe) -> None:
-        quiet = self.leader is None and self._now - self._heard_at >= self._patience
+        quiet = self.leader is None and self._now - self._heard_at >= self._election_timeout
         granted = quiet and self.acceptor.may_promise(self._now, probe.ballot)
         self.outbox.send(sender, ProbeReply(probe.ballot, granted, self.acceptor.promised))
 
@@ -500,7 +505,7 @@ class Peer:
         if self.leader is None:
             self.outbox.send(sender, ReadReply(request.number, -1))
         else:
-            self.leader.read(self._now, _Remote(sender, request.number))
+            self.leader.read(self._now, _RemoteRead(sender, request.number))
 
     def _read_replied(self, sender: int, reply: ReadReply) -> None:
         if sender != proposer_of(self.following):
@@ -509,11 +514,11 @@ class Peer:
         if key is not None:
             self.acceptor.events.append(ReadFailed(key) if reply.index < 0 else ReadReady(key, reply.index))
 
-    def _answer_remote(self, events: list[Event]) -> list[Event]:
+    def _reply_to_remote_reads(self, events: list[Event]) -> list[Event]:
         """Reads that other members asked for are answered to them."""
         own: list[Event] = []
         for event in events:
-            if isinstance(event, ReadReady | ReadFailed) and isinstance(event.key, _Remote):
+            if isinstance(event, ReadReady | ReadFailed) and isinstance(event.key, _RemoteRead):
                 index = event.index if isinstance(event, ReadReady) else -1
                 if event.key.sid in self._reachable:
                     self.outbox.send(event.key.sid, ReadReply(event.key.number, index))
@@ -521,17 +526,17 @@ class Peer:
                 own.append(event)
         return own
 
-    def _refused(self, sender: int, nack: Nack) -> None:
+    def _receive_nack(self, sender: int, nack: Nack) -> None:
         self._round = max(self._round, round_of(nack.promised))
         leader = self.leader
         if leader is None or nack.ballot != leader.ballot:
             return
         if nack.promised <= leader.ballot:
-            leader.refused(sender)
-        elif leader.ready and not leader.handing_to and self._now - leader.confirmed_at < self._patience:
+            leader.rejected(sender)
+        elif leader.ready and not leader.handing_to and self._now - leader.confirmed_at < self._election_timeout:
             # one that was away has promised a ballot that came to nothing: it must promise again, and a quorum is with us
             leader.fail_reads()
-            self.acceptor.events.append(RoleChange(0, self.acceptor.promised, False))
+            self.acceptor.events.append(LeaderChange(0, self.acceptor.promised, False))
             self._prepare(ballot_of(self._round + 1, self.settings.sid))
         else:
             self._step_down()
@@ -548,8 +553,8 @@ class Peer:
             self._round,
             (tuple(self._reads.items()), tuple(self.learners), until(self._handing_until, now)),
             self._probe,
-            tuple(sorted(self._consents)),
+            tuple(sorted(self._grants)),
             until(self._deadline, now),
-            min(now - self._heard_at, self._patience),
-            (self._patience, tuple(sorted(self._given_up)), self._excused),
+            min(now - self._heard_at, self._election_timeout),
+            (self._election_timeout, tuple(sorted(self._suspected)), self._paused),
         )

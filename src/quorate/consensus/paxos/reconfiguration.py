@@ -12,63 +12,67 @@ from collections.abc import Callable
 from quorate.consensus.paxos.members import PaxosMember
 from quorate.errors import QuorateError
 
-Ended = Callable[[QuorateError | None], None]
+ChangeCallback = Callable[[QuorateError | None], None]
 """Called once, with what kept it from being done."""
 
-_FEW = 8
+_LAG_MAX = 8
 """A member that lacks at most so many entries has caught up, however long that took."""
 _SECOND = 1_000_000_000
 
 
-class Joining:
-    """``wanted``: it is to be added; removed otherwise. ``patience``: nanoseconds that it may take to catch up."""
+class Reconfiguration:
+    """``adding``: it is to be added; removed otherwise. ``timeout``: nanoseconds that it may take to catch up."""
 
-    __slots__ = ("_began", "_goal", "_patience", "deadline", "ended", "member", "proposed", "wanted")
+    __slots__ = ("_round_start", "_round_target", "_timeout", "adding", "callbacks", "deadline", "member", "proposed")
 
-    def __init__(self, member: PaxosMember, wanted: bool, now: int, patience: int, ended: Ended) -> None:
+    def __init__(self, member: PaxosMember, adding: bool, now: int, timeout: int, ended: ChangeCallback) -> None:
         self.member = member
-        self.wanted = wanted
-        self.ended: list[Ended] = []
+        self.adding = adding
+        self.callbacks: list[ChangeCallback] = []
         """To be told."""
         self.proposed = False
         """The change is in the log."""
-        self._goal = 0
+        self._round_target = 0
         """The last index of the log when the round began; 0 before the first."""
-        self._began = 0
+        self._round_start = 0
         """When the round did."""
-        self.ask_again(now, patience, ended)
+        self.renew(now, timeout, ended)
 
-    def ask_again(self, now: int, patience: int, ended: Ended) -> None:
+    def renew(self, now: int, timeout: int, ended: ChangeCallback) -> None:
         """The same is asked for; it has all its time from now on."""
-        self.ended.append(ended)
-        self._patience = patience
-        self.deadline = now + patience
+        self.callbacks.append(ended)
+        self._timeout = timeout
+        self.deadline = now + timeout
 
-    def same(self, member: PaxosMember, wanted: bool) -> bool:
-        return wanted == self.wanted and (member == self.member if wanted else member.sid == self.member.sid)
+    def same(self, member: PaxosMember, adding: bool) -> bool:
+        return adding == self.adding and (member == self.member if adding else member.sid == self.member.sid)
 
     def caught_up(self, now: int, progress: int, last: int, timeout: int) -> bool:
         """``progress``: the index up to which it holds the log, of ``last``; 0 if that is not known. ``timeout``: a round must be shorter."""
         if not progress:
             return False
-        if progress + _FEW >= last or (self._goal and progress >= self._goal and now - self._began < timeout):
+        if progress + _LAG_MAX >= last or (
+            self._round_target and progress >= self._round_target and now - self._round_start < timeout
+        ):
             return True
-        if progress >= self._goal:
-            self._goal, self._began = last, now
+        if progress >= self._round_target:
+            self._round_target, self._round_start = last, now
         return False
 
-    def late(self, reachable: bool, progress: int, last: int) -> QuorateError:
+    def timeout_error(self, reachable: bool, progress: int, last: int) -> QuorateError:
         """What kept it from catching up in its time."""
         member = self.member
         if not reachable:
-            why = f"there is no connection with it; see that it runs, with the same cluster's name, and has the addresses {shown(member)}"
+            reason = f"there is no connection with it; see that it runs, with the same cluster's name, and has the addresses {format_addresses(member)}"
         elif not progress:
-            why = f"it is connected, but a snapshot and the log up to {last} are still on their way; give it more time"
+            reason = (
+                f"it is connected, but a snapshot and the log up to {last} are still on their way; give it more time"
+            )
         else:
-            why = f"it holds the log up to {progress} of {last}; give it more time"
-        return QuorateError(f"member {member.sid} did not catch up in {self._patience / _SECOND:g} s: {why}")
+            reason = f"it holds the log up to {progress} of {last}; give it more time"
+        return QuorateError(f"member {member.sid} did not catch up in {self._timeout / _SECOND:g} s: {reason}")
 
 
-def shown(member: PaxosMember) -> str:
+def format_addresses(member: PaxosMember) -> str:
     """Its addresses, for people."""
     return ", ".join(f"{name} {address}" for name, address in member.addresses.items()) or "none"

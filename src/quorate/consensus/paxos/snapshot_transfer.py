@@ -4,7 +4,7 @@ Request: ``u64 index, u64 offset``; index 0 asks for the newest snapshot. Chunk:
 offset, bytes``. If the requested snapshot is gone, the chunk has the index of another one and offset 0. Index 0 says
 that there is none.
 
-While a member fetches a snapshot, the sender keeps that snapshot and the log after it (``Holds``). Under load, newer
+While a member fetches a snapshot, the sender keeps that snapshot and the log after it (``SnapshotHolds``). Under load, newer
 snapshots come faster than a large one is fetched: a member that had to begin anew with each of them would never catch
 up. The member goes on asking until it has adopted the snapshot.
 """
@@ -26,7 +26,7 @@ CHUNK = Struct(">QQQ")
 """Index, size of the file, offset."""
 HELD_MAX = FRAME_MAX // 2
 """Bytes of log: it goes to the member that has caught up by the snapshot as one message."""
-_HOLD_PATIENCES = 5
+_HOLD_TIMEOUTS = 5
 """A member that is silent for five timeouts loses its hold on the snapshot."""
 SIZE_MAX = 1 << 40
 
@@ -44,12 +44,12 @@ def serve(disk: Disk, group: int, body: bytes, chunk_bytes: int, base: int, done
         raise RemoteProtocolError(f"a request for a snapshot in {len(body)} bytes, expected {REQUEST.size}")
     index, offset = REQUEST.unpack(body)
     while True:
-        there = snapshots.indices(disk, group)
-        if not there:
+        available = snapshots.indices(disk, group)
+        if not available:
             done([CHUNK.pack(0, 0, 0)])
             return 0, 0
-        if index not in there or index < base:
-            index, offset = there[-1], 0
+        if index not in available or index < base:
+            index, offset = available[-1], 0
         path = snapshots.path_of(group, index)
         try:
             size = disk.size(path)
@@ -66,7 +66,7 @@ def serve(disk: Disk, group: int, body: bytes, chunk_bytes: int, base: int, done
     return index, size
 
 
-class Holds:
+class SnapshotHolds:
     """The snapshots that other members are fetching.
 
     The log may grow meanwhile by the size of the snapshot and ``spare`` bytes. A member that is too slow for that
@@ -75,35 +75,37 @@ class Holds:
 
     def __init__(self, spare: int) -> None:
         self._spare = spare
-        self._found: dict[int, tuple[int, int, int]] = {}
+        self._holds: dict[int, tuple[int, int, int]] = {}
         """By member: the snapshot's index, when it was asked for last, how much may have been logged."""
 
-    def ask(self, sid: int, index: int, size: int, now: int, logged: int) -> None:
+    def hold(self, sid: int, index: int, size: int, now: int, logged: int) -> None:
         """``size``: of the snapshot; ``logged``: bytes of log, ever."""
-        held = self._found.get(sid)
+        held = self._holds.get(sid)
         if held is not None and held[0] == index:
             # its bound stands, however often it is asked for
-            self._found[sid] = index, now, held[2]
+            self._holds[sid] = index, now, held[2]
             return
         if held is not None and logged > held[2]:
             log.warning("member %d fetches a snapshot more slowly than the log grows; it has begun anew", sid)
-        self._found[sid] = index, now, logged + min(size + self._spare, HELD_MAX)
+        self._holds[sid] = index, now, logged + min(size + self._spare, HELD_MAX)
 
-    def expire(self, now: int, patience: int) -> bool:
+    def expire(self, now: int, timeout: int) -> bool:
         """Drop the holds of silent members; whether there were any.
 
-        ``patience``: the time after which a member repeats a request.
+        ``timeout``: the time after which a member repeats a request.
         """
-        gone = [sid for sid, (_, asked, _) in self._found.items() if now - asked > _HOLD_PATIENCES * patience]
+        gone = [
+            sid for sid, (_, requested_at, _) in self._holds.items() if now - requested_at > _HOLD_TIMEOUTS * timeout
+        ]
         for sid in gone:
-            del self._found[sid]
+            del self._holds[sid]
         return bool(gone)
 
     def indices(self, logged: int) -> set[int]:
-        return {index for index, _, until in self._found.values() if logged <= until}
+        return {index for index, _, until in self._holds.values() if logged <= until}
 
 
-class Incoming:
+class SnapshotDownload:
     """``ask(source, body)`` sends a request; ``complete(path)`` is called when the file is whole, ``failed(error)`` if the disk is not."""
 
     def __init__(
@@ -111,18 +113,18 @@ class Incoming:
         disk: Disk,
         group: int,
         source: int,
-        ask: Callable[[int, bytes], None],
+        send: Callable[[int, bytes], None],
         complete: Callable[[str], None],
         failed: Callable[[StorageError], None],
     ) -> None:
         self.source = source
-        self.whole = False
+        self.downloaded = False
         """The file is here, and the owner's to read."""
-        self.asked_at = 0
+        self.requested_at = 0
         """When the last request was sent; the owner's to keep."""
         self._disk = disk
-        self._path = snapshots.coming_path(group)
-        self._ask = ask
+        self._path = snapshots.download_path(group)
+        self._send = send
         self._complete = complete
         self._failed = failed
         self._index = 0
@@ -133,8 +135,8 @@ class Incoming:
 
     def request(self) -> None:
         """Ask for what is missing: at first, over a new connection, or because nothing came; and, so that it is held, for nothing more while the file is read."""
-        if self.whole or not (self._writing or self._ended):
-            self._ask(self.source, REQUEST.pack(self._index, self._offset))
+        if self.downloaded or not (self._writing or self._ended):
+            self._send(self.source, REQUEST.pack(self._index, self._offset))
 
     def end(self) -> None:
         """Nothing more is wanted."""
@@ -177,7 +179,7 @@ class Incoming:
                 return
             self._offset += length
             if self._offset == self._size:
-                self._ended = self.whole = True
+                self._ended = self.downloaded = True
                 self._complete(self._path)
             else:
                 self.request()

@@ -28,7 +28,7 @@ _U32 = Struct(">I")
 _PIECE = Struct(">II")
 PIECE_MAX = 16 << 20
 _STEP_BYTES = 256 << 10
-_REST = 1
+_PAUSE_FACTOR = 1
 """Writing rests this many times as long as it works, so that it takes at most half of the process."""
 
 Held = Callable[[], Collection[int]]
@@ -36,7 +36,7 @@ Held = Callable[[], Collection[int]]
 
 _PREFIX = "snapshot-"
 _WRITING = "writing"
-_COMING = "coming"
+_DOWNLOAD = "coming"
 
 
 def folder_of(group: int) -> str:
@@ -47,9 +47,9 @@ def path_of(group: int, index: int) -> str:
     return f"{folder_of(group)}/{_PREFIX}{index:016x}"
 
 
-def coming_path(group: int) -> str:
+def download_path(group: int) -> str:
     """Of the snapshot that is being received."""
-    return f"{folder_of(group)}/{_COMING}"
+    return f"{folder_of(group)}/{_DOWNLOAD}"
 
 
 def indices(disk: Disk, group: int) -> list[int]:
@@ -62,11 +62,11 @@ def clean(disk: Disk, group: int, done: Done) -> None:
     """Make the group's folder, and remove what a crash left half done and all but the newest snapshot."""
     folder = folder_of(group)
     disk.make_folder(folder)
-    there = indices(disk, group)
+    available = indices(disk, group)
     rest = [f"{folder}/{name}" for name in disk.list(folder) if not name.startswith(_PREFIX)]
-    rest += [path_of(group, index) for index in there[:-1]]
+    rest += [path_of(group, index) for index in available[:-1]]
     # the newest one's name, and what is in it, may be in the cache alone: the others go when that is durable
-    newest = [Sync(path_of(group, there[-1]))] if there else []
+    newest = [Sync(path_of(group, available[-1]))] if available else []
     disk.submit([*newest, Sync(folder), *[Remove(path) for path in rest], Sync(folder)], done)
 
 
@@ -79,7 +79,7 @@ class Writer:
         disk: Disk,
         group: int,
         index: int,
-        who: Members,
+        configuration: Members,
         pieces: Iterator[bytes],
         held: Held,
         done: Done,
@@ -94,7 +94,7 @@ class Writer:
         self._offset = 0
         self._checksum = 0
         self._path = f"{folder_of(group)}/{_WRITING}"
-        packed = members.pack(who)
+        packed = members.pack(configuration)
         head = _HEAD.pack(MAGIC, VERSION, group, index, len(packed)) + packed
         self._submit([Remove(self._path)], [head, _U32.pack(crc32(head))], self._next)
 
@@ -113,7 +113,7 @@ class Writer:
 
     def _next(self, began: int) -> None:
         now = self._env.now()
-        self._env.call_at(now + (now - began) * _REST, self._step)
+        self._env.call_at(now + (now - began) * _PAUSE_FACTOR, self._step)
 
     def _step(self) -> None:
         data: list[bytes] = []

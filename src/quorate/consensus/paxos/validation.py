@@ -33,11 +33,11 @@ from quorate.consensus.paxos.messages import (
 )
 from quorate.errors import RemoteProtocolError
 
-_BEGINNING_MS = 1_577_836_800_000
+_ORIGIN_MS = 1_577_836_800_000
 """2020-01-01, in milliseconds since 1970."""
-_LEAST = 1 << 32
+_ELAPSED_MIN = 1 << 32
 """Milliseconds that have passed at least, for clocks that were never set."""
-_ENTRIES = 1000
+_ENTRIES_PER_MS = 1000
 """A millisecond."""
 
 
@@ -47,10 +47,10 @@ class Bounds:
     __slots__ = ("ballot", "index")
 
     def __init__(self, wall_ms: int) -> None:
-        passed = max(wall_ms - _BEGINNING_MS, _LEAST)
+        passed = max(wall_ms - _ORIGIN_MS, _ELAPSED_MIN)
         self.ballot = ballot_of(passed + 1, 0)
         """All ballots are less."""
-        self.index = passed * _ENTRIES
+        self.index = passed * _ENTRIES_PER_MS
 
     def check_index(self, index: int) -> None:
         """Raises RemoteProtocolError."""

@@ -99,7 +99,7 @@ class Election:
 
     # ---- entering and leaving an election
 
-    def look(self, now: int, last_zxid: int, current_epoch: int) -> None:
+    def start_round(self, now: int, last_zxid: int, current_epoch: int) -> None:
         """Start a round with a vote for ourselves."""
         self.state = State.LOOKING
         self.decided = None
@@ -136,7 +136,7 @@ class Election:
         self._reachable = sids
         if self.state == State.LOOKING:
             for sid in sorted(appeared):
-                self._tell(sid)
+                self._notify(sid)
             self._consider(now)
 
     def tick(self, now: int) -> None:
@@ -156,11 +156,11 @@ class Election:
 
     def receive(self, now: int, sender: int, notification: Notification) -> None:
         if sender not in self.voters:
-            self._tell(sender)
+            self._notify(sender)
             return
         if self.state != State.LOOKING:
             if notification.state == State.LOOKING:
-                self._tell(sender)
+                self._notify(sender)
             return
         if notification.vote.leader not in self.voters:
             return
@@ -175,7 +175,7 @@ class Election:
         if self._awaited or notification.vote.zxid == _ABSTENTION:
             return
         if notification.round < self.round:
-            self._tell(sender)
+            self._notify(sender)
             return
         if notification.round > self.round:
             self.round = notification.round
@@ -185,7 +185,7 @@ class Election:
             self._propose(now, notification.vote)
         elif notification.vote.order() < self.vote.order() or sender not in self._received:
             # what we told it may have reached it before it looked, and a settled member forgets what it is told
-            self._tell(sender)
+            self._notify(sender)
         self._received[sender] = _Ballot(notification)
         self._consider(now)
 
@@ -223,8 +223,8 @@ class Election:
         leader = ballot.vote.leader
         if leader == self.sid:
             return self.round == ballot.round and not self._awaited
-        own_word = ballots.get(leader)
-        return own_word is not None and own_word.state == State.LEADING
+        leader_ballot = ballots.get(leader)
+        return leader_ballot is not None and leader_ballot.state == State.LEADING
 
     # ---- our own vote
 
@@ -257,9 +257,9 @@ class Election:
     def _broadcast(self) -> None:
         for sid in self.voters:
             if sid != self.sid:
-                self._tell(sid)
+                self._notify(sid)
 
-    def _tell(self, sid: int) -> None:
+    def _notify(self, sid: int) -> None:
         self._outbox.send(sid, Notification(self.state, self.vote, self.round, config=self._config))
 
     def state_summary(self, now: int) -> Hashable:

@@ -18,27 +18,27 @@ from quorate.consensus.zab.quorum_auth import IncomingLogin, OutgoingLogin, Quor
 from quorate.consensus.zab.wire import (
     NOTIFICATION_MAX,
     UNKNOWN_OBSERVER,
+    decode_initial_message,
     decode_notification,
+    encode_initial_message,
     encode_notification,
-    greeting,
-    read_greeting,
 )
 from quorate.errors import RemoteProtocolError
 
 log = getLogger(__name__)
 
 DIAL_TIMEOUT_MS = 5000
-GREETING_TIMEOUT = 5000 * MILLISECOND
+HANDSHAKE_TIMEOUT = 5000 * MILLISECOND
 """For the greeting and the login, and for the rest of a notification that has begun."""
-SILENCE = 1000 * MILLISECOND
+LOGIN_GRACE = 1000 * MILLISECOND
 """A caller that may log in and has not begun to after so long does not."""
 RETRY_MIN = 20 * MILLISECOND
 RETRY_MAX = 1000 * MILLISECOND
-CROSSED = 2000 * MILLISECOND
+SIMULTANEOUS_DIAL_WINDOW = 2000 * MILLISECOND
 """Two members that dial one another at once cross; a link younger than this is not given up for the other's call."""
 QUEUE_MAX = 8 << 20
 """Bytes queued for a peer that does not read, before its link is dropped."""
-FIRST_GUEST = 1 << 62
+FIRST_OBSERVER_ID = 1 << 62
 """Numbers given to observers that are not in the configuration."""
 
 
@@ -69,7 +69,7 @@ class ElectionLinks:
         self._pauses: dict[int, int] = {}
         """Pause before the next dial, by sid."""
         self._timers: dict[int, Timer] = {}
-        self._guests = FIRST_GUEST
+        self._observer_id = FIRST_OBSERVER_ID
         self._listener: Listener | None = None
         self._open: dict[_ElectionLink, None] = {}
         self._closed = False
@@ -108,10 +108,10 @@ class ElectionLinks:
 
     # ---- told by the links
 
-    def guest(self) -> int:
+    def next_observer_id(self) -> int:
         """A number for an observer outside the configuration."""
-        self._guests += 1
-        return self._guests
+        self._observer_id += 1
+        return self._observer_id
 
     def opened(self, link: "_ElectionLink") -> None:
         self._open[link] = None
@@ -132,7 +132,7 @@ class ElectionLinks:
     def called_by_smaller(self, sid: int) -> None:
         old = self._links.get(sid)
         if old is not None:
-            if self.env.now() - old.since < CROSSED:
+            if self.env.now() - old.since < SIMULTANEOUS_DIAL_WINDOW:
                 return
             del self._links[sid]
             old.abort()
@@ -198,15 +198,15 @@ class _ElectionLink(BaseHandler):
         links.opened(self)
         if self.dialled is None:
             self._enter(links.unnamed)
-            self._timer = links.env.call_at(self.since + GREETING_TIMEOUT, connection.abort)
+            self._timer = links.env.call_at(self.since + HANDSHAKE_TIMEOUT, connection.abort)
             return
         host, port = links.addresses[links.sid]
-        connection.write(greeting(links.sid, f"[{host}]:{port}" if ":" in host else f"{host}:{port}"))
+        connection.write(encode_initial_message(links.sid, f"[{host}]:{port}" if ":" in host else f"{host}:{port}"))
         if links.sasl is None or links.sasl.login is None:
             self._admit()
             return
         self._login = OutgoingLogin(links.sasl.login, links.env.random, connection)
-        self._timer = links.env.call_at(self.since + GREETING_TIMEOUT, connection.abort)
+        self._timer = links.env.call_at(self.since + HANDSHAKE_TIMEOUT, connection.abort)
 
     def send(self, data: bytes) -> None:
         assert self._connection is not None
@@ -222,7 +222,7 @@ class _ElectionLink(BaseHandler):
 
     def received(self, data: bytes) -> None:
         self._buffer += data
-        if not self._admitted and not (self._greeted() and self._logged_in()):
+        if not self._admitted and not (self._identified() and self._logged_in()):
             return
         if self._timer is not None:
             self._timer.cancel()
@@ -236,20 +236,20 @@ class _ElectionLink(BaseHandler):
             body, self._buffer = self._buffer[4 : 4 + size], self._buffer[4 + size :]
             self._links.received(self.peer, decode_notification(body))
         if self._buffer:
-            self._timer = self._links.env.call_at(self._links.env.now() + GREETING_TIMEOUT, self.abort)
+            self._timer = self._links.env.call_at(self._links.env.now() + HANDSHAKE_TIMEOUT, self.abort)
 
-    def _greeted(self) -> bool:
+    def _identified(self) -> bool:
         """Whether the peer has said who it is."""
         if self._sid >= 0:
             return True
-        greeted = read_greeting(self._buffer)
-        if greeted is None:
+        initial = decode_initial_message(self._buffer)
+        if initial is None:
             return False
-        sid, used = greeted
+        sid, used = initial
         links = self._links
         self._buffer = self._buffer[used:]
         if sid == UNKNOWN_OBSERVER:
-            sid = links.guest()
+            sid = links.next_observer_id()
         elif sid == links.sid:
             raise RemoteProtocolError(f"a peer greets with our own sid {sid}; is myid unique?")
         elif sid < 0:
@@ -260,7 +260,7 @@ class _ElectionLink(BaseHandler):
             if not links.sasl.required:
                 assert self._timer is not None
                 self._timer.cancel()
-                self._timer = links.env.call_at(links.env.now() + SILENCE, self._silent)
+                self._timer = links.env.call_at(links.env.now() + LOGIN_GRACE, self._login_grace_expired)
         return True
 
     def _logged_in(self) -> bool:
@@ -274,7 +274,7 @@ class _ElectionLink(BaseHandler):
             self._buffer = rest
         return self._admit()
 
-    def _silent(self) -> None:
+    def _login_grace_expired(self) -> None:
         """The peer may log in, and has not begun to."""
         assert self._connection is not None
         assert isinstance(self._login, IncomingLogin)

@@ -75,15 +75,15 @@ class LearnerState:
         """What it acknowledged of this epoch before NEWLEADER; counts from then on."""
         self.heard = now
 
-    def state(self, now: int, committed: int, patience: int) -> Hashable:
-        """``committed``: an acknowledgement of less tells nothing; ``patience``: nor does a silence beyond it (ns)."""
+    def state(self, now: int, committed: int, silence_max: int) -> Hashable:
+        """``committed``: an acknowledgement of less tells nothing; ``silence_max``: nor does a silence beyond it (ns)."""
         phase = self.phase
         return (
             (self.link, self.sid, self.observer, int(phase)),
             self.last_zxid if phase < SyncPhase.SYNCING else 0,
             max(self.acked, committed),
             self.early if phase == SyncPhase.SYNCING else 0,
-            min(now - self.heard, patience),
+            min(now - self.heard, silence_max),
         )
 
 
@@ -462,10 +462,10 @@ class Leader:
     def state(self, now: int) -> Hashable:
         settings, outbox = self._settings, self._replica.outbox
         committed = self._replica.history.committed
-        patience = max(settings.init_limit, settings.sync_limit) + 1
+        silence_max = max(settings.init_limit, settings.sync_limit) + 1
         gathering, acking = self.epoch < 0, not self._epoch_acked
         return (
-            tuple([self.learners[link].state(now, committed, patience) for link in sorted(self.learners)]),
+            tuple([self.learners[link].state(now, committed, silence_max) for link in sorted(self.learners)]),
             (self.epoch, self.established, bool(self.failed), self.last_proposed, self._epoch_acked),
             (self._initial_epoch, 0 if self.established else self._initial_last),
             tuple(sorted(self._accepted.items())) if gathering else (),

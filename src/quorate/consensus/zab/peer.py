@@ -26,11 +26,11 @@ CONNECT_RETRY = 20 * MILLISECOND
 CONNECT_RETRY_MAX = 500 * MILLISECOND
 CONNECT_ATTEMPTS = 5
 """Dials before giving up on a member that does not lead (yet)."""
-CONNECT_ATTEMPTS_UNHEARD = 2
+CONNECT_ATTEMPTS_UNREACHABLE = 2
 """Dials before giving up on a leader that cannot be heard on the election port either."""
 
 
-class Drained:
+class ZabOutput:
     """Everything to be done: see ``replica`` for writes and events. Carry out in this order: hand the writes to the disk,
     handle the events, send the messages, close and dial links."""
 
@@ -80,7 +80,7 @@ class Peer:
         self._dials = 0
         self._dialling = False
         self._reachable: frozenset[int] = frozenset()
-        self._left: set[int] = set()
+        self._defected: set[int] = set()
 
     # ---- the contract
 
@@ -94,7 +94,7 @@ class Peer:
 
     def start(self, now: int) -> None:
         self._now = now
-        self._look("started")
+        self._start_election("started")
 
     def tick(self, now: int) -> None:
         self._now = now
@@ -151,14 +151,14 @@ class Peer:
         """How many proposals wait for a drain, and how many others are not committed yet."""
         return self.leader.open_writes() if self.leader is not None and self.leader.established else (0, 0)
 
-    def drain(self, hold: bool = False) -> Drained:
+    def drain(self, hold: bool = False) -> ZabOutput:
         """``hold``: new proposals wait for a later drain."""
         if self.leader is not None and not hold:
             self.leader.before_drain()
         elif self.learner is not None:
             self.learner.before_drain()
         replica = self.replica
-        drained = Drained(replica.writes, replica.events, self.outbox.take(), replica.disconnects, self._dial)
+        drained = ZabOutput(replica.writes, replica.events, self.outbox.take(), replica.disconnects, self._dial)
         # empty lists are given away as well: what comes of carrying them out belongs to the next drain
         replica.writes, replica.events, replica.disconnects = [], [], []
         self._dial = None
@@ -238,7 +238,11 @@ class Peer:
         self._dial_at = now + self._dial_wait
         self._dial_wait = min(self._dial_wait * 2, CONNECT_RETRY_MAX)
         learner = self.learner
-        if learner is not None and self._dials >= CONNECT_ATTEMPTS_UNHEARD and learner.leader not in self._reachable:
+        if (
+            learner is not None
+            and self._dials >= CONNECT_ATTEMPTS_UNREACHABLE
+            and learner.leader not in self._reachable
+        ):
             learner.failed = "the leader cannot be reached"
         self._settle()
 
@@ -281,10 +285,10 @@ class Peer:
             election.round,
             election.vote,
         ):
-            self._left.discard(sender)
+            self._defected.discard(sender)
         else:
             # it is in another round (or in ours once more, restarted), or votes for somebody else
-            self._left.add(sender)
+            self._defected.add(sender)
             self._consider_support()
 
     def _consider_support(self) -> None:
@@ -294,7 +298,9 @@ class Peer:
             return
         voters = self.settings.voters
         supporters = (
-            {learner.sid for learner in leader.learners.values()} | (self._reachable - self._left) | {self.settings.sid}
+            {learner.sid for learner in leader.learners.values()}
+            | (self._reachable - self._defected)
+            | {self.settings.sid}
         )
         supporters -= leader.spent
         if sum(sid in supporters for sid in voters) < self.settings.quorum and not leader.failed:
@@ -305,10 +311,10 @@ class Peer:
         leader, learner = self.leader, self.learner
         if leader is not None and leader.failed:
             leader.resign()
-            self._look(leader.failed)
+            self._start_election(leader.failed)
         elif learner is not None and learner.failed:
             learner.resign()
-            self._look(learner.failed)
+            self._start_election(learner.failed)
         elif leader is None and learner is None and self.election.decided is not None:
             self._take_role()
         elif leader is not None and leader.established and self.election.vote.epoch != leader.epoch:
@@ -318,7 +324,7 @@ class Peer:
         ):
             self.election.established(learner.epoch)
 
-    def _look(self, reason: str) -> None:
+    def _start_election(self, reason: str) -> None:
         self.reason = reason
         self.leader = None
         self.learner = None
@@ -327,7 +333,7 @@ class Peer:
         replica = self.replica
         replica.events.append(RoleChange(State.LOOKING, -1, replica.current_epoch, False))
         self.election.incomplete = replica.incomplete
-        self.election.look(self._now, replica.history.last, replica.current_epoch)
+        self.election.start_round(self._now, replica.history.last, replica.current_epoch)
         if self.election.decided is not None:
             self._take_role()
 
@@ -335,7 +341,7 @@ class Peer:
         vote = self.election.decided
         assert vote is not None
         self.election.decided = None
-        self._left.clear()
+        self._defected.clear()
         state = self.election.state
         self.replica.events.append(RoleChange(state, vote.leader, self.replica.current_epoch, False))
         if state == State.LEADING:
@@ -366,5 +372,5 @@ class Peer:
             None if learner is None else learner.state(now),
             dialling,
             tuple(sorted(self._reachable)),
-            () if leader is None or leader.established else tuple(sorted(self._left)),
+            () if leader is None or leader.established else tuple(sorted(self._defected)),
         )

@@ -59,15 +59,15 @@ class IncomingLogin:
         while (packet := _packet(self._buffer)) is not None:
             _, token, self._buffer = packet
             try:
-                answer = self._acceptor.evaluate(token)
+                response = self._acceptor.evaluate(token)
             except PermissionError as error:
                 log.warning("refused a member that called from %s:%d: %s", *connection.peer, error)
                 connection.write(_HEAD.pack(_MAGIC, _ERROR, 0))
                 connection.close()
                 return None
-            over = self._acceptor.user is not None
-            connection.write(_HEAD.pack(_MAGIC, _SUCCESS if over else _IN_PROGRESS, len(answer)) + answer)
-            if over:
+            finished = self._acceptor.user is not None
+            connection.write(_HEAD.pack(_MAGIC, _SUCCESS if finished else _IN_PROGRESS, len(response)) + response)
+            if finished:
                 return self._buffer
         return None
 
@@ -101,14 +101,14 @@ class OutgoingLogin:
             if status not in (_IN_PROGRESS, _SUCCESS):
                 raise RemoteProtocolError("the member refused our login; see its log")
             try:
-                answer = self._caller.evaluate(token)
+                response = self._caller.evaluate(token)
             except PermissionError as error:
                 raise RemoteProtocolError(f"login at another member: {error}") from None
             if self._caller.done != (status == _SUCCESS):
                 raise RemoteProtocolError(f"login at another member: status {status} out of turn")
             if self._caller.done:
                 return self._buffer
-            connection.write(_HEAD.pack(_MAGIC, _IN_PROGRESS, len(answer)) + answer)
+            connection.write(_HEAD.pack(_MAGIC, _IN_PROGRESS, len(response)) + response)
         return None
 
 

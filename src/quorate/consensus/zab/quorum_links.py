@@ -29,7 +29,7 @@ STREAM_TURN = 2 * MILLISECOND
 STREAM_PAUSE = 1 * MILLISECOND
 FIRST_PACKET_MAX = 4096
 """Bytes of a learner's first packet; FOLLOWERINFO takes 40."""
-CALLERS_MAX = 128 << 20
+PARTIAL_BYTES_MAX = 128 << 20
 """Bytes kept of packets of all callers that are not whole. Beyond that the caller that keeps most is hung up on: no member's are so many for long."""
 QUEUE_MAX = 256 << 20
 """Bytes queued for a learner that does not keep up, before its link is dropped; it then comes back and syncs."""
@@ -105,7 +105,7 @@ class QuorumLinks:
     def make_room(self) -> None:
         """Packets of callers came in part."""
         kept = {link: link.buffered for link in self.links.values() if not link.dialled}
-        if sum(kept.values()) > CALLERS_MAX:
+        if sum(kept.values()) > PARTIAL_BYTES_MAX:
             greatest = max(kept, key=lambda link: kept[link])
             log.warning("dropping the link of %s:%d: its packet has %d bytes so far", *greatest.address, kept[greatest])
             greatest.abort()

@@ -9,7 +9,7 @@ from collections.abc import Hashable
 from quorate.consensus.contract import NEVER, Outbox
 from quorate.consensus.zab.history import History
 from quorate.consensus.zab.messages import Message, Service, State, ZabEntry, epoch_of
-from quorate.consensus.zab.peer import Drained
+from quorate.consensus.zab.peer import ZabOutput
 from quorate.consensus.zab.replica import Append, RoleChange, ServiceEvent, Synced, WriteRequest, write_state
 from quorate.errors import LocalProtocolError
 
@@ -98,13 +98,13 @@ class Standalone:
         logged = self._logged
         return len(self._proposed), logged[-1][1] - self.history.committed if logged else 0
 
-    def drain(self, hold: bool = False) -> Drained:
+    def drain(self, hold: bool = False) -> ZabOutput:
         if self._proposed and not hold:
             token = self.outbox.token()
             self._writes.append(Append(self._proposed, token))
             self._logged.append((token, self._proposed[-1].zxid))
             self._proposed = []
-        drained = Drained(self._writes, self._events, {}, [], None)
+        drained = ZabOutput(self._writes, self._events, {}, [], None)
         self._writes, self._events = [], []
         return drained
 

@@ -21,9 +21,9 @@ from quorate.consensus.zab.messages import (
 )
 from quorate.errors import RemoteProtocolError
 
-_BEGINNING_MS: Final = 1_193_875_200_000
+_ORIGIN_MS: Final = 1_193_875_200_000
 """2007-11-01, in milliseconds since 1970."""
-_LEAST: Final = 1 << 38
+_ELAPSED_MIN: Final = 1 << 38
 """Milliseconds that have passed at least, for clocks that were never set."""
 
 _NUMBERED: Final = frozenset((Proposals, Notification, FollowerInfo, LeaderInfo, AckEpoch, Diff, Trunc, Snap))
@@ -33,7 +33,7 @@ def check(message: Notification | Packet, wall_ms: int) -> None:
     """Raises RemoteProtocolError, before the core hears of the message."""
     if type(message) not in _NUMBERED:
         return  # it speaks of what the member knows already, and compares
-    passed = max(wall_ms - _BEGINNING_MS, _LEAST)
+    passed = max(wall_ms - _ORIGIN_MS, _ELAPSED_MIN)
     if isinstance(message, Proposals):
         # within a message they grow
         epoch = epoch_of(message.entries[-1].zxid) if message.entries else 0

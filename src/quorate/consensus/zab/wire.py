@@ -41,11 +41,11 @@ from quorate.errors import RemoteProtocolError
 
 # ===== election port =====
 
-GREETING_V1 = -65536
-GREETING_V2 = -65535
-GREETING_HEAD: Final = Struct(">qqi")
+INITIAL_MESSAGE_V1 = -65536
+INITIAL_MESSAGE_V2 = -65535
+INITIAL_MESSAGE_HEADER: Final = Struct(">qqi")
 """protocol, sid, length of the address."""
-GREETING_MAX_ADDRESS = 2048
+ADDRESS_MAX = 2048
 NOTIFICATION_MAX = 512 * 1024
 UNKNOWN_OBSERVER = (1 << 63) - 1
 """The sid that an observer outside the configuration sends."""
@@ -61,31 +61,29 @@ _IDENTITY_MAX: Final = 1 << 20
 """Bytes. Apache's followers forward as many names as a client gives itself, each as long as a request may be."""
 
 
-def greeting(sid: int, address: str) -> bytes:
+def encode_initial_message(sid: int, address: str) -> bytes:
     """What the dialling side of an election connection sends first; ``address`` is its own host:electionPort."""
     raw = address.encode()
-    return GREETING_HEAD.pack(GREETING_V1, sid, len(raw)) + raw
+    return INITIAL_MESSAGE_HEADER.pack(INITIAL_MESSAGE_V1, sid, len(raw)) + raw
 
 
-def read_greeting(data: bytes) -> tuple[int, int] | None:
+def decode_initial_message(data: bytes) -> tuple[int, int] | None:
     """(sid, bytes used), or None if more bytes are needed. Raises RemoteProtocolError."""
     if len(data) < 8:
         return None
     protocol: int = LONG.unpack_from(data)[0]
     if protocol >= 0:
         return protocol, 8  # a server older than 3.5 sends its sid alone
-    if protocol not in (GREETING_V1, GREETING_V2):
+    if protocol not in (INITIAL_MESSAGE_V1, INITIAL_MESSAGE_V2):
         raise RemoteProtocolError(f"election greeting with unknown protocol {protocol}")
-    if len(data) < GREETING_HEAD.size:
+    if len(data) < INITIAL_MESSAGE_HEADER.size:
         return None
-    _, sid, length = GREETING_HEAD.unpack_from(data)
-    if not 0 < length <= GREETING_MAX_ADDRESS:
-        raise RemoteProtocolError(
-            f"election greeting with an address of {length} bytes, expected 1 to {GREETING_MAX_ADDRESS}"
-        )
-    if len(data) < GREETING_HEAD.size + length:
+    _, sid, length = INITIAL_MESSAGE_HEADER.unpack_from(data)
+    if not 0 < length <= ADDRESS_MAX:
+        raise RemoteProtocolError(f"election greeting with an address of {length} bytes, expected 1 to {ADDRESS_MAX}")
+    if len(data) < INITIAL_MESSAGE_HEADER.size + length:
         return None
-    return sid, GREETING_HEAD.size + length
+    return sid, INITIAL_MESSAGE_HEADER.size + length
 
 
 def encode_notification(n: Notification) -> bytes:

@@ -96,7 +96,7 @@ class ControllerMember:
         self.controllers = Channel(env, config.node_id, config.voters, lambda: self.leader, self.service)
         self.port = ControllerPort(env, config, self.service)
         self._joiner = Joiner(env, self.controllers, _wish(config, cluster_id, directory), self._is_member)
-        self._host.links.guests = self.port.accept
+        self._host.links.fallback = self.port.accept
         if self._guard is not None:
             self._guard.watch(self.image)
             self.listen(self._guard.authorizer)
@@ -127,7 +127,7 @@ class ControllerMember:
         """``ControllerService``'s ``missing``."""
         if broker not in self.voters() or self._present(broker):
             return None
-        return SILENCE if self._host.links.hung_up_on(sid_of(broker)) else 0
+        return SILENCE if self._host.links.timed_out(sid_of(broker)) else 0
 
     def suspects(self, broker: int) -> bool:
         """Not for long: it may live, and only not reach this node."""

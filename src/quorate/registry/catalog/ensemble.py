@@ -6,7 +6,7 @@ from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.registry.catalog.tree_cache import Found, Mirror
-from quorate.zookeeper.client import Client, Reply, Unsent, WatchedEvent, requests
+from quorate.zookeeper.client import Client, Reply, UnsentError, WatchedEvent, requests
 from quorate.zookeeper.client.requests import Request
 from quorate.zookeeper.client.session import Done
 from quorate.zookeeper.protocol.acl import OPEN_ACL, AclEntry, intern_acl
@@ -168,7 +168,7 @@ class Ensemble:
         try:
             # ZooKeeper commits operations that go together also if they change nothing, or fail
             self.client.ask(requests.multi([requests.check("/")]) if certain else requests.sync("/"), synced)
-        except Unsent:
+        except UnsentError:
             self._syncing = False
             fresh(False)
 

@@ -10,7 +10,7 @@ from typing import Final
 from quorate.registry.catalog.catalog import Catalogue
 from quorate.registry.catalog.ensemble import Ensemble
 from quorate.registry.catalog.tree_cache import Found
-from quorate.zookeeper.client import Reply, Unsent, requests
+from quorate.zookeeper.client import Reply, UnsentError, requests
 from quorate.zookeeper.protocol.constants import Code
 
 log = logging.getLogger(__name__)
@@ -50,7 +50,7 @@ class Offset:
                 ensemble.ask(ensemble.create(self._path, data), self._written)
             else:
                 ensemble.ask(requests.set_data(self._path, data, self._version), self._written)
-        except Unsent:
+        except UnsentError:
             return  # the next connection begins anew
 
     def _written(self, reply: Reply) -> None:

@@ -11,7 +11,7 @@ from hashlib import blake2b
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.registry.catalog.ensemble import Ensemble
 from quorate.registry.catalog.records import Instance, Node, encode_name
-from quorate.zookeeper.client import Reply, Unsent, requests
+from quorate.zookeeper.client import Reply, UnsentError, requests
 from quorate.zookeeper.protocol.constants import Code
 
 log = logging.getLogger(__name__)
@@ -115,5 +115,5 @@ class Members:
     def _ask(self, request: requests.Request, done: Callable[[Reply], None]) -> None:
         try:
             self._ensemble.ask(request, done)
-        except Unsent:
+        except UnsentError:
             return  # the next connection begins anew

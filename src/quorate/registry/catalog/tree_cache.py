@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
 
-from quorate.zookeeper.client import Reply, Unsent, requests
+from quorate.zookeeper.client import Reply, UnsentError, requests
 from quorate.zookeeper.client.requests import Request, Stat, WatchedEvent
 from quorate.zookeeper.client.session import Done
 from quorate.zookeeper.protocol.constants import Code
@@ -85,7 +85,7 @@ class Mirror:
         self._round = None
         try:
             self._ask(requests.add_watch(self.root, recursive=True), self._watched)
-        except Unsent as error:
+        except UnsentError as error:
             log.warning("%s cannot be watched: %s", self.root, error)
             return
         self._schedule()
@@ -195,7 +195,7 @@ class Mirror:
             round.open += 1
             try:
                 self._ask(request, answered)
-            except Unsent as error:
+            except UnsentError as error:
                 # the connection is about to end, and the next one begins anew
                 log.info("reading %s was interrupted: %s", self.root, error)
                 return

@@ -13,7 +13,7 @@ from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.registry.catalog.ensemble import Ensemble
 from quorate.registry.catalog.guards import Guards
 from quorate.registry.catalog.records import Instance, Node, pack
-from quorate.zookeeper.client import Reply, Unsent, requests
+from quorate.zookeeper.client import Reply, UnsentError, requests
 from quorate.zookeeper.client.requests import Request
 from quorate.zookeeper.protocol.constants import Code
 
@@ -171,7 +171,7 @@ class _Change(Generic[Record]):
     def _ask(self, request: Request, answered: Callable[[Reply], None]) -> None:
         try:
             self._writer.ensemble.ask(request, answered)
-        except Unsent:
+        except UnsentError:
             self._hold()
 
     def _replace(self, reply: Reply, data: bytes) -> None:

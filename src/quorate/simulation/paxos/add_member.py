@@ -1,7 +1,7 @@
 """A new member for every group, at the end of a run, when all is calm: whoever leads by then and whatever happened before, it can be added."""
 
 from quorate.consensus.paxos.host import Host
-from quorate.consensus.paxos.reconfiguration import Ended
+from quorate.consensus.paxos.reconfiguration import ChangeCallback
 from quorate.errors import QuorateError
 from quorate.simulation.paxos.world import World
 
@@ -43,7 +43,7 @@ class MemberAddition:
             world.enter(leader, host.add_member, group, world.member(self.sid), timeout, self._callback(group))
         return False
 
-    def _callback(self, group: int) -> Ended:
+    def _callback(self, group: int) -> ChangeCallback:
         def on_result(error: QuorateError | None) -> None:
             self._world.probe(f"grown: {error is None}")
             self._pending.pop(group, None)

@@ -8,8 +8,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-from quorate.consensus.paxos.messages import Accepted, Adopt, Promise, StorePromise
-from quorate.consensus.paxos.peer import Drained
+from quorate.consensus.paxos.messages import Accepted, AdoptLog, Promise, StorePromise
+from quorate.consensus.paxos.peer import PaxosOutput
 from quorate.simulation.engine import nemesis
 from quorate.simulation.engine.byzantine import FaultyPeer
 from quorate.simulation.engine.machine import Machine
@@ -75,8 +75,8 @@ class Nemesis(nemesis.Nemesis):
     def _crash_at_adoption(self, sid: int, operations: int, down: int) -> None:
         """Power is lost while it replaces chosen entries of its log by a leader's, which are the same."""
 
-        def sniper(drained: Drained, promises: AcceptorPromises) -> None:
-            if any(isinstance(write, Adopt) and write.first <= promises.chosen for write in drained.writes):
+        def sniper(drained: PaxosOutput, promises: AcceptorPromises) -> None:
+            if any(isinstance(write, AdoptLog) and write.first <= promises.chosen for write in drained.writes):
                 del self._world.snipers[sid]
                 self._crash_at_disk(sid, operations, 0, down)
 
@@ -95,8 +95,8 @@ class Nemesis(nemesis.Nemesis):
         """The process dies while it writes what it promises or accepts, comes back, finds it in the cache, is slow to sync
         it, and power is lost as soon as it says so."""
 
-        def sniper(drained: Drained, promises: AcceptorPromises) -> None:
-            if any(isinstance(write, StorePromise | Adopt) for write in drained.writes):
+        def sniper(drained: PaxosOutput, promises: AcceptorPromises) -> None:
+            if any(isinstance(write, StorePromise | AdoptLog) for write in drained.writes):
                 del self._world.snipers[sid]
                 self._crash_at_disk(sid, operations, 1, down)
                 self._world.on_next_start[sid] = lambda: self._await_promise(sid, outage)
@@ -104,7 +104,7 @@ class Nemesis(nemesis.Nemesis):
         self._world.snipers[sid] = sniper
 
     def _await_promise(self, sid: int, outage: int) -> None:
-        def sniper(drained: Drained, promises: AcceptorPromises) -> None:
+        def sniper(drained: PaxosOutput, promises: AcceptorPromises) -> None:
             if any(isinstance(message, Promise | Accepted) for sent in drained.messages.values() for message in sent):
                 del self._world.snipers[sid]
                 self._world.scheduler.after(2 * self._options["delay"], self._lose_power, sid, outage)
@@ -210,7 +210,10 @@ class Nemesis(nemesis.Nemesis):
                     world.network.unblock(source, held.pop())
 
             def sniper(
-                drained: Drained, promises: AcceptorPromises, sid: int = other, release: Callable[[], None] = release
+                drained: PaxosOutput,
+                promises: AcceptorPromises,
+                sid: int = other,
+                release: Callable[[], None] = release,
             ) -> None:
                 if any(isinstance(message, Promise) for sent in drained.messages.values() for message in sent):
                     del world.snipers[sid]

@@ -15,8 +15,8 @@ from quorate.consensus.paxos.acceptor import Acceptor
 from quorate.consensus.paxos.group import Group, Limits
 from quorate.consensus.paxos.host import Host, HostSettings
 from quorate.consensus.paxos.members import PEER, PaxosMember
-from quorate.consensus.paxos.messages import Accepted, Adopt, Message, Promise, round_of
-from quorate.consensus.paxos.peer import Drained
+from quorate.consensus.paxos.messages import Accepted, AdoptLog, Message, Promise, round_of
+from quorate.consensus.paxos.peer import PaxosOutput
 from quorate.consensus.paxos.snapshot_transfer import REQUEST
 from quorate.consensus.state_machine import LogReplica, Restorer
 from quorate.kv.server.service import KvService
@@ -62,7 +62,7 @@ class AcceptorPromises:
             return False
         log = acceptor.log
         # what is about to be replaced on disk is replaced in memory already
-        replaced = [write.first for write in acceptor.writes if isinstance(write, Adopt)]
+        replaced = [write.first for write in acceptor.writes if isinstance(write, AdoptLog)]
         if index > min([self.durable, log.last, *[first - 1 for first in replaced]]):
             return False
         return index <= log.base or log.between(index, index)[0].payload == payload
@@ -188,7 +188,7 @@ class _Observer:
         group.peer.persisted = self.persisted  # type: ignore[method-assign]  # the same
         group.serve = self.serve  # type: ignore[method-assign]  # the same
 
-    def drain(self) -> Drained:
+    def drain(self) -> PaxosOutput:
         drained = self._drain()
         sniper = self._incarnation.world.snipers.get(self._incarnation.sid)
         if sniper is not None:
@@ -202,7 +202,7 @@ class _Observer:
         promised = promises.promised
         if drained.writes:
             for write in drained.writes:
-                if isinstance(write, Adopt):
+                if isinstance(write, AdoptLog):
                     # what the disk has from there on is about to be replaced
                     kept = write.first - 1
                     self._unsynced = [(token, min(last, kept)) for token, last in self._unsynced]
@@ -248,7 +248,7 @@ class World(Cluster[HostIncarnation, WatermarkedVolumes]):
         """Of each group the greatest index that anybody has applied."""
         self.leaders: dict[tuple[int, int], int] = {}
         self.promises = {sid: {group: AcceptorPromises() for group in self.groups} for sid in self.sids}
-        self.snipers: dict[int, Callable[[Drained, AcceptorPromises], None]] = {}
+        self.snipers: dict[int, Callable[[PaxosOutput, AcceptorPromises], None]] = {}
         """By member: told of what it is about to write and say, to strike just then."""
         self.recently_sent: dict[int, deque[SentMessage]] = {}
         """Of members that are about to lie: what they said last."""

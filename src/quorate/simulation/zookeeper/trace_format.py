@@ -28,7 +28,7 @@ from quorate.consensus.zab.messages import (
     Trunc,
     UpToDate,
 )
-from quorate.consensus.zab.wire import NOTIFICATION_MAX, PacketDecoder, decode_notification, read_greeting
+from quorate.consensus.zab.wire import NOTIFICATION_MAX, PacketDecoder, decode_initial_message, decode_notification
 from quorate.errors import RemoteProtocolError
 from quorate.zookeeper.persistence.snapshot import SnapshotParser
 from quorate.zookeeper.protocol.constants import (
@@ -127,7 +127,7 @@ class _Election:
         frames.buffer += data
         parts: list[str] = []
         if not self._greeted:
-            greeting = read_greeting(frames.buffer)
+            greeting = decode_initial_message(frames.buffer)
             if greeting is not None:
                 sid, used = greeting
                 frames.buffer = frames.buffer[used:]

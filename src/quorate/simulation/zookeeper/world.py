@@ -8,7 +8,7 @@ from typing import Any, Final, Protocol, cast
 from quorate.consensus.watermark import Watermark
 from quorate.consensus.zab.election import Election
 from quorate.consensus.zab.messages import AckEpoch, Acks, LeaderInfo, Message, State, ZabEntry, first_zxid
-from quorate.consensus.zab.peer import Drained, Peer
+from quorate.consensus.zab.peer import Peer, ZabOutput
 from quorate.consensus.zab.replica import Append, InstallSnapshot, RoleChange, Truncate, WriteRequest
 from quorate.consensus.zab.standalone import Standalone
 from quorate.errors import QuorateError
@@ -29,8 +29,8 @@ from quorate.simulation.zookeeper.member import (
 )
 from quorate.simulation.zookeeper.trace_format import PortKind, ZooKeeperFormatter
 from quorate.verification.checkers.log_agreement import LogAgreement
-from quorate.zookeeper.admin.four_letter_words import answer
-from quorate.zookeeper.admin.member_status import MemberReport
+from quorate.zookeeper.admin.four_letter_words import execute
+from quorate.zookeeper.admin.member_status import MemberStatus
 from quorate.zookeeper.persistence.purge import Purger
 from quorate.zookeeper.persistence.store import Store, StoreSettings
 from quorate.zookeeper.persistence.watermark import HistoryWatermark
@@ -76,12 +76,12 @@ class MemberIncarnation:
         )
         file = Watermark(env, world.disks[self.sid].watermark, self.sid, "")
         store = Store(log_disk, data_disk, env, settings, HistoryWatermark(file, config.voter))
-        report = MemberReport(config, "", {}, usage, host_environment)
+        report = MemberStatus(config, "", {}, usage, host_environment)
         member = ZooKeeperMember(
             env,
             config,
             store,
-            lambda word, argument, secure: answer(word, report, config.four_letter_words, argument, secure),
+            lambda word, argument, secure: execute(word, report, config.four_letter_words, argument, secure),
             self._failed,
         )
         report.attach(member)
@@ -213,7 +213,7 @@ class _Observer:
                 world.checker.serving(sid, role.leader, role.epoch, tree.last_zxid)
             world.served(self._incarnation)
 
-    def send(self, drained: Drained) -> None:
+    def send(self, drained: ZabOutput) -> None:
         world, peer = self._world, self._member.peer
         if peer is not None:
             promises = world.promises[self._sid]
@@ -296,11 +296,11 @@ class _BlindElection(Election):
         self._world = world
         self._stream = stream
 
-    def look(self, now: int, last_zxid: int, current_epoch: int) -> None:
+    def start_round(self, now: int, last_zxid: int, current_epoch: int) -> None:
         if self._world.faults_active:
             last_zxid = self._stream.between(0, 1000)
             current_epoch = 0
-        super().look(now, last_zxid, current_epoch)
+        super().start_round(now, last_zxid, current_epoch)
 
 
 class World(Cluster[MemberIncarnation, MemberDisks]):

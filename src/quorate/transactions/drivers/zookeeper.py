@@ -10,7 +10,7 @@ from quorate.errors import UsageError
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process import fork
 from quorate.transactions.drivers.ensemble import EnsembleError, Operation, Request, check_path
-from quorate.zookeeper.client import Client, Reply, Unsent, WatchedEvent, requests
+from quorate.zookeeper.client import Client, Reply, UnsentError, WatchedEvent, requests
 from quorate.zookeeper.protocol.acl import OPEN_ACL, AclEntry
 from quorate.zookeeper.protocol.constants import Event, KeeperState
 
@@ -29,7 +29,7 @@ class _Batch:
         self.replies: list[Reply] = []
         self.begun = False
         """Some of it was sent, and may be carried out."""
-        self.unsent: Unsent | None = None
+        self.unsent: UnsentError | None = None
         self.ended = threading.Event()
 
     def send(self, client: Client) -> None:
@@ -37,7 +37,7 @@ class _Batch:
             for request in self.requests:
                 client.ask(request, self._replied)
                 self.begun = True
-        except Unsent as error:
+        except UnsentError as error:
             self.unsent = error
             self.ended.set()
 

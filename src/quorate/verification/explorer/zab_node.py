@@ -17,7 +17,7 @@ from quorate.consensus.zab.election import Election
 from quorate.consensus.zab.history import follows
 from quorate.consensus.zab.learner import LearnerPhase
 from quorate.consensus.zab.messages import Message, NewLeader, Notification, Packet, Snap, Vote, ZabEntry
-from quorate.consensus.zab.peer import Drained, Peer
+from quorate.consensus.zab.peer import Peer, ZabOutput
 from quorate.consensus.zab.replica import (
     Adopt,
     Append,
@@ -218,7 +218,7 @@ class Node:
         """Everything the core wants done is done or waits here; the messages it sends, by channel, and the links it closes."""
         if self.peer is None:
             return {}, []
-        drained: Drained = self.peer.drain()
+        drained: ZabOutput = self.peer.drain()
         self.writes += drained.writes
         for event in drained.events:
             if isinstance(event, ZabEntry):

@@ -10,7 +10,7 @@ from quorate.common.metrics import CONTENT_TYPE
 from quorate.net.http.message import Request, Response, json_response, method_not_allowed, not_found
 from quorate.zookeeper.admin.four_letter_words import NOT_SERVING, environment
 from quorate.zookeeper.admin.metrics import exposition, monitor
-from quorate.zookeeper.server.stats import MILLISECONDS, OPERATIONS, ServerStats, Sizes
+from quorate.zookeeper.server.stats import MILLISECONDS, OPERATIONS, BufferStats, ServerStats
 from quorate.zookeeper.server.status import VERSION, ConnectionInfo, EnsembleMember, MemberView, Role
 
 COMMAND_URL = "/commands"
@@ -140,7 +140,7 @@ def _stats(view: MemberView, stats: ServerStats) -> Fields:
     }
 
 
-def _sizes(sizes: Sizes) -> Fields:
+def _sizes(sizes: BufferStats) -> Fields:
     return {
         "last_buffer_size": sizes.last,
         "min_buffer_size": sizes.minimum,

@@ -33,7 +33,7 @@ _DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 _MONTHS = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
 
 
-def answer(
+def execute(
     word: bytes, view: MemberView, whitelist: Set[str], argument: bytes = b"", secure: bool = False
 ) -> bytes | None:
     """The answer to ``word``, a key of FOUR_LETTER_WORDS; None if ``argument``, what followed it so far, is not all it needs.

@@ -23,7 +23,7 @@ from quorate.zookeeper.server.status import (
 from quorate.zookeeper.tree.digest import DIGEST_VERSION
 
 
-class MemberReport:
+class MemberStatus:
     """Implements MemberView."""
 
     def __init__(
@@ -83,9 +83,9 @@ class MemberReport:
         return Phase.ELECTION
 
     @property
-    def config(self) -> status.MemberConfig:
+    def config(self) -> status.ConfigSummary:
         config = self._file
-        return status.MemberConfig(
+        return status.ConfigSummary(
             server_id=config.my_id,
             client_port=-1 if config.client_address is None else config.client_address.port,
             secure_client_port=-1 if config.secure_address is None else config.secure_address.port,

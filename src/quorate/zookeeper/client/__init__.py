@@ -2,6 +2,9 @@
 
 from quorate.zookeeper.client.connection import Client
 from quorate.zookeeper.client.requests import Reply, Request, Stat, WatchedEvent
-from quorate.zookeeper.client.session import Unsent
+from quorate.zookeeper.client.session import UnsentError
 
-__all__ = ["Client", "Reply", "Request", "Stat", "Unsent", "WatchedEvent"]
+__all__ = ["Client", "Reply", "Request", "Stat", "Unsent", "UnsentError", "WatchedEvent"]
+
+Unsent = UnsentError
+"""An alias of :class:`UnsentError`, under the name that was documented first."""

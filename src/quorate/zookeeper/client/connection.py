@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 
 from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment, Timer
 from quorate.zookeeper.client.requests import CLOSE, Request, WatchedEvent
-from quorate.zookeeper.client.session import MAX_BUFFER, Done, Session
+from quorate.zookeeper.client.session import MAX_BUFFER, ClientSession, Done
 from quorate.zookeeper.protocol.constants import Event, KeeperState
 
 _BACK_OFF = 20 * MILLISECOND
@@ -16,7 +16,7 @@ def _ignore(_: object) -> None:
 
 
 class Client(BaseHandler):
-    """``servers`` are pairs of host and port. ``tell`` hears of watches and of the session's state. The rest is as in ``Session``.
+    """``servers`` are pairs of host and port. ``watcher`` hears of watches and of the session's state. The rest is as in ``ClientSession``.
 
     All calls and callbacks are on the environment's thread. The client is the handler of its connection, of which it has one at a time.
     """
@@ -25,18 +25,18 @@ class Client(BaseHandler):
         self,
         environment: Environment,
         servers: Sequence[tuple[str, int]],
-        tell: Callable[[WatchedEvent], None] = _ignore,
+        watcher: Callable[[WatchedEvent], None] = _ignore,
         *,
         timeout_ms: int = 10_000,
         credentials: Sequence[tuple[str, bytes]] = (),
         max_buffer: int = MAX_BUFFER,
     ) -> None:
-        self.session = Session(timeout_ms, self._told, environment.random, credentials, max_buffer)
+        self.session = ClientSession(timeout_ms, self._handle_event, environment.random, credentials, max_buffer)
         self.servers = environment.random.sample(servers, len(servers))
         """In the order in which they are tried."""
         self.next_server = 0
         self._environment = environment
-        self._tell = tell
+        self._watcher = watcher
         self._connection: Connection | None = None
         self._timer: Timer | None = None
         """Of the next ping, or of the next attempt to connect."""
@@ -59,21 +59,24 @@ class Client(BaseHandler):
         timeout_ms = max(self.session.timeout_ms // len(self.servers), 1)
         self._environment.connect(host, port, self, timeout_ms)
 
-    def ask(self, request: Request, done: Done) -> None:
+    def send(self, request: Request, done: Done) -> None:
         """Send the request; ``done`` is called once, with the reply. Raises Unsent."""
-        self.session.ask(request, done, self._environment.now())
+        self.session.send(request, done, self._environment.now())
         if not self._flushing:
             # one write for all requests of a turn
             self._flushing = True
             self._environment.call_soon(self._flush)
 
+    ask = send
+    """An alias of :meth:`send`, under the name that was documented first."""
+
     def stop(self) -> None:
-        """Close the session and the connection; ``tell`` then hears of KeeperState.CLOSED. A session that has no connection is left to expire."""
+        """Close the session and the connection; ``watcher`` then hears of KeeperState.CLOSED. A session that has no connection is left to expire."""
         if self._stopped:
             return
         self._stopped = True
         if self.ready:
-            self.ask(CLOSE, _ignore)
+            self.send(CLOSE, _ignore)
         elif self._connection is not None:
             self._connection.abort()
         elif self._timer is not None:
@@ -82,7 +85,7 @@ class Client(BaseHandler):
 
     def _end(self) -> None:
         self._timer = None
-        self._tell(WatchedEvent(Event.NONE, KeeperState.CLOSED))
+        self._watcher(WatchedEvent(Event.NONE, KeeperState.CLOSED))
 
     def pause(self) -> int:
         """Nanoseconds to the next attempt to connect."""
@@ -92,13 +95,13 @@ class Client(BaseHandler):
         longest = min(_BACK_OFF << min(self._rounds, 10), _BACK_OFF_MAX)
         return int(longest * self._environment.random.random())
 
-    def _told(self, event: WatchedEvent) -> None:
+    def _handle_event(self, event: WatchedEvent) -> None:
         if event.type == Event.NONE:
             if event.state == KeeperState.SYNC_CONNECTED:
                 self._rounds = 0
             elif event.state == KeeperState.AUTH_FAILED:
                 self._stopped = True
-        self._tell(event)
+        self._watcher(event)
 
     def _flush(self) -> None:
         self._flushing = False

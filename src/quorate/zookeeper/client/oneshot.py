@@ -27,7 +27,7 @@ async def session(
     connected: asyncio.Future[None] = loop.create_future()
     ended: asyncio.Future[None] = loop.create_future()
 
-    def tell(event: WatchedEvent) -> None:
+    def watcher(event: WatchedEvent) -> None:
         if event.state == KeeperState.SYNC_CONNECTED and not connected.done():
             connected.set_result(None)
         elif event.state == KeeperState.EXPIRED and not connected.done():
@@ -38,7 +38,7 @@ async def session(
             ended.set_result(None)
 
     servers = [split_host_port(address) for address in hosts.split(",")]
-    client = Client(env, servers, tell, credentials=credentials)
+    client = Client(env, servers, watcher, credentials=credentials)
     if id:
         client.session.id, client.session.password = id, password
     client.start()
@@ -50,10 +50,10 @@ async def session(
         await ended
 
 
-async def ask(client: Client, asked: Sequence[requests.Request]) -> list[Reply]:
+async def send_all(client: Client, batch: Sequence[requests.Request]) -> list[Reply]:
     """The replies to requests that are sent at once."""
     loop = asyncio.get_running_loop()
-    replies: list[asyncio.Future[Reply]] = [loop.create_future() for _ in asked]
-    for request, reply in zip(asked, replies, strict=True):
-        client.ask(request, reply.set_result)
+    replies: list[asyncio.Future[Reply]] = [loop.create_future() for _ in batch]
+    for request, reply in zip(batch, replies, strict=True):
+        client.send(request, reply.set_result)
     return list(await asyncio.gather(*replies))

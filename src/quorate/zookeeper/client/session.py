@@ -19,7 +19,7 @@ from quorate.common.jute import BOOL, INT, Reader, pack_buffer, pack_string
 from quorate.errors import QuorateError, RemoteProtocolError
 from quorate.security.digest_md5 import DigestClient
 from quorate.zookeeper.client.requests import HEADER, Reply, Request, WatchedEvent, read_event
-from quorate.zookeeper.client.watches import Watches
+from quorate.zookeeper.client.watches import ClientWatchManager
 from quorate.zookeeper.protocol.constants import (
     AUTH_XID,
     NOTIFICATION_XID,
@@ -48,7 +48,7 @@ _LATE: Final = 100 * MILLISECOND
 _LAST_XID = (1 << 31) - 1
 _CONNECT = Struct(">iqiq")
 """protocol, last zxid seen, timeout in ms, session"""
-_WELCOME = Struct(">iiq")
+_CONNECT_RESPONSE = Struct(">iiq")
 """protocol, timeout in ms, session"""
 _REQUEST = Struct(">ii")
 """xid, type"""
@@ -56,12 +56,12 @@ _REQUEST = Struct(">ii")
 Done = Callable[[Reply], None]
 
 
-class Unsent(QuorateError):
+class UnsentError(QuorateError):
     """The request was not sent, so that it is not carried out."""
 
 
-class Session:
-    """``tell`` hears of watches and of the session's state. ``credentials`` are pairs like ``("digest", b"user:password")``; with the scheme
+class ClientSession:
+    """``watcher`` hears of watches and of the session's state. ``credentials`` are pairs like ``("digest", b"user:password")``; with the scheme
     ``sasl`` the client logs in by SASL (DIGEST-MD5).
 
     ``max_buffer``: jute.maxbuffer of the servers. What is to be sent is added to ``out``.
@@ -70,7 +70,7 @@ class Session:
     def __init__(
         self,
         timeout_ms: int,
-        tell: Callable[[WatchedEvent], None],
+        watcher: Callable[[WatchedEvent], None],
         random: Random,
         credentials: Sequence[tuple[str, bytes]] = (),
         max_buffer: int = MAX_BUFFER,
@@ -80,7 +80,7 @@ class Session:
         """The connection is of no more use, and to be closed."""
         self.xid = 0
         """The number of the latest request."""
-        self._tell = tell
+        self._watcher = watcher
         self._credentials = [(scheme, secret) for scheme, secret in credentials if scheme != _SASL]
         self._users = [secret.decode().partition(":")[::2] for scheme, secret in credentials if scheme == _SASL]
         self._random = random
@@ -98,7 +98,7 @@ class Session:
         self._sent = 0
         self._due = 0
         """When the next tick was asked for."""
-        self._spared = False
+        self._grace_tick = False
         """The server was silent while this process stood still, and has one more tick."""
         self.forget()
 
@@ -109,7 +109,7 @@ class Session:
         self.timeout_ms = self._wanted_timeout_ms
         """What the server granted."""
         self.password = NO_PASSWORD
-        self._watches = Watches()
+        self._watches = ClientWatchManager()
         self._closing = False
 
     @property
@@ -124,17 +124,17 @@ class Session:
 
     # ---- requests
 
-    def ask(self, request: Request, done: Done, now: int) -> None:
+    def send(self, request: Request, done: Done, now: int) -> None:
         """``done`` is called once, with the reply. Raises Unsent."""
         size = len(request.body) + _REQUEST.size
         if not self.ready:
-            raise Unsent("not connected to a ZooKeeper server")
+            raise UnsentError("not connected to a ZooKeeper server")
         if size > self._max_buffer:
-            raise Unsent(f"request of {size} bytes, expected at most {self._max_buffer}")
+            raise UnsentError(f"request of {size} bytes, expected at most {self._max_buffer}")
         if request.body and self._open and self._open_bytes + size > OPEN_BYTES_MAX:
-            raise Unsent(f"{len(self._open)} requests wait for their replies")
+            raise UnsentError(f"{len(self._open)} requests wait for their replies")
         if request.watch and len(self._watches) >= WATCHES_MAX:
-            raise Unsent(f"the session has {WATCHES_MAX} watches already")
+            raise UnsentError(f"the session has {WATCHES_MAX} watches already")
         self.xid = self.xid % _LAST_XID + 1
         self._open.append((self.xid, request, done))
         self._open_bytes += len(request.body) + _REQUEST_BYTES
@@ -152,7 +152,7 @@ class Session:
         self.over = False
         self._buffer = b""
         self._heard = self._due = now
-        self._spared = False
+        self._grace_tick = False
         self._sent = 0
         self._unset_watches = 0
         self._logins = []
@@ -162,14 +162,14 @@ class Session:
     def tick(self, now: int) -> int:
         """Ping if it is time to, or give a silent server up. When to call again."""
         timeout = self.timeout_ms * MILLISECOND
-        patience = timeout * 2 // 3 if self._established else max(timeout // 3, 1)
-        due = self._heard + patience
+        read_timeout = timeout * 2 // 3 if self._established else max(timeout // 3, 1)
+        due = self._heard + read_timeout
         if now >= due:
-            if self._spared or now - self._due < _LATE:
+            if self._grace_tick or now - self._due < _LATE:
                 self.over = True
                 return now
             # what the server has sent meanwhile was not read yet
-            self._spared = True
+            self._grace_tick = True
             due = now + _LATE
         if self._established:
             if now - self._sent >= timeout // 3:
@@ -188,14 +188,14 @@ class Session:
         if self._closing:
             self.forget()
         if established:
-            self._tell(WatchedEvent(Event.NONE, KeeperState.DISCONNECTED))
+            self._watcher(WatchedEvent(Event.NONE, KeeperState.DISCONNECTED))
 
     # ---- what the server says
 
     def received(self, data: bytes, now: int) -> None:
         """Raises RemoteProtocolError."""
         self._heard = now
-        self._spared = False
+        self._grace_tick = False
         buffer = self._buffer + data if self._buffer else data
         offset = 0
         while len(buffer) - offset >= 4 and not self.over:
@@ -211,28 +211,28 @@ class Session:
                 if self._established:
                     self._frame(frame, now)
                 elif self._logins:
-                    self._challenged(frame, now)
+                    self._handle_sasl_challenge(frame, now)
                 else:
-                    self._welcomed(frame, now)
+                    self._handle_connect_response(frame, now)
             except struct.error as error:
                 raise RemoteProtocolError(f"reply of {size} bytes is cut short: {error}") from error
         self._buffer = buffer[offset:]
 
-    def _welcomed(self, frame: bytes, now: int) -> None:
-        _, timeout_ms, session = _WELCOME.unpack_from(frame)
+    def _handle_connect_response(self, frame: bytes, now: int) -> None:
+        _, timeout_ms, session = _CONNECT_RESPONSE.unpack_from(frame)
         if timeout_ms <= 0:
             self.over = True
             self.forget()
-            self._tell(WatchedEvent(Event.NONE, KeeperState.EXPIRED))
+            self._watcher(WatchedEvent(Event.NONE, KeeperState.EXPIRED))
             return
         if self.id and session != self.id:
             raise RemoteProtocolError(f"session {session:#x} in the reply to a client that has session {self.id:#x}")
         self.id, self.timeout_ms = session, timeout_ms
-        self.password = Reader(frame, _WELCOME.size).buffer() or b""
+        self.password = Reader(frame, _CONNECT_RESPONSE.size).buffer() or b""
         self._logins = [DigestClient(SASL_SERVICE, *user, self._random) for user in self._users]
         self._begin(now)
 
-    def _challenged(self, frame: bytes, now: int) -> None:
+    def _handle_sasl_challenge(self, frame: bytes, now: int) -> None:
         """The server's next word in a login."""
         code = HEADER.unpack_from(frame)[2]
         login = self._logins[0]
@@ -241,16 +241,16 @@ class Session:
             token = None if code else Reader(frame, HEADER.size).buffer()
             if token is None:
                 raise PermissionError
-            answer = login.evaluate(token)
+            response = login.evaluate(token)
         except PermissionError:
             self.over = True
-            self._tell(WatchedEvent(Event.NONE, KeeperState.AUTH_FAILED))
+            self._watcher(WatchedEvent(Event.NONE, KeeperState.AUTH_FAILED))
             return
         if login.done:
             del self._logins[0]
             self._begin(now)
         else:
-            self._send(0, Op.SASL, pack_buffer(answer), now)
+            self._send(0, Op.SASL, pack_buffer(response), now)
 
     def _begin(self, now: int) -> None:
         """Log in, and then open the session to its user."""
@@ -263,18 +263,18 @@ class Session:
         for op, body in self._watches.pack(self.last_zxid):
             self._unset_watches += 1
             self._send(SET_WATCHES_XID, op, body, now)
-        self._tell(WatchedEvent(Event.NONE, KeeperState.SYNC_CONNECTED))
+        self._watcher(WatchedEvent(Event.NONE, KeeperState.SYNC_CONNECTED))
 
     def _frame(self, frame: bytes, now: int) -> None:
         xid, zxid, code = HEADER.unpack_from(frame)
         if xid == NOTIFICATION_XID:
             event = read_event(frame)
             self._watches.fired(event.type, event.path)
-            self._tell(event)
+            self._watcher(event)
         elif xid == AUTH_XID:
             if code:
                 self.over = True
-                self._tell(WatchedEvent(Event.NONE, KeeperState.AUTH_FAILED))
+                self._watcher(WatchedEvent(Event.NONE, KeeperState.AUTH_FAILED))
         elif xid == SET_WATCHES_XID and self._unset_watches:
             self._unset_watches -= 1
             if code:
@@ -283,9 +283,9 @@ class Session:
             if not self._open or xid != self._open[0][0]:
                 expected = f"that to request {self._open[0][0]}" if self._open else "none"
                 raise RemoteProtocolError(f"reply to request {xid}, expected {expected}")
-            self._answered(frame, zxid, code)
+            self._handle_reply(frame, zxid, code)
 
-    def _answered(self, frame: bytes, zxid: int, code: int) -> None:
+    def _handle_reply(self, frame: bytes, zxid: int, code: int) -> None:
         _, request, done = self._open[0]
         reply = request.reply(frame)
         self._open.popleft()

@@ -9,11 +9,11 @@ from quorate.zookeeper.protocol.constants import Event, Op
 
 _CHUNK_BYTES = 128 * 1024
 """Of paths in one request; more would exceed what a server takes."""
-_ONCE: Final = 3
+_ONE_TIME_KINDS: Final = 3
 """Kinds of watches that end with their event; setWatches knows only these."""
 
 
-class Watches:
+class ClientWatchManager:
     """A watch ends with its event, unless addWatch set it."""
 
     __slots__ = ("children", "data", "exists", "persistent", "recursive")
@@ -69,6 +69,6 @@ class Watches:
 
 def _request(last_zxid: int, chunk: tuple[list[bytes], ...]) -> tuple[int, bytes]:
     """setWatches2 only if it is needed: servers before 3.6 do not know it."""
-    op = Op.SET_WATCHES2 if any(chunk[_ONCE:]) else Op.SET_WATCHES
-    lists = chunk if op == Op.SET_WATCHES2 else chunk[:_ONCE]
+    op = Op.SET_WATCHES2 if any(chunk[_ONE_TIME_KINDS:]) else Op.SET_WATCHES
+    lists = chunk if op == Op.SET_WATCHES2 else chunk[:_ONE_TIME_KINDS]
     return op, LONG.pack(last_zxid) + b"".join(INT.pack(len(paths)) + b"".join(paths) for paths in lists)

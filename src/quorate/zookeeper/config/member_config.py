@@ -55,7 +55,7 @@ class ServerSpec(NamedTuple):
         return text if self.secure is None else f"{text};{self.secure}"
 
 
-class Warned(NamedTuple):
+class ConfigWarning(NamedTuple):
     """Something in the file that the user should know of; the member starts nevertheless."""
 
     message: str
@@ -158,7 +158,7 @@ class MemberConfig:
     metrics_address: Address | None = None
     """Where Prometheus may scrape; None unless metricsProvider.className asks for it."""
 
-    warnings: list[Warned] = field(default_factory=list)
+    warnings: list[ConfigWarning] = field(default_factory=list)
 
     @property
     def participants(self) -> tuple[ServerSpec, ...]:

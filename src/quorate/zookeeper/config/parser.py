@@ -22,15 +22,15 @@ from quorate.common.properties import Property
 from quorate.errors import ConfigError
 from quorate.security.tls_settings import TlsSettings
 from quorate.zookeeper.config import sasl, tls
-from quorate.zookeeper.config.member_config import WILDCARD, Address, MemberConfig, PeerType, ServerSpec, Warned
+from quorate.zookeeper.config.member_config import WILDCARD, Address, ConfigWarning, MemberConfig, PeerType, ServerSpec
 from quorate.zookeeper.config.unsupported_keys import (
-    CLIENT_TLS_UNDONE,
-    MEMBER_TLS_UNDONE,
+    CLIENT_TLS_UNSUPPORTED,
+    MEMBER_TLS_UNSUPPORTED,
     REFUSE,
-    UNDONE,
+    UNSUPPORTED,
     X509_PROVIDER,
-    Undone,
-    undone,
+    Unsupported,
+    find_unsupported,
 )
 from quorate.zookeeper.persistence.compression import GZIP, PLAIN, SNAPPY
 from quorate.zookeeper.protocol.constants import FOUR_LETTER_WORDS
@@ -124,9 +124,9 @@ class _Parser:
         self.client_port: int | None = None
         self.secure_host: str | None = None
         self.secure_port: int | None = None
-        self.of_tls: list[Property] = []
+        self.tls_settings: list[Property] = []
         """Settings that matter with a secure port only. Whether there is one shows at the end."""
-        self.of_logins: dict[str, str] = {}
+        self.login_settings: dict[str, str] = {}
         """Settings that say how clients and members log in."""
         self.dynamic_file: str | None = None
         self.create_folders = True
@@ -166,19 +166,19 @@ class _Parser:
     def dispatch(self, setting: Property) -> None:
         self.at = setting
         key, value, _ = setting
-        if any(key in kind.done or key in kind.undone for kind in _TLS):
-            self.of_tls.append(setting)
+        if any(key in kind.supported or key in kind.unsupported for kind in _TLS):
+            self.tls_settings.append(setting)
             return
         if sasl.is_known(key):
-            self.of_logins[key] = value
+            self.login_settings[key] = value
             return
-        done = _DONE.get(key)
-        if done is not None:
-            done(self, value)
+        supported = _SUPPORTED.get(key)
+        if supported is not None:
+            supported(self, value)
             return
-        instead = undone(key)
+        instead = find_unsupported(key)
         if instead is not None:
-            self.set_undone(instead)
+            self.set_unsupported(instead)
         elif key.startswith("server."):
             if "dynamicConfigFile" in self.seen:
                 self.fail(f"{key} must stand in the file that dynamicConfigFile names")
@@ -186,7 +186,7 @@ class _Parser:
         else:
             self.warn(f"{key} has no effect: it is not a setting of ZooKeeper{self.suggestion(key)}")
 
-    def set_undone(self, instead: Undone) -> None:
+    def set_unsupported(self, instead: Unsupported) -> None:
         key, value, _ = self.at
         if value.lower() in instead.harmless:
             return
@@ -200,10 +200,10 @@ class _Parser:
         lowered = {
             known.lower(): known
             for known in [
-                *UNDONE,
-                *_DONE,
+                *UNSUPPORTED,
+                *_SUPPORTED,
                 *sasl.KEYS,
-                *[key for kind in _TLS for key in (*kind.done, *kind.undone)],
+                *[key for kind in _TLS for key in (*kind.supported, *kind.unsupported)],
             ]
         }
         close = get_close_matches(key.lower(), lowered, n=1, cutoff=0.7)
@@ -240,11 +240,11 @@ class _Parser:
         raise ConfigError(message, self.file, self.at.line)
 
     def warn(self, message: str, line: int | None = None) -> None:
-        self.config.warnings.append(Warned(message, self.file, self.at.line if line is None else line))
+        self.config.warnings.append(ConfigWarning(message, self.file, self.at.line if line is None else line))
 
     def note(self, message: str) -> None:
         """A warning that no single line is to blame for."""
-        self.config.warnings.append(Warned(message, self.file))
+        self.config.warnings.append(ConfigWarning(message, self.file))
 
     def integer(self, value: str, low: int, high: int = _INT_MAX) -> int:
         number = parse_int(value)
@@ -353,15 +353,15 @@ class _Parser:
 
     def set_four_letter_words(self, value: str) -> None:
         known = frozenset([word.decode() for word in FOUR_LETTER_WORDS])
-        asked = [word.strip() for word in value.split(",") if word.strip()]
-        if "*" in asked:
+        requested = [word.strip() for word in value.split(",") if word.strip()]
+        if "*" in requested:
             self.config.four_letter_words = known
             return
-        for word in asked:
+        for word in requested:
             if word not in known:
                 self.warn(f"{self.at.key}: {word!r} is not a four-letter command and is left out")
         # Apache's own scripts depend on srvr, so it is always allowed
-        self.config.four_letter_words = known.intersection(["srvr", *asked])
+        self.config.four_letter_words = known.intersection(["srvr", *requested])
 
     def set_super_digest(self, value: str) -> None:
         if ":" not in value:
@@ -509,17 +509,17 @@ class _Parser:
 
     def finish_client_addresses(self) -> None:
         config, myself = self.config, self.config.myself
-        config.client_address = self.agreed(
+        config.client_address = self.merge_address(
             "clientPort", self.client_host, self.client_port, None if myself is None else myself.client
         )
         # 0 stands for no port: nobody could know which one it is
-        config.secure_address = self.agreed(
+        config.secure_address = self.merge_address(
             "secureClientPort", self.secure_host, self.secure_port or None, None if myself is None else myself.secure
         )
         if config.client_address is None and config.secure_address is None:
             self.note("clientPort is not set, so no client can connect")
 
-    def agreed(self, key: str, host: str | None, port: int | None, dynamic: Address | None) -> Address | None:
+    def merge_address(self, key: str, host: str | None, port: int | None, dynamic: Address | None) -> Address | None:
         """The address that ``key`` names and that of the server's own line (``dynamic``), which must not contradict each other."""
         static = None if port is None else Address(host or WILDCARD, port)
         if static is None and host is not None and key not in self.seen:
@@ -553,23 +553,25 @@ class _Parser:
         def warn(key: str, message: str) -> None:
             self.warn(message, self.seen[key].line)
 
-        config.logins = sasl.read(self.of_logins, schemes, config.standalone, self.read, self.fail_at, warn)
+        config.logins = sasl.read(self.login_settings, schemes, config.standalone, self.read, self.fail_at, warn)
 
     def port_with_tls(self, kind: "_TlsKeys", wanted: bool) -> TlsSettings | None:
-        settings = [setting for setting in self.of_tls if setting.key in kind.done or setting.key in kind.undone]
+        settings = [
+            setting for setting in self.tls_settings if setting.key in kind.supported or setting.key in kind.unsupported
+        ]
         for setting in settings:
             self.at = setting
             if not wanted:
                 self.warn(f"{setting.key} has no effect: it matters with {kind.needed} only")
-            elif setting.key in kind.undone:
-                self.set_undone(kind.undone[setting.key])
+            elif setting.key in kind.unsupported:
+                self.set_unsupported(kind.unsupported[setting.key])
         if not wanted:
             return None
 
         def fail(key: str, message: str) -> NoReturn:
-            for asking in (key, *kind.switches):
-                if asking in self.seen:
-                    self.fail_at(asking, message)
+            for required_by in (key, *kind.switches):
+                if required_by in self.seen:
+                    self.fail_at(required_by, message)
             raise ConfigError(message, *self.server_lines[self.config.my_id])
 
         return tls.read({setting.key: setting.value for setting in settings}, fail, kind.prefix)
@@ -590,8 +592,8 @@ class _TlsKeys(NamedTuple):
     """The keys of one kind of port with TLS, and those that ask for it."""
 
     prefix: str
-    done: frozenset[str]
-    undone: dict[str, Undone]
+    supported: frozenset[str]
+    unsupported: dict[str, Unsupported]
     switches: tuple[str, ...]
     needed: str
     """The same in a few words."""
@@ -600,14 +602,14 @@ class _TlsKeys(NamedTuple):
 _CLIENT_TLS = _TlsKeys(
     tls.CLIENTS,
     tls.CLIENT_KEYS,
-    CLIENT_TLS_UNDONE,
+    CLIENT_TLS_UNSUPPORTED,
     ("secureClientPort", "client.portUnification"),
     "secureClientPort",
 )
 _MEMBER_TLS = _TlsKeys(
     tls.MEMBERS,
     tls.MEMBER_KEYS,
-    MEMBER_TLS_UNDONE,
+    MEMBER_TLS_UNSUPPORTED,
     ("sslQuorum", "portUnification", "admin.forceHttps", "admin.portUnification"),
     "sslQuorum or admin.forceHttps",
 )
@@ -625,7 +627,7 @@ def _field(name: str, convert: Callable[[_Parser, str], object]) -> _Setter:
     return setter
 
 
-def _kept(name: str, convert: Callable[[_Parser, str], object]) -> _Setter:
+def _deferred(name: str, convert: Callable[[_Parser, str], object]) -> _Setter:
     """A key that the parser keeps until the whole file is read."""
 
     def setter(parser: _Parser, value: str) -> None:
@@ -670,9 +672,9 @@ def _host(parser: _Parser, value: str) -> str:
     return value.removeprefix("[").removesuffix("]")
 
 
-_DONE: dict[str, _Setter] = {
+_SUPPORTED: dict[str, _Setter] = {
     "dataDir": _field("data_dir", _Parser.path),
-    "datadir.autocreate": _kept("create_folders", _Parser.boolean),
+    "datadir.autocreate": _deferred("create_folders", _Parser.boolean),
     "dataLogDir": _field("data_log_dir", _Parser.path),
     "tickTime": _field("tick_time", _number(1)),
     "initLimit": _field("init_limit_ticks", _number(0)),
@@ -683,11 +685,11 @@ _DONE: dict[str, _Setter] = {
     "electionAlg": _Parser.set_election_algorithm,
     "standaloneEnabled": _field("standalone_enabled", _Parser.strict_boolean),
     "quorumListenOnAllIPs": _field("quorum_listen_on_all_ips", _Parser.strict_boolean),
-    "dynamicConfigFile": _kept("dynamic_file", _text),
-    "clientPort": _kept("client_port", lambda parser, value: parser.port(value, 0)),
-    "clientPortAddress": _kept("client_host", _host),
-    "secureClientPort": _kept("secure_port", lambda parser, value: parser.port(value, 0)),
-    "secureClientPortAddress": _kept("secure_host", _host),
+    "dynamicConfigFile": _deferred("dynamic_file", _text),
+    "clientPort": _deferred("client_port", lambda parser, value: parser.port(value, 0)),
+    "clientPortAddress": _deferred("client_host", _host),
+    "secureClientPort": _deferred("secure_port", lambda parser, value: parser.port(value, 0)),
+    "secureClientPortAddress": _deferred("secure_host", _host),
     "sslQuorum": _field("ssl_quorum", _Parser.strict_boolean),
     "portUnification": _field("quorum_port_unification", _Parser.strict_boolean),
     "client.portUnification": _field("port_unification", _Parser.boolean),
@@ -723,12 +725,12 @@ _DONE: dict[str, _Setter] = {
     "admin.forceHttps": _field("admin_https", _Parser.boolean),
     "admin.portUnification": _field("admin_port_unification", _Parser.boolean),
     "admin.needClientAuth": _field("admin_client_auth", _Parser.boolean),
-    "admin.serverAddress": _kept("admin_host", _host),
+    "admin.serverAddress": _deferred("admin_host", _host),
     "admin.serverPort": _Parser.set_admin_port,
     "admin.commandURL": _Parser.set_command_url,
     "admin.idleTimeout": _property("admin_idle_timeout", -_INT_MAX),
-    "metricsProvider.className": _kept("metrics_provider", _text),
-    "metricsProvider.httpHost": _kept("metrics_host", _host),
-    "metricsProvider.httpPort": _kept("metrics_port", lambda parser, value: value),
+    "metricsProvider.className": _deferred("metrics_provider", _text),
+    "metricsProvider.httpHost": _deferred("metrics_host", _host),
+    "metricsProvider.httpPort": _deferred("metrics_port", lambda parser, value: value),
 }
 """What a member does, by the key's name in the file."""

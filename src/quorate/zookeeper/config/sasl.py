@@ -27,15 +27,15 @@ _KEEP_FAILED: Final = "allowSaslFailedClients"
 _REQUIRE_SASL: Final = "sessionRequireClientSASLAuth"
 _REQUIRE: Final = "enforce.auth.enabled"
 _REQUIRED_SCHEMES: Final = "enforce.auth.schemes"
-OF_MEMBERS: Final = (
+MEMBER_KEYS: Final = (
     _SERVER_REQUIRES,
     _LEARNER_REQUIRES,
     "quorum.auth.server.saslLoginContext",
     "quorum.auth.learner.saslLoginContext",
 )
-OF_CLIENTS: Final = (_SECTION, _SUPER_PASSWORD, _KEEP_FAILED)
+CLIENT_KEYS: Final = (_SECTION, _SUPER_PASSWORD, _KEEP_FAILED)
 KEYS: Final = frozenset(
-    (FILE, ENABLED, *OF_MEMBERS, *OF_CLIENTS, _SUPER_USER, _REQUIRE_SASL, _REQUIRE, _REQUIRED_SCHEMES)
+    (FILE, ENABLED, *MEMBER_KEYS, *CLIENT_KEYS, _SUPER_USER, _REQUIRE_SASL, _REQUIRE, _REQUIRED_SCHEMES)
 )
 
 
@@ -70,21 +70,21 @@ def is_known(key: str) -> bool:
 def read(
     values: Mapping[str, str],
     switched_on: Mapping[str, str],
-    alone: bool,
+    standalone: bool,
     read_file: Callable[[str], bytes],
     fail: Fail,
     warn: Callable[[str, str], None],
 ) -> Logins:
-    """What the keys say. ``switched_on``: schemes besides BUILT_IN, with the key that asks for each; ``alone``: there are no other members."""
-    reading = _Reading(values, read_file, fail, warn)
+    """What the keys say. ``switched_on``: schemes besides BUILT_IN, with the key that asks for each; ``standalone``: there are no other members."""
+    reading = _LoginParser(values, read_file, fail, warn)
     schemes = BUILT_IN.union(switched_on)
     clients = reading.clients(switched_on.get("sasl", ""))
     return Logins(
-        schemes, reading.required(schemes), clients, None if alone else reading.members(), values.get(FILE, "")
+        schemes, reading.required(schemes), clients, None if standalone else reading.members(), values.get(FILE, "")
     )
 
 
-class _Reading:
+class _LoginParser:
     def __init__(
         self,
         values: Mapping[str, str],
@@ -107,16 +107,16 @@ class _Reading:
             self._fail(key, f"{key} is {value!r}, expected true or false")
         return value.lower() == "true"
 
-    def _modules(self, section: str, asking: str) -> list[jaas.LoginModule]:
-        """Those of a section. ``asking``: the key that needs it."""
+    def _modules(self, section: str, required_by: str) -> list[jaas.LoginModule]:
+        """Those of a section. ``required_by``: the key that needs it."""
         if not self._file:
             self._fail(
-                asking,
-                f"{asking} needs {FILE}=FILE, the JAAS file with the section {section}; JVMFLAGS and other variables are not read",
+                required_by,
+                f"{required_by} needs {FILE}=FILE, the JAAS file with the section {section}; JVMFLAGS and other variables are not read",
             )
         modules = self._sections.get(section)
         if not modules:
-            self._fail(FILE, f"{self._file} has no section {section}, which {asking} needs")
+            self._fail(FILE, f"{self._file} has no section {section}, which {required_by} needs")
         for module in modules:
             if module.name != jaas.DIGEST:
                 self._fail(
@@ -126,14 +126,16 @@ class _Reading:
                 )
         return modules
 
-    def _users(self, section: str, asking: str) -> dict[str, str]:
-        return {user: password for module in self._modules(section, asking) for user, password in module.users.items()}
+    def _users(self, section: str, required_by: str) -> dict[str, str]:
+        return {
+            user: password for module in self._modules(section, required_by) for user, password in module.users.items()
+        }
 
     def clients(self, provider: str) -> ClientSasl | None:
         """``provider``: the key because of which access lists may name users; empty without one."""
         section = self._values.get(_SECTION) or "Server"
         if not provider and section not in self._sections:
-            for key in OF_CLIENTS:
+            for key in CLIENT_KEYS:
                 if key in self._values:
                     self._warn(key, f"{key} has no effect: it matters with SASL for clients only")
             return None
@@ -154,19 +156,20 @@ class _Reading:
 
     def required(self, schemes: frozenset[str]) -> frozenset[str]:
         if self._on(_REQUIRE_SASL):
-            asking, names = _REQUIRE_SASL, ["sasl"]
+            required_by, names = _REQUIRE_SASL, ["sasl"]
         elif self._on(_REQUIRE):
-            asking = _REQUIRED_SCHEMES
-            names = [name.strip() for name in self._values.get(asking, "").split(",") if name.strip()]
+            required_by = _REQUIRED_SCHEMES
+            names = [name.strip() for name in self._values.get(required_by, "").split(",") if name.strip()]
             if not names:
-                self._fail(_REQUIRE, f"{_REQUIRE} needs {asking}, some of {', '.join(sorted(schemes))}")
+                self._fail(_REQUIRE, f"{_REQUIRE} needs {required_by}, some of {', '.join(sorted(schemes))}")
         else:
             return frozenset()
         for name in names:
             if name not in schemes:
                 hint = f" (authProvider.sasl={SASL_PROVIDER} adds it)" if name == "sasl" else ""
                 self._fail(
-                    asking, f"{asking}: scheme {name!r} is not in use{hint}; there are {', '.join(sorted(schemes))}"
+                    required_by,
+                    f"{required_by}: scheme {name!r} is not in use{hint}; there are {', '.join(sorted(schemes))}",
                 )
         return frozenset(names)
 
@@ -181,8 +184,8 @@ class _Reading:
             self._fail(
                 _SERVER_REQUIRES, f"{_SERVER_REQUIRES} needs {_LEARNER_REQUIRES}=true, or this member could not join"
             )
-        users = self._users(self._values.get(OF_MEMBERS[2]) or "QuorumServer", ENABLED)
-        section = self._values.get(OF_MEMBERS[3]) or "QuorumLearner"
+        users = self._users(self._values.get(MEMBER_KEYS[2]) or "QuorumServer", ENABLED)
+        section = self._values.get(MEMBER_KEYS[3]) or "QuorumLearner"
         options = self._modules(section, ENABLED)[0].options
         if not learner:
             return QuorumSasl(users, server, None)

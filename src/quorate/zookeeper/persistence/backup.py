@@ -13,7 +13,7 @@ from quorate.zookeeper.protocol.txns import unpack_txn
 from quorate.zookeeper.tree.data_tree import DataTree
 
 
-class Files:
+class BackupReader:
     """Reads the newest snapshot. The folders are those of ``dataLogDir`` and ``dataDir``; their names are put before those of files in messages.
 
     Raises CorruptionError, StorageError, UsageError. Where a member writes to the files, that may be because they change, and another attempt may succeed.

@@ -29,7 +29,7 @@ _LONGEST_BLOCK: Final = 1 << 20
 _PIECE: Final = 1 << 20
 
 
-def begins_well(head: bytes, extension: str) -> bool:
+def has_magic(head: bytes, extension: str) -> bool:
     """Whether the first MAGIC_BYTES of a compressed file are those of its kind."""
     return head.startswith(_MAGIC[extension])
 

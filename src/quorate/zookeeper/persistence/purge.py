@@ -12,33 +12,33 @@ from typing import Final
 from quorate.common.disk import Disk, Done, Operation, Remove, Sync
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.errors import StorageError
-from quorate.zookeeper.persistence.compression import GZIP, MAGIC_BYTES, SNAPPY, begins_well
+from quorate.zookeeper.persistence.compression import GZIP, MAGIC_BYTES, SNAPPY, has_magic
 from quorate.zookeeper.persistence.snapshot import SEAL_END
 from quorate.zookeeper.persistence.txn_log import FOLDER, SNAPSHOT_PREFIX, files_from, log_files, zxid_of
 
 _log = logging.getLogger(__name__)
 
-FEWEST_KEPT: Final = 3
+KEEP_MIN: Final = 3
 _SMALLEST_SNAPSHOT: Final = 10
 
 
-def looks_whole(disk: Disk, path: str) -> bool:
+def is_valid_snapshot(disk: Disk, path: str) -> bool:
     """What Apache checks before it counts on a snapshot: that the end of the last seal is there."""
     for extension in (GZIP, SNAPPY):
         if path.endswith(extension):
-            return begins_well(disk.read(path, 0, MAGIC_BYTES), extension)
+            return has_magic(disk.read(path, 0, MAGIC_BYTES), extension)
     size = disk.size(path)
     return size >= _SMALLEST_SNAPSHOT and disk.read(path, size - len(SEAL_END), len(SEAL_END)) == SEAL_END
 
 
 def unneeded(log_disk: Disk, data_disk: Disk, keep: int) -> tuple[list[str], list[str]]:
     """Paths of the logs and of the snapshots that may go, oldest first. Raises StorageError."""
-    keep = max(keep, FEWEST_KEPT)
+    keep = max(keep, KEEP_MIN)
     found = [(zxid_of(name, SNAPSHOT_PREFIX), name) for name in data_disk.list(FOLDER)]
     snapshots = sorted((zxid, f"{FOLDER}/{name}") for zxid, name in found if zxid >= 0)
     kept: list[int] = []
     for zxid, path in reversed(snapshots):
-        if len(kept) < keep and looks_whole(data_disk, path):
+        if len(kept) < keep and is_valid_snapshot(data_disk, path):
             kept.append(zxid)
     if not kept:
         return [], []

@@ -14,7 +14,7 @@ from quorate.common.disk import Disk, Operation, Remove, Rename, Sync, Write
 from quorate.consensus.zab.messages import LAST_COUNTER, epoch_of
 from quorate.errors import CorruptionError, StorageError, UsageError
 from quorate.zookeeper.persistence.compression import PLAIN
-from quorate.zookeeper.persistence.snapshot import IncompleteSnapshot, load_snapshot_file, snapshot_file
+from quorate.zookeeper.persistence.snapshot import IncompleteSnapshotError, load_snapshot_file, snapshot_file
 from quorate.zookeeper.persistence.snapshot_install import Installation, Step, leftovers, pending
 from quorate.zookeeper.persistence.txn_log import (
     FOLDER,
@@ -64,7 +64,7 @@ class Recovery:
         tail = read_tail(log_disk, base, log_folder) if installed is None else installed
         self.tail = tail.entries
         self.last_zxid = last = max(base, tail.last_zxid)
-        self._check_made_up_for(unreadable, last)
+        self._check_log_covers(unreadable, last)
         if tree is None and tail.entries and not trust_empty_snapshot:
             raise StorageError(
                 f"{log_folder}{FOLDER}: the log has transactions, but there is no snapshot that they go on from; expected"
@@ -120,7 +120,7 @@ class Recovery:
 
     # ---- snapshots
 
-    def _check_made_up_for(self, unreadable: list[int], last: int) -> None:
+    def _check_log_covers(self, unreadable: list[int], last: int) -> None:
         """Whether the log from an older snapshot on holds all that the unreadable ones did.
 
         It need not: a member that was sent a snapshot by its leader never logged what is in it, and its log, which goes on in
@@ -149,7 +149,7 @@ class Recovery:
             path = f"{FOLDER}/{name}"
             try:
                 return load_snapshot_file(self._pieces(path), self._data_folder + path), unreadable
-            except IncompleteSnapshot as error:
+            except IncompleteSnapshotError as error:
                 # an Apache server promises nothing on a snapshot before it is whole
                 _log.warning("snapshot skipped, a server was stopped while it wrote it: %s", error)
             except CorruptionError as error:

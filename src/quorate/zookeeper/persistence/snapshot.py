@@ -20,7 +20,7 @@ from quorate.common.jute import INT, LONG
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.zookeeper.persistence.compression import PLAIN, decompress
 from quorate.zookeeper.protocol.acl import OPEN_ACL, Acl, AclEntry, intern_acl, pack_acl
-from quorate.zookeeper.tree.data_node import Node
+from quorate.zookeeper.tree.data_node import DataNode
 from quorate.zookeeper.tree.data_tree import DataTree
 from quorate.zookeeper.tree.digest import DIGEST_VERSION
 from quorate.zookeeper.tree.quota import limited_by
@@ -44,7 +44,7 @@ SEAL_END: Final = _END
 
 _OPEN_KEY: Final = -1
 """The number that readers take for the open list without looking it up."""
-_SEALED_ACL: Final[Acl] = intern_acl((AclEntry(0, "world", "anyone"),))
+_DENY_ALL_ACL: Final[Acl] = intern_acl((AclEntry(0, "world", "anyone"),))
 """Permits nothing to any client.
 
 A node gets it if the snapshot lacks the node's own list, until replay sets that list.
@@ -65,7 +65,7 @@ def snapshot_stream(tree: DataTree, chunk_bytes: int = CHUNK_BYTES) -> Iterator[
     with one that lets nobody in, and replay sets the true one.
     """
     keys: dict[Acl, int] = {acl: number for number, acl in enumerate(tree.acls, 1)}
-    sealed = keys.setdefault(_SEALED_ACL, len(keys) + 1)
+    sealed = keys.setdefault(_DENY_ALL_ACL, len(keys) + 1)
     head = [INT.pack(len(tree.sessions))]
     head += [_SESSION.pack(session, timeout) for session, timeout in sorted(tree.sessions.items())]
     head.append(INT.pack(len(keys)))
@@ -75,7 +75,7 @@ def snapshot_stream(tree: DataTree, chunk_bytes: int = CHUNK_BYTES) -> Iterator[
 
 
 def _stream(
-    nodes: dict[str, Node],
+    nodes: dict[str, DataNode],
     paths: list[str],
     keys: dict[Acl, int],
     sealed: int,
@@ -150,7 +150,7 @@ def _file(tree: DataTree, stream: Iterator[bytes]) -> Iterator[bytes]:
 # ---- reading
 
 
-class MalformedSnapshot(RemoteProtocolError):
+class MalformedSnapshotError(RemoteProtocolError):
     """``offset`` counts from the stream's start."""
 
     def __init__(self, offset: int, reason: str) -> None:
@@ -242,8 +242,8 @@ class SnapshotParser:
         """Bytes of the stream that have been read."""
         return self._consumed
 
-    def _bad(self, position: int, reason: str) -> MalformedSnapshot:
-        return MalformedSnapshot(self._consumed + position, reason)
+    def _bad(self, position: int, reason: str) -> MalformedSnapshotError:
+        return MalformedSnapshotError(self._consumed + position, reason)
 
     def _head(self, buffer: bytes) -> int:
         """Read sessions and access lists as far as they are there; where to go on."""
@@ -329,7 +329,7 @@ class SnapshotParser:
         end = len(buffer)
         unpack_int = INT.unpack_from
         unpack = _NODE.unpack_from
-        new = Node.__new__
+        new = DataNode.__new__
         digest = tree.digest
         data_size = tree.data_size
         last_prefix = ""
@@ -373,7 +373,7 @@ class SnapshotParser:
                 raise self._bad(start, "a path that is not UTF-8") from None
             (key, czxid, mzxid, ctime, mtime, version, cversion, aversion, owner, pzxid) = unpack(buffer, stat_at)
             data = buffer[data_start:stat_at] if data_length >= 0 else None
-            node = new(Node)
+            node = new(DataNode)
             node.data = data
             node.owner = owner
             node.czxid = czxid
@@ -390,7 +390,7 @@ class SnapshotParser:
             acl = acls.get(key)
             if acl is None:
                 # Apache's own fuzzy snapshots have such nodes; replay gives them their list
-                acl = _SEALED_ACL
+                acl = _DENY_ALL_ACL
             node.acl = acl
             if acl is not OPEN_ACL:
                 acl_counts[acl] = acl_counts.get(acl, 0) + 1
@@ -447,7 +447,7 @@ class SnapshotParser:
             tree.measure_quota(subject)
 
 
-class IncompleteSnapshot(CorruptionError):
+class IncompleteSnapshotError(CorruptionError):
     """The file was never written to its end: it is empty, or ends within the tree and without a seal.
 
     Apache's servers write under the final name, so that a killed one leaves such a file. No changed bit makes one.
@@ -477,7 +477,7 @@ def load_snapshot_file(data: bytes | Iterable[bytes], name: str, max_record: int
             header = header[: _HEADER.size]
             magic, version, _ = _HEADER.unpack(header)
             if not magic.strip(b"\0"):
-                raise IncompleteSnapshot(name, 0, "it holds nothing but zeros where the header should be")
+                raise IncompleteSnapshotError(name, 0, "it holds nothing but zeros where the header should be")
             if magic != _MAGIC or version != _VERSION:
                 raise CorruptionError(
                     name, 0, f"header {magic!r} version {version}, expected {_MAGIC!r} version {_VERSION}"
@@ -485,14 +485,14 @@ def load_snapshot_file(data: bytes | Iterable[bytes], name: str, max_record: int
             check = adler32(header)
         try:
             parser.feed(piece)
-        except MalformedSnapshot as malformed:
+        except MalformedSnapshotError as malformed:
             raise CorruptionError(name, _HEADER.size + malformed.offset, malformed.reason) from None
         if parser.done:
             check = adler32(piece[: len(piece) - len(parser.leftover)], check)
             break
         check = adler32(piece, check)
     if not parser.done:
-        damage = CorruptionError if end == SEAL_END else IncompleteSnapshot
+        damage = CorruptionError if end == SEAL_END else IncompleteSnapshotError
         raise damage(name, len(header) + parser.position, "the file ends within the tree")
     tree = parser.tree
     tree.last_zxid = int(match[1], 16)

@@ -40,7 +40,7 @@ from quorate.zookeeper.tree.data_tree import DataTree
 
 _log = logging.getLogger(__name__)
 
-_REST: Final = 2
+_PAUSE_FACTOR: Final = 2
 """A snapshot of what is being served rests this many times as long as it works."""
 
 
@@ -179,7 +179,7 @@ class Store:
         self._txns_at -= len(found.tail)
         if found.snapshot_zxid < 0:
             self.make_snapshot_due()  # the log was trusted without one, once
-        self._run(lambda finished: self._steps(found.steps, finished), self._put_in_order)
+        self._run(lambda finished: self._steps(found.steps, finished), self._repaired)
         if watermark is not None:
             self._run(watermark.store, self._watermark_written)  # only now is the recovered history durable
         return recovered
@@ -188,7 +188,7 @@ class Store:
         """Report when everything that was recovered, and whatever had to be repaired, is durable."""
         self._run(lambda finished: finished(None), done)
 
-    def _put_in_order(self, error: StorageError | None) -> None:
+    def _repaired(self, error: StorageError | None) -> None:
         if error is not None and not self._stopped:
             _log.error("the data folder could not be put in order: %s", error)
 
@@ -409,7 +409,7 @@ class Store:
 
             self._data_disk.submit([Remove(temporary)], removed)
 
-        writer = self._writer = self._writer_of(tree, temporary, _REST, written)
+        writer = self._writer = self._writer_of(tree, temporary, _PAUSE_FACTOR, written)
         writer.start()
 
     def _writer_of(self, tree: DataTree, path: str, pause: int, done: Done) -> SnapshotWriter:

@@ -358,13 +358,13 @@ class LogReader:
             raise CorruptionError(
                 self.shown, offset, f"{what}, and {data_end - min(record_end, data_end)} bytes of data behind it"
             )
-        if not more and self._rotten(offset, record_end if length else 0, data_end):
+        if not more and self._is_bit_rot(offset, record_end if length else 0, data_end):
             raise CorruptionError(self.shown, offset, f"{what}, though the record was written to its end")
         self.torn = f"{what} at offset {offset}"
         self.incomplete = not whole
         self.more = more
 
-    def _rotten(self, offset: int, record_end: int, data_end: int) -> bool:
+    def _is_bit_rot(self, offset: int, record_end: int, data_end: int) -> bool:
         """Whether the last record, though bad, is there to its last byte: then a bit of it changed later.
 
         ``record_end`` is 0 if its length can't be trusted; then it is the length that changed if the rest checks out.

@@ -74,13 +74,13 @@ def encode_connect_response(timeout: int, session: int, password: bytes, read_on
     )
 
 
-def encode_refusal(read_only: bool | None) -> bytes:
+def encode_expired_response(read_only: bool | None) -> bytes:
     """The frame that says the session is expired or not this client's; the connection is closed after it."""
     return encode_connect_response(0, 0, NO_PASSWORD, read_only)
 
 
-def negotiate_timeout(asked: int, minimum: int, maximum: int) -> int:
+def negotiate_timeout(requested: int, minimum: int, maximum: int) -> int:
     """The session timeout granted, in ms: what was asked for, within the server's bounds."""
-    if asked < minimum:
+    if requested < minimum:
         return minimum
-    return min(asked, maximum)
+    return min(requested, maximum)

@@ -37,10 +37,10 @@ class RequestError(Exception):
         self.code = code
 
 
-class Part:
+class MultiOp:
     """One operation of a multi: a create of any kind, delete, setData or check. Fields that ``op`` has not are idle."""
 
-    __slots__ = ("acl", "asks_stat", "data", "flags", "op", "path", "ttl", "version")
+    __slots__ = ("acl", "data", "flags", "op", "path", "returns_stat", "ttl", "version")
 
     def __init__(
         self,
@@ -51,10 +51,10 @@ class Part:
         acl: Acl = OPEN_ACL,
         flags: int = 0,
         ttl: int = NO_TTL,
-        asks_stat: bool = False,
+        returns_stat: bool = False,
     ) -> None:
         self.op = op
-        self.asks_stat = asks_stat
+        self.returns_stat = returns_stat
         """It is a plain create whose result has the node's Stat."""
         self.path = path
         self.version = version
@@ -162,13 +162,13 @@ def check_reconfig(body: bytes) -> None:
     reader.int64()
 
 
-def read_multi(body: bytes) -> list[Part]:
+def read_multi(body: bytes) -> list[MultiOp]:
     """MultiOperationRecord of writes.
 
     As Apache 3.8 reads it, the kind of create follows from the flags and not from the type: a container by its flag,
     anything else a plain create. TTL flags need the record that has a TTL.
     """
-    parts: list[Part] = []
+    parts: list[MultiOp] = []
     offset = 0
     while True:
         op, done, _ = _MULTI_HEADER.unpack_from(body, offset)
@@ -177,7 +177,7 @@ def read_multi(body: bytes) -> list[Part]:
         offset += _MULTI_HEADER.size
         if op == Op.SET_DATA:
             path, data, version, offset = read_set_data(body, offset)
-            parts.append(Part(Op.SET_DATA, path, version, data))
+            parts.append(MultiOp(Op.SET_DATA, path, version, data))
         elif op == Op.CREATE or op == Op.CREATE2 or op == Op.CREATE_CONTAINER or op == Op.CREATE_TTL:
             path, data, acl, flags, offset = read_create(body, offset)
             ttl = NO_TTL
@@ -191,13 +191,13 @@ def read_multi(body: bytes) -> list[Part]:
             else:
                 kind = Op.CREATE_CONTAINER if flags == CONTAINER else Op.CREATE
                 ttl = NO_TTL
-            parts.append(Part(kind, path, -1, data, acl, flags, ttl, kind == Op.CREATE and op == Op.CREATE2))
+            parts.append(MultiOp(kind, path, -1, data, acl, flags, ttl, kind == Op.CREATE and op == Op.CREATE2))
         elif op == Op.CHECK:
             path, version, offset = read_check(body, offset)
-            parts.append(Part(Op.CHECK, path, version))
+            parts.append(MultiOp(Op.CHECK, path, version))
         elif op == Op.DELETE:
             path, version, offset = read_delete(body, offset)
-            parts.append(Part(Op.DELETE, path, version))
+            parts.append(MultiOp(Op.DELETE, path, version))
         else:
             raise RequestError(Code.MARSHALLING_ERROR)
 

@@ -91,7 +91,7 @@ def digest_id(user_password: str) -> str:
     return user_password.partition(":")[0] + ":" + digest
 
 
-def certified(certificate: bytes, settings: RequestSettings) -> tuple[Id, ...]:
+def certificate_identities(certificate: bytes, settings: RequestSettings) -> tuple[Id, ...]:
     """The identities that a client has by its certificate (DER), which TLS has checked. Raises ValueError or IndexError."""
     owner = subject(certificate)
     if owner == settings.x509_super_user:

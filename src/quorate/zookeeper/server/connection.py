@@ -30,14 +30,14 @@ from quorate.zookeeper.protocol.handshake import (
     ConnectRequest,
     decode_connect_request,
     encode_connect_response,
-    encode_refusal,
+    encode_expired_response,
     negotiate_timeout,
 )
 from quorate.zookeeper.protocol.requests import RequestError
 from quorate.zookeeper.protocol.session_password import session_password
 from quorate.zookeeper.protocol.txns import CreateSession, Txn
 from quorate.zookeeper.server import login
-from quorate.zookeeper.server.auth import certified, ip_identity
+from quorate.zookeeper.server.auth import certificate_identities, ip_identity
 from quorate.zookeeper.server.reads import LISTS, QUICK, READS, may_take_long
 from quorate.zookeeper.server.responses import reply_body, sync_body
 from quorate.zookeeper.server.session_tracker import SessionTracker
@@ -93,8 +93,8 @@ _WRITES: Final = frozenset(
 # states
 _NEW: Final = 0
 _CONNECTING: Final = 1
-_UNPROVEN: Final = 2
-_CLAIMING: Final = 3
+_UNAUTHENTICATED: Final = 2
+_REVALIDATING: Final = 3
 _ESTABLISHED: Final = 4
 _CLOSED: Final = 5
 """UNPROVEN: the session is established, but the client has to log in before it may do anything else.
@@ -102,7 +102,7 @@ CLAIMING: a client that came back to its session has logged in, and the leader i
 
 
 @mypyc_attr(acyclic=True)
-class Pending:
+class PendingRequest:
     """A request that waits: a write for its commit, anything else for the writes before it.
 
     ``xid`` is the client's number for it, ``cxid`` ours (0 if nobody needs one)."""
@@ -124,7 +124,7 @@ class ConnectionServer(ABC):
     This is a base class and not a Protocol, because compiled code then reads attributes and calls methods natively.
     """
 
-    answer_word: Callable[[bytes, bytes, bool], bytes | None]
+    run_command: Callable[[bytes, bytes, bool], bytes | None]
     arrivals: TimeSlicer
     batch_time: int
     env: Environment
@@ -136,7 +136,7 @@ class ConnectionServer(ABC):
     serving: bool
     settings: RequestSettings
     stats: ServerStats
-    takes_clients: bool
+    accepts_clients: bool
     timings: Timings
     tracker: SessionTracker | None
     tree: DataTree
@@ -151,7 +151,7 @@ class ConnectionServer(ABC):
         """Register a new connection. Return the reason to reject it, or an empty string."""
 
     @abstractmethod
-    def gone(self, connection: "ClientConnection") -> None:
+    def remove_connection(self, connection: "ClientConnection") -> None:
         """Forget a closed connection and its watches."""
 
     @abstractmethod
@@ -187,19 +187,19 @@ class ClientConnection:
     """A runtime.environment.Handler, and the watcher of the watches its client sets."""
 
     __slots__ = (
-        "_answered",
         "_connection",
         "_dirty",
         "_first_cxid",
-        "_last_answered",
+        "_last_responded",
         "_out",
         "_out_bytes",
         "_paused",
+        "_reattach_deferred",
+        "_responded",
         "_rest",
         "_state",
         "_throttled",
         "_timer",
-        "_unclaimed",
         "_unwritten",
         "acceptor",
         "address",
@@ -235,11 +235,11 @@ class ClientConnection:
         self._paused = False
         """The peer does not take what it is sent."""
         self._throttled = False
-        self._unclaimed = False
+        self._reattach_deferred = False
         """The client came back to a session and has not logged in yet. Until it has, the session stays as it is."""
-        self._answered = 0
+        self._responded = 0
         """Replies to requests that waited, since the last flush."""
-        self._last_answered: Pending | None = None
+        self._last_responded: PendingRequest | None = None
         self._timer: Timer | None = None
         self.address = ("", 0)
         self.session = 0
@@ -248,7 +248,7 @@ class ClientConnection:
         self.identities: tuple[Id, ...] = ()
         self.identity_bytes = 0
         """Their packed size, as of the last login."""
-        self.pending: list[Pending] = []
+        self.pending: list[PendingRequest] = []
         self.read_only_aware: bool | None = None
         """Whether the client's handshake had the readOnly byte (and what it said); its answer has it too."""
         self.acceptor: DigestServer | None = None
@@ -267,10 +267,10 @@ class ClientConnection:
         server = self.server
         self.established_ms = server.env.wall_ms()
         self.last_heard = server.env.now()
-        self._timer = server.env.call_at(self.last_heard + HANDSHAKE_TIMEOUT, self._handshake_late)
-        refusal = server.admit(self)
-        if refusal:
-            log.warning("refused a connection from %s: %s", self.address[0], refusal)
+        self._timer = server.env.call_at(self.last_heard + HANDSHAKE_TIMEOUT, self._handshake_timed_out)
+        reason = server.admit(self)
+        if reason:
+            log.warning("refused a connection from %s: %s", self.address[0], reason)
             connection.abort()
             return
         certificate = connection.certificate
@@ -279,13 +279,13 @@ class ClientConnection:
 
     def _certified(self, certificate: bytes) -> None:
         try:
-            self.identities = (*certified(certificate, self.server.settings), *self.identities)
+            self.identities = (*certificate_identities(certificate, self.server.settings), *self.identities)
         except (ValueError, IndexError) as error:
             self.server.stats.auth_failed_count += 1
             raise RemoteProtocolError(f"the client's certificate has no name that could be read: {error}") from None
 
-    def _handshake_late(self) -> None:
-        if (self._state == _NEW or self._unclaimed) and self._connection is not None:
+    def _handshake_timed_out(self) -> None:
+        if (self._state == _NEW or self._reattach_deferred) and self._connection is not None:
             self.server.stats.sessionless_connections_expired += 1
             self._connection.abort()
 
@@ -297,7 +297,7 @@ class ClientConnection:
             self._requests(data)
         elif self._state == _NEW:
             self._first_bytes(data)
-        elif self._state == _UNPROVEN:
+        elif self._state == _UNAUTHENTICATED:
             self._logins(data)
         else:
             self._hold(data)
@@ -309,7 +309,7 @@ class ClientConnection:
             assert self._connection is not None
             self._connection.pause_reading()
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         if self._connection is None or self._paused or self._throttled or self._state == _CLOSED:
             return
         connection = self._connection
@@ -333,7 +333,7 @@ class ClientConnection:
 
     def writing_resumed(self) -> None:
         self._paused = False
-        self.server.soon(self._go_on)
+        self.server.soon(self._resume)
 
     def throttle(self) -> None:
         """Stop reading until the server has fewer requests outstanding."""
@@ -343,7 +343,7 @@ class ClientConnection:
 
     def unthrottle(self) -> None:
         self._throttled = False
-        self._go_on()
+        self._resume()
 
     def closed(self, reason: str) -> None:
         log.debug("client %s:%d session %#x: %s", *self.address, self.session, reason)
@@ -353,7 +353,7 @@ class ClientConnection:
         self._out.clear()
         if self._timer is not None:
             self._timer.cancel()
-        self.server.gone(self)
+        self.server.remove_connection(self)
         self.pending.clear()
 
     def close(self) -> None:
@@ -376,7 +376,7 @@ class ClientConnection:
         server = self.server
         word = data[:4]
         if word in FOUR_LETTER_WORDS:
-            reply = server.answer_word(word, data[4:], self.secure)
+            reply = server.run_command(word, data[4:], self.secure)
             if reply is None:
                 self._rest = data  # its argument is still to come
                 return
@@ -392,7 +392,7 @@ class ClientConnection:
             self._rest = data
             return
         self._rest = data[4 + size :]
-        if not server.serving or not server.takes_clients:
+        if not server.serving or not server.accepts_clients:
             server.stats.cnxn_closed_without_zk_server_running += 1
             self.close()
             return
@@ -425,38 +425,38 @@ class ClientConnection:
             log.warning("client %s:%d gave a wrong password for session %#x", *self.address, request.session)
             self.established(False)
         elif login.is_missing(self) and request.session in server.tree.sessions:
-            self._unclaimed = True
+            self._reattach_deferred = True
             self.established(True)
         else:
             server.reopen_session(self)
 
     def established(self, valid: bool) -> None:
         """The session exists, or does not: tell the client."""
-        if self._state == _CLAIMING:
+        if self._state == _REVALIDATING:
             if valid:
                 self._state = _ESTABLISHED
-                self.server.soon(self._go_on)
+                self.server.soon(self._resume)
             else:
                 self.close()  # its next handshake is told that the session has ended
         if self._state != _CONNECTING:
             return
         if not valid:
-            self._send(encode_refusal(None if self.read_only_aware is None else False))
+            self._send(encode_expired_response(None if self.read_only_aware is None else False))
             self.close()
             return
-        self._state = _UNPROVEN if login.is_missing(self) else _ESTABLISHED
-        if self._timer is not None and not self._unclaimed:
+        self._state = _UNAUTHENTICATED if login.is_missing(self) else _ESTABLISHED
+        if self._timer is not None and not self._reattach_deferred:
             self._timer.cancel()
         read_only = None if self.read_only_aware is None else False
         self._send(encode_connect_response(self.timeout, self.session, session_password(self.session), read_only))
-        self.server.soon(self._go_on)
+        self.server.soon(self._resume)
 
     def _logins(self, data: bytes) -> None:
         """Requests of a client that has to log in first."""
         self.last_heard = self.server.now()
-        if not self._unclaimed:
+        if not self._reattach_deferred:
             self.server.touch(self)
-        while self._state == _UNPROVEN and len(data) >= 12:
+        while self._state == _UNAUTHENTICATED and len(data) >= 12:
             size, xid, op = _REQUEST.unpack_from(data)
             if not 8 <= size <= self.server.max_buffer:
                 self._bad_length(size)
@@ -464,20 +464,20 @@ class ClientConnection:
                 break
             body, data = data[12 : 4 + size], data[4 + size :]
             if op not in login.LOGINS:
-                login.refuse(self, xid)
+                login.reject(self, xid)
                 return
             login.log_in(self, xid, op, body)
-            if self._state == _UNPROVEN and not login.is_missing(self):
+            if self._state == _UNAUTHENTICATED and not login.is_missing(self):
                 self._logged_in()
-        if self._state == _UNPROVEN:
+        if self._state == _UNAUTHENTICATED:
             self._rest = data
         elif data:
             self.received(data)
 
     def _logged_in(self) -> None:
-        if self._unclaimed:
-            self._unclaimed = False
-            self._state = _CLAIMING
+        if self._reattach_deferred:
+            self._reattach_deferred = False
+            self._state = _REVALIDATING
             self.server.reopen_session(self)
         else:
             self._state = _ESTABLISHED
@@ -496,7 +496,7 @@ class ClientConnection:
         out = self._out
         limit = server.max_buffer
         offset, end = 0, len(data)
-        answered = count = 0
+        responded = count = 0
         op = xid = 0
         outstanding = server.outstanding
         stats = server.stats
@@ -541,7 +541,7 @@ class ClientConnection:
                         last = sizes.last = size
                         if not sizes.minimum <= size <= sizes.maximum:
                             sizes.record(size)
-                answered += 1
+                responded += 1
                 if self._out_bytes >= FLUSH_BYTES:
                     self.flush()
                     if self._paused or self._yields():
@@ -549,11 +549,11 @@ class ClientConnection:
             elif op == _PING and not pending:
                 out.append(_pack_reply(16, xid, tree.last_zxid, 0))
                 self._out_bytes += 20
-                answered += 1
+                responded += 1
             elif op in LISTS and not pending:
                 ops[op] += 1
                 self._read(xid, op, body)
-                answered += 1
+                responded += 1
                 if self._paused or self._yields():
                     break
             elif op in LISTS and may_take_long(tree, op, body):
@@ -578,12 +578,12 @@ class ClientConnection:
         self.stats.received += count
         if offset < end:
             self._rest = data[offset:]
-        if answered:
+        if responded:
             finished = now()
-            stats.packets_sent += answered
-            self.stats.sent += answered
-            stats.read_final_proc_time_ms.record(finished - started, answered)
-            self.stats.record(op, xid, tree.last_zxid, finished, finished - started, answered)
+            stats.packets_sent += responded
+            self.stats.sent += responded
+            stats.read_final_proc_time_ms.record(finished - started, responded)
+            self.stats.record(op, xid, tree.last_zxid, finished, finished - started, responded)
         if count and pending and server.tracker is not None:
             server.timings.preparing += (now() - started) * (server.outstanding - outstanding) // count
         if out and not self._dirty:
@@ -610,15 +610,15 @@ class ClientConnection:
         if op in _WRITES:
             self.server.stats.ops[op] += 1
             cxid = xid + self._first_cxid & _CXID_MASK if self._first_cxid else xid
-            self.pending.append(Pending(xid, cxid, op, body, True, now))
+            self.pending.append(PendingRequest(xid, cxid, op, body, True, now))
             self.server.submit(self, cxid, op, body)
         elif op in login.LOGINS:
             login.log_in(self, xid, op, body)
         elif op == _PING or op in READS:
-            self.pending.append(Pending(xid, 0, op, body, False, now))
+            self.pending.append(PendingRequest(xid, 0, op, body, False, now))
         else:
             log.warning("client %s:%d session %#x sent unknown request type %d", *self.address, self.session, op)
-            self.answer(xid, -1, Code.UNIMPLEMENTED, b"")
+            self.respond(xid, -1, Code.UNIMPLEMENTED, b"")
             self.close()
 
     # ---- answers
@@ -644,9 +644,9 @@ class ClientConnection:
             self.close()
             return
         body = b"" if code else reply_body(op, result, txn.record, waiting.body)
-        self.answer(waiting.xid, self.server.tree.last_zxid, code, body)
-        self._answered += 1
-        self._last_answered = waiting
+        self.respond(waiting.xid, self.server.tree.last_zxid, code, body)
+        self._responded += 1
+        self._last_responded = waiting
         if op == _CLOSE_SESSION:
             self.close()
         elif pending and not pending[0].write:
@@ -663,8 +663,8 @@ class ClientConnection:
             self._reply(waiting.xid, 0, sync_body(waiting.body))
         except RequestError as error:
             self._reply(waiting.xid, error.code, b"")
-        self._answered += 1
-        self._last_answered = waiting
+        self._responded += 1
+        self._last_responded = waiting
         if pending:
             self._drain()
 
@@ -677,8 +677,8 @@ class ClientConnection:
                 self._reply(waiting.xid, 0, b"")
             else:
                 self._read(waiting.xid, waiting.op, waiting.body)
-            self._answered += 1
-            self._last_answered = waiting
+            self._responded += 1
+            self._last_responded = waiting
             if self._state == _CLOSED:
                 return
 
@@ -702,10 +702,10 @@ class ClientConnection:
         log.exception("request of type %d from %s:%d failed", op, *self.address)
         return Code.MARSHALLING_ERROR
 
-    def _count_answered(self) -> None:
+    def _count_responses(self) -> None:
         """Once per batch: its requests came together or nearly so, and the last one's latency stands for all."""
-        count, self._answered = self._answered, 0
-        waiting = self._last_answered
+        count, self._responded = self._responded, 0
+        waiting = self._last_responded
         assert waiting is not None
         server = self.server
         now = server.batch_time
@@ -719,9 +719,9 @@ class ClientConnection:
         self.stats.record(waiting.op, waiting.xid, server.tree.last_zxid, now, latency, count)
 
     def _reply(self, xid: int, code: int, body: bytes) -> None:
-        self.answer(xid, self.server.tree.last_zxid, code, body)
+        self.respond(xid, self.server.tree.last_zxid, code, body)
 
-    def answer(self, xid: int, zxid: int, code: int, body: bytes) -> None:
+    def respond(self, xid: int, zxid: int, code: int, body: bytes) -> None:
         """A reply with a zxid that says nothing, as Apache's to what is no operation on the tree."""
         size = 16 + len(body)
         sizes = self.server.stats.client_response_size
@@ -762,8 +762,8 @@ class ClientConnection:
     def flush(self) -> None:
         """Write what is queued, at once."""
         self._dirty = False
-        if self._answered:
-            self._count_answered()
+        if self._responded:
+            self._count_responses()
         out = self._out
         connection = self._connection
         if out and connection is not None:

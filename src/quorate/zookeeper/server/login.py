@@ -24,7 +24,7 @@ log = getLogger(__name__)
 LOGINS: Final = frozenset((Op.AUTH, Op.SASL))
 IDENTITY_BYTES_MAX: Final = 16 << 10
 """Of all logins of one client, packed: some 300 usual ones."""
-_NOTHING: Final = INT.pack(-1)
+_NULL_TOKEN: Final = INT.pack(-1)
 """A token that is null."""
 
 
@@ -48,7 +48,7 @@ class LoginClient(Protocol):
     @property
     def server(self) -> LoginServer: ...
 
-    def answer(self, xid: int, zxid: int, code: int, body: bytes) -> None: ...
+    def respond(self, xid: int, zxid: int, code: int, body: bytes) -> None: ...
 
     def close(self) -> None: ...
 
@@ -59,7 +59,7 @@ def is_missing(client: LoginClient) -> bool:
     return bool(required) and not any(identity.scheme in required for identity in client.identities)
 
 
-def refuse(client: LoginClient, xid: int) -> None:
+def reject(client: LoginClient, xid: int) -> None:
     """A request of a client that has to log in first."""
     log.warning(
         "closing the connection of %s:%d session %#x: it does not log in, expected an identity by %s",
@@ -67,7 +67,7 @@ def refuse(client: LoginClient, xid: int) -> None:
         client.session,
         " or ".join(sorted(client.server.settings.logins.required)),
     )
-    client.answer(xid, 0, Code.SESSION_CLOSED_REQUIRE_SASL_AUTH, b"")
+    client.respond(xid, 0, Code.SESSION_CLOSED_REQUIRE_SASL_AUTH, b"")
     client.close()
 
 
@@ -83,11 +83,11 @@ def log_in(client: LoginClient, xid: int, op: int, body: bytes) -> None:
     proven = authenticate(scheme, data, settings, client.identities)
     if proven is None or not _bounded(client, proven):
         _failed(client, f"scheme {scheme[:32]!r}")
-        client.answer(xid, 0, Code.AUTH_FAILED, b"")
+        client.respond(xid, 0, Code.AUTH_FAILED, b"")
         client.close()
         return
     _add(client, proven)
-    client.answer(xid, 0, 0, b"")
+    client.respond(xid, 0, 0, b"")
 
 
 def _by_sasl(client: LoginClient, xid: int, body: bytes) -> None:
@@ -96,26 +96,26 @@ def _by_sasl(client: LoginClient, xid: int, body: bytes) -> None:
     if token is None:
         raise RemoteProtocolError("a SASL request without a token")
     if logins.clients is None:
-        client.answer(xid, 0, 0, _NOTHING)
+        client.respond(xid, 0, 0, _NULL_TOKEN)
         return
     if client.acceptor is None:
         client.acceptor = DigestServer(SASL_SERVICE, logins.clients.users, client.server.env.random)
     try:
-        answer = client.acceptor.evaluate(token)
+        response = client.acceptor.evaluate(token)
     except PermissionError as error:
         _failed(client, f"SASL: {error}")
         if logins.clients.keep_failed and "sasl" not in logins.required:
-            client.answer(xid, 0, 0, _NOTHING)
+            client.respond(xid, 0, 0, _NULL_TOKEN)
             return
         code = Code.SESSION_CLOSED_REQUIRE_SASL_AUTH if "sasl" in logins.required else Code.AUTH_FAILED
-        client.answer(xid, 0, code, _NOTHING)
+        client.respond(xid, 0, code, _NULL_TOKEN)
         client.close()
         return
     user = client.acceptor.user
     if user is not None:
         log.info("client %s:%d session %#x is %r by SASL", *client.address, client.session, user)
         _add(client, (Id("sasl", user), SUPER) if user in logins.clients.super_users else (Id("sasl", user),))
-    client.answer(xid, 0, 0, pack_buffer(answer))
+    client.respond(xid, 0, 0, pack_buffer(response))
 
 
 def _bounded(client: LoginClient, proven: tuple[Id, ...]) -> bool:

@@ -31,7 +31,7 @@ from quorate.consensus.zab.messages import (
     Trunc,
     ZabEntry,
 )
-from quorate.consensus.zab.peer import Drained, Peer
+from quorate.consensus.zab.peer import Peer, ZabOutput
 from quorate.consensus.zab.quorum_links import QuorumLinks
 from quorate.consensus.zab.replica import (
     Adopt,
@@ -90,7 +90,7 @@ class ZooKeeperMember(Driver):
         env: Environment,
         config: MemberConfig,
         store: Store,
-        answer_word: Callable[[bytes, bytes, bool], bytes | None],
+        run_command: Callable[[bytes, bytes, bool], bytes | None],
         failed: Callable[[str], None],
         role_changed: Callable[[], None] = lambda: None,
         ports: Ports | None = None,
@@ -125,10 +125,10 @@ class ZooKeeperMember(Driver):
             (config.min_session_timeout, config.max_session_timeout),
             max(config.max_client_connections, 0),
             config.global_outstanding_limit,
-            answer_word,
+            run_command,
             self.schedule,
         )
-        self.server.timings.alone = config.standalone
+        self.server.timings.standalone = config.standalone
         began = env.now()
         recovered = store.recover()
         self.server.stats.dbinittime.record(env.now() - began)
@@ -232,7 +232,7 @@ class ZooKeeperMember(Driver):
         for write in drained.writes:
             self._write(write)
         if drained.events:
-            self._take(drained.events)
+            self._handle_events(drained.events)
         # not when there is only something to log: another drain follows that
         if (
             (drained.events or not drained.writes)
@@ -248,7 +248,7 @@ class ZooKeeperMember(Driver):
             self._dial(drained.dial)
         server.flush()
 
-    def _take(self, events: list[ServiceEvent]) -> None:
+    def _handle_events(self, events: list[ServiceEvent]) -> None:
         server = self.server
         serving, proposed, began = server.serving, server.stats.proposal_count, server.batch_time
         commits = 0
@@ -266,7 +266,7 @@ class ZooKeeperMember(Driver):
         if proposed:
             server.timings.prepared(began, len(events), proposed)
 
-    def _send(self, drained: Drained) -> None:
+    def _send(self, drained: ZabOutput) -> None:
         following = self.peer is not None and self.peer.learner is not None
         for channel, messages in drained.messages.items():
             if channel >= 0:
@@ -309,8 +309,8 @@ class ZooKeeperMember(Driver):
         """Let time pass for sessions, TTL nodes and containers. The environment's wall clock has been set already."""
         now = self.env.now()
         # a learner that says nothing for so long is dropped, and its clients with it
-        patience = 0 if self.peer is None else self.config.sync_limit_ticks * self.config.tick_time * MILLISECOND
-        self.server.age(duration, now + patience)
+        grace = 0 if self.peer is None else self.config.sync_limit_ticks * self.config.tick_time * MILLISECOND
+        self.server.age(duration, now + grace)
         if self._containers_at != NEVER:
             self._containers_at = now
         self._tick(now)

@@ -1,7 +1,7 @@
 """The leader's decision on every write: what transaction it becomes (PrepRequestProcessor.java).
 
 Requests are checked against the tree as it will be when they are applied: the applied tree plus the changes of all
-transactions proposed and not applied yet, which the :class:`Preparer` keeps by path. A transaction is therefore never
+transactions proposed and not applied yet, which the :class:`PrepRequestProcessor` keeps by path. A transaction is therefore never
 refused when it is applied, and many can be on their way at once. A request that fails becomes an Error transaction (each
 failure is logged and consumes a zxid), a multi that fails a Multi of Errors.
 
@@ -37,7 +37,7 @@ from quorate.zookeeper.protocol.constants import (
 from quorate.zookeeper.protocol.paths import SYSTEM_NODES, parent_path, valid_name, valid_path
 from quorate.zookeeper.protocol.requests import (
     NO_TTL,
-    Part,
+    MultiOp,
     RequestError,
     check_reconfig,
     read_create,
@@ -63,10 +63,10 @@ from quorate.zookeeper.protocol.txns import (
     pack_record,
 )
 from quorate.zookeeper.server.auth import expansion, fix_acl
-from quorate.zookeeper.server.request import Request
+from quorate.zookeeper.server.request import ServerRequest
 from quorate.zookeeper.tree.data_tree import DataTree
 from quorate.zookeeper.tree.digest import node_digest
-from quorate.zookeeper.tree.outstanding_changes import Change, change_of, copy_change
+from quorate.zookeeper.tree.outstanding_changes import ChangeRecord, change_of, copy_change
 from quorate.zookeeper.tree.permissions import permitted
 from quorate.zookeeper.tree.quota import exceeds
 
@@ -102,7 +102,7 @@ def _next_version(current: int, expected: int) -> int:
     return current + 1 if current != -2 else 0
 
 
-class Preparer:
+class PrepRequestProcessor:
     """Turns requests into transactions. ``applied`` must be told what the tree has applied, in order.
 
     All outstanding changes of one path share one Change, updated in place; ``_order`` has an entry per change, so that a
@@ -134,19 +134,19 @@ class Preparer:
         """Bytes of the largest transaction."""
         self._small = self._limit - _GROWTH
         """A request body up to this size makes no transaction above the limit, but for ``auth`` in its access list."""
-        self._changes: dict[str, Change] = {}
+        self._changes: dict[str, ChangeRecord] = {}
         self._order: list[tuple[int, str]] = []
         """(zxid, path) of the changes not applied yet, oldest first."""
         self._digest = 0
         """The tree's digest after everything prepared so far; the tree's own if nothing is outstanding."""
-        self._undo: dict[str, Change | None] | None = None
+        self._undo: dict[str, ChangeRecord | None] | None = None
         """While a multi is prepared: the changes as they were before it."""
         self._opening: dict[int, int] = {}
         """Sessions whose creation is prepared and not applied yet, with its zxid."""
         self._closing: dict[int, int] = {}
         """Sessions whose end is prepared and not applied yet, with its zxid."""
 
-    def prepare(self, request: Request, zxid: int, time_ms: int) -> Txn:
+    def prepare(self, request: ServerRequest, zxid: int, time_ms: int) -> Txn:
         """The transaction of a request, with the next zxid and the wall clock's time. Never raises for what clients send."""
         if not self._order:
             self._digest = self._tree.digest
@@ -198,7 +198,7 @@ class Preparer:
 
     # ---- requests
 
-    def _record(self, request: Request, zxid: int, time: int) -> Record:
+    def _record(self, request: ServerRequest, zxid: int, time: int) -> Record:
         op = request.op
         body = request.body
         if op == _OP_MULTI:
@@ -234,7 +234,7 @@ class Preparer:
         raise RequestError(Code.UNIMPLEMENTED)
 
     def _set_data(
-        self, request: Request, zxid: int, time: int, path: str, data: bytes | None, expected: int
+        self, request: ServerRequest, zxid: int, time: int, path: str, data: bytes | None, expected: int
     ) -> SetData:
         change = self._find(path)
         if change is None:
@@ -249,7 +249,7 @@ class Preparer:
         if len(request.body) > self._small:
             self._check_size(record)
         if self._undo is not None:
-            self._remember(path)
+            self._save_for_undo(path)
         change.data = data
         change.version = version
         change.mtime = time
@@ -259,7 +259,7 @@ class Preparer:
 
     def _create(
         self,
-        request: Request,
+        request: ServerRequest,
         zxid: int,
         time: int,
         op: int,
@@ -316,20 +316,20 @@ class Preparer:
             owner = request.session
         cversion = parent.cversion + 1 if parent.cversion != _INT_MAX else -_INT_MAX - 1
         record = Create(op, path, data, acl, ephemeral, cversion, ttl)
-        if len(request.body) > self._small or (acl is not OPEN_ACL and _names_caller(given_acl)):
+        if len(request.body) > self._small or (acl is not OPEN_ACL and _uses_auth_scheme(given_acl)):
             self._check_size(record)
         if self._undo is not None:
-            self._remember(above)
-            self._remember(path)
+            self._save_for_undo(above)
+            self._save_for_undo(path)
         parent.children += 1
         if cversion > parent.cversion:
             parent.cversion = cversion
             parent.pzxid = zxid
         self._changed(above, parent, zxid)
-        self._changed(path, Change(data, acl, owner, zxid, time), zxid)
+        self._changed(path, ChangeRecord(data, acl, owner, zxid, time), zxid)
         return record
 
-    def _delete(self, request: Request, zxid: int, path: str, expected: int) -> Delete:
+    def _delete(self, request: ServerRequest, zxid: int, path: str, expected: int) -> Delete:
         above = parent_path(path)
         parent = self._parent_of_deleted(path, above)
         if parent.acl is not OPEN_ACL:
@@ -341,10 +341,10 @@ class Preparer:
             raise RequestError(Code.BAD_VERSION)
         if change.children > 0:
             raise RequestError(Code.NOT_EMPTY)
-        self._gone(path, change, above, parent, zxid)
+        self._deleted(path, change, above, parent, zxid)
         return Delete(_OP_DELETE, path)
 
-    def _delete_container(self, request: Request, zxid: int, path: str) -> Delete:
+    def _delete_container(self, request: ServerRequest, zxid: int, path: str) -> Delete:
         if request.session != 0:
             # the server's own request: no access list is asked
             raise RequestError(Code.BAD_ARGUMENTS)
@@ -358,10 +358,10 @@ class Preparer:
         if change.owner == 0 or self._is_session(change.owner):
             # made anew as another kind of node since the server looked
             raise RequestError(Code.BAD_VERSION)
-        self._gone(path, change, above, parent, zxid)
+        self._deleted(path, change, above, parent, zxid)
         return Delete(Op.DELETE_CONTAINER, path)
 
-    def _set_acl(self, request: Request, zxid: int, path: str, given_acl: Acl, expected: int) -> SetAcl:
+    def _set_acl(self, request: ServerRequest, zxid: int, path: str, given_acl: Acl, expected: int) -> SetAcl:
         if not valid_path(path):
             raise RequestError(Code.BAD_ARGUMENTS)
         self._check_expansion(request, [given_acl])
@@ -373,14 +373,14 @@ class Preparer:
             self._require(change.acl, ADMIN, request)
         version = _next_version(change.aversion, expected)
         record = SetAcl(path, intern_acl(acl), version)
-        if len(request.body) > self._small or _names_caller(given_acl):
+        if len(request.body) > self._small or _uses_auth_scheme(given_acl):
             self._check_size(record)
         change.acl = record.acl
         change.aversion = version
         self._changed(path, change, zxid)
         return record
 
-    def _check(self, request: Request, path: str, expected: int) -> Check:
+    def _check(self, request: ServerRequest, path: str, expected: int) -> Check:
         change = self._find(path)
         if change is None:
             raise RequestError(Code.NO_NODE if valid_path(path) else Code.BAD_ARGUMENTS)
@@ -388,7 +388,7 @@ class Preparer:
             self._require(change.acl, READ, request)
         return Check(path, _next_version(change.version, expected))
 
-    def _multi(self, request: Request, zxid: int, time: int) -> Multi:
+    def _multi(self, request: ServerRequest, zxid: int, time: int) -> Multi:
         try:
             parts = read_multi(request.body)
         except RequestError:
@@ -409,21 +409,21 @@ class Preparer:
             self._undo = None
         multi = Multi(records)
         if code == Code.OK:
-            grown = any(part.acl is not OPEN_ACL and _names_caller(part.acl) for part in parts)
+            grown = any(part.acl is not OPEN_ACL and _uses_auth_scheme(part.acl) for part in parts)
             if (grown or len(request.body) + _PART_GROWTH * len(parts) > self._small) and len(
                 pack_record(multi)
             ) > self._small:
-                self._take_back(undo, zxid, digest)
+                self._roll_back(undo, zxid, digest)
                 raise RequestError(Code.MARSHALLING_ERROR)
             return multi
-        self._take_back(undo, zxid, digest)
+        self._roll_back(undo, zxid, digest)
         failed = len(records)
         results: list[Record] = [Error(Code.OK)] * failed
         results.append(Error(code))
         results += [Error(Code.RUNTIME_INCONSISTENCY)] * (len(parts) - failed - 1)
         return Multi(results)
 
-    def _part(self, request: Request, zxid: int, time: int, part: Part) -> Record:
+    def _part(self, request: ServerRequest, zxid: int, time: int, part: MultiOp) -> Record:
         op = part.op
         if op == _OP_SET_DATA:
             return self._set_data(request, zxid, time, part.path, part.data, part.version)
@@ -433,7 +433,7 @@ class Preparer:
             return self._check(request, part.path, part.version)
         return self._create(request, zxid, time, op, part.path, part.data, part.acl, part.flags, part.ttl)
 
-    def _take_back(self, undo: dict[str, Change | None], zxid: int, digest: int) -> None:
+    def _roll_back(self, undo: dict[str, ChangeRecord | None], zxid: int, digest: int) -> None:
         order = self._order
         while order and order[-1][0] == zxid:
             order.pop()
@@ -461,13 +461,13 @@ class Preparer:
             parent = self._find(above)
             assert change_of_path is not None, "an ephemeral is in the tree or among the changes"
             assert parent is not None, "every node but the root has a parent"
-            self._gone(path, change_of_path, above, parent, zxid)
+            self._deleted(path, change_of_path, above, parent, zxid)
         self._closing[session] = zxid
         return CloseSession(ordered)
 
     # ---- the tree as it will be
 
-    def _find(self, path: str) -> Change | None:
+    def _find(self, path: str) -> ChangeRecord | None:
         """The node as it will be, None if there will be none. Not among the changes until ``_changed`` says so."""
         change = self._changes.get(path)
         if change is not None:
@@ -479,7 +479,7 @@ class Preparer:
         change = self._changes.get(path)
         return path in self._tree.nodes if change is None else change.alive
 
-    def _changed(self, path: str, change: Change, zxid: int) -> None:
+    def _changed(self, path: str, change: ChangeRecord, zxid: int) -> None:
         if self._digests:
             new = node_digest(path, change)
             self._digest += new - change.digest
@@ -488,10 +488,10 @@ class Preparer:
         self._changes[path] = change
         self._order.append((zxid, path))
 
-    def _gone(self, path: str, change: Change, above: str, parent: Change, zxid: int) -> None:
+    def _deleted(self, path: str, change: ChangeRecord, above: str, parent: ChangeRecord, zxid: int) -> None:
         if self._undo is not None:
-            self._remember(above)
-            self._remember(path)
+            self._save_for_undo(above)
+            self._save_for_undo(path)
         parent.children -= 1
         parent.pzxid = zxid
         self._changed(above, parent, zxid)
@@ -502,7 +502,7 @@ class Preparer:
         self._changes[path] = change
         self._order.append((zxid, path))
 
-    def _remember(self, path: str) -> None:
+    def _save_for_undo(self, path: str) -> None:
         undo = self._undo
         assert undo is not None, "only a multi is taken back"
         if path not in undo:
@@ -511,7 +511,7 @@ class Preparer:
 
     # ---- checks
 
-    def _parent_of_deleted(self, path: str, above: str) -> Change:
+    def _parent_of_deleted(self, path: str, above: str) -> ChangeRecord:
         if "/" not in path or "\0" in path or path in SYSTEM_NODES:
             raise RequestError(Code.BAD_ARGUMENTS)
         parent = self._find(above)
@@ -519,7 +519,7 @@ class Preparer:
             raise RequestError(Code.NO_NODE)
         return parent
 
-    def _require(self, acl: Acl, perm: int, request: Request) -> None:
+    def _require(self, acl: Acl, perm: int, request: ServerRequest) -> None:
         if not self._settings.skip_acl and not permitted(acl, perm, request.identities):
             raise RequestError(Code.NO_AUTH)
 
@@ -533,7 +533,7 @@ class Preparer:
         if exceeds(self._tree.nodes, self._tree.limited, path, more_bytes, more_nodes):
             raise RequestError(Code.QUOTA_EXCEEDED)
 
-    def _check_expansion(self, request: Request, acls: list[Acl]) -> None:
+    def _check_expansion(self, request: ServerRequest, acls: list[Acl]) -> None:
         """As ``_check_size``, before the memory is taken."""
         if acls and expansion(acls, request.identities, self._settings.logins.schemes) > self._small:
             raise RequestError(Code.MARSHALLING_ERROR)
@@ -544,6 +544,6 @@ class Preparer:
             raise RequestError(Code.MARSHALLING_ERROR)
 
 
-def _names_caller(acl: Acl) -> bool:
+def _uses_auth_scheme(acl: Acl) -> bool:
     """Whether ``auth`` in the list stands for something of unknown size."""
     return any(entry.scheme == "auth" for entry in acl)

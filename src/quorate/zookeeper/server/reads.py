@@ -21,7 +21,7 @@ from quorate.zookeeper.protocol.acl import OPEN_ACL, Acl, pack_acl
 from quorate.zookeeper.protocol.constants import ADMIN, READ, Code, Event, Op, WatcherType
 from quorate.zookeeper.protocol.requests import RequestError, read_int, read_multi_read, read_path
 from quorate.zookeeper.server.auth import mask_acl, user_name
-from quorate.zookeeper.tree.data_node import Node
+from quorate.zookeeper.tree.data_node import DataNode
 from quorate.zookeeper.tree.data_tree import DataTree
 from quorate.zookeeper.tree.permissions import permitted
 from quorate.zookeeper.tree.watches import NO_ZXID, Watcher, event_frame
@@ -68,7 +68,7 @@ def _path_and_number(body: bytes) -> tuple[str, int]:
     return path, read_int(body, end)
 
 
-def _node(tree: DataTree, path: str) -> Node | None:
+def _node(tree: DataTree, path: str) -> DataNode | None:
     # the empty path is the root to Apache's tree
     return tree.nodes.get(path or "/")
 
@@ -78,7 +78,7 @@ def _require(acl: Acl, perm: int, client: ReadClient) -> None:
         raise RequestError(Code.NO_AUTH)
 
 
-def _readable(tree: DataTree, path: str, client: ReadClient) -> Node | None:
+def _readable(tree: DataTree, path: str, client: ReadClient) -> DataNode | None:
     node = _node(tree, path)
     if node is not None and node.acl is not OPEN_ACL:
         _require(node.acl, READ, client)
@@ -167,12 +167,12 @@ def _pack_strings(strings: list[str]) -> bytes:
     return b"".join(parts)
 
 
-def _children(node: Node) -> bytes:
+def _children(node: DataNode) -> bytes:
     children = node.children
     return _pack_strings(sorted(children)) if children else b"\0\0\0\0"
 
 
-def _listed(tree: DataTree, body: bytes, client: ReadClient) -> Node | None:
+def _listed(tree: DataTree, body: bytes, client: ReadClient) -> DataNode | None:
     path, watch = _path_and_watch(body)
     node = _readable(tree, path, client)
     if watch and node is not None:
@@ -200,7 +200,7 @@ def _get_all_children_number(tree: DataTree, body: bytes, client: ReadClient) ->
         # by the empty path Apache counts the root too
         return _pack_int(len(nodes) - (1 if path else 0))
     count = 0
-    inner: list[tuple[str, Node]] = [(path, node)]
+    inner: list[tuple[str, DataNode]] = [(path, node)]
     while inner:
         path, node = inner.pop()
         if node.children:

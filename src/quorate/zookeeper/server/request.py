@@ -5,7 +5,7 @@ from quorate.zookeeper.protocol.acl import Id
 
 
 @mypyc_attr(acyclic=True)
-class Request:
+class ServerRequest:
     """One write (or sync): what a learner forwards to the leader and the leader prepares.
 
     ``session`` and ``cxid`` name it to its client; ``op`` and ``body`` are the request type and its record without the

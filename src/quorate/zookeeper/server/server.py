@@ -27,8 +27,8 @@ from quorate.zookeeper.protocol.acl import Id
 from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.protocol.txns import CloseSession, CreateSession, Error, Txn, unpack_txn
 from quorate.zookeeper.server.connection import ClientConnection, ConnectionServer
-from quorate.zookeeper.server.prep_request_processor import Preparer
-from quorate.zookeeper.server.request import Request
+from quorate.zookeeper.server.prep_request_processor import PrepRequestProcessor
+from quorate.zookeeper.server.request import ServerRequest
 from quorate.zookeeper.server.session_tracker import LearnerSessions, SessionIds, SessionTracker, parse_touches
 from quorate.zookeeper.server.stats import ServerStats
 from quorate.zookeeper.server.timings import Timings
@@ -47,7 +47,7 @@ _FORWARDED_HEAD: Final = 16
 _VALIDATION: Final = Struct(">qi")
 _VALIDATED: Final = Struct(">q?")
 
-HERE: Final = 0
+LOCAL: Final = 0
 """The origin of requests that clients of this very member sent."""
 
 
@@ -82,7 +82,7 @@ class Server(ConnectionServer):
         session_timeouts: tuple[int, int],
         connections_per_address: int,
         outstanding_limit: int,
-        answer_word: Callable[[bytes, bytes, bool], bytes | None],
+        run_command: Callable[[bytes, bytes, bool], bytes | None],
         schedule: Callable[[], None],
     ) -> None:
         """``session_timeouts``: least and greatest, ms. ``connections_per_address``: 0 for no limit. ``schedule`` asks the
@@ -105,20 +105,20 @@ class Server(ConnectionServer):
         self.applied_ms = 0
         """When the last applied transaction was made, by the leader's wall clock."""
         self.serving = False
-        self.takes_clients = False
+        self.accepts_clients = False
         self.tracker: SessionTracker | None = None
         """All sessions and their deadlines, on the leader; None on a learner."""
         self.outstanding = 0
         """Writes submitted by our clients and not yet answered."""
-        self.answer_word = answer_word
+        self.run_command = run_command
         self._dirty: list[ClientConnection] = []
         """Connections with something to write at the end of the batch."""
         self._core: Replication | None = None
         self._schedule = schedule
         self._ids = SessionIds(sid & 0xFF, env.wall_ms())
         self._tick_ms = tick_ms
-        self._preparer: Preparer | None = None
-        self._settled = 0
+        self._preparer: PrepRequestProcessor | None = None
+        self._applied_zxid = 0
         """The zxid up to which it was told what is applied."""
         self._touched = LearnerSessions()
         self._per_address: dict[str, int] = {}
@@ -140,9 +140,9 @@ class Server(ConnectionServer):
         of its own are taken (leaderServes)."""
         self._core = core
         self.tree.watches.fired = self.stats.fired
-        self.takes_clients = clients
-        self._preparer = Preparer(self.tree, self.settings)
-        self._settled = self.tree.last_zxid
+        self.accepts_clients = clients
+        self._preparer = PrepRequestProcessor(self.tree, self.settings)
+        self._applied_zxid = self.tree.last_zxid
         tracker = self.tracker = SessionTracker(self._tick_ms)
         now = self.env.now()
         for session, timeout in sorted(self.tree.sessions.items()):
@@ -152,7 +152,7 @@ class Server(ConnectionServer):
     def follow(self, core: Replication) -> None:
         self._core = core
         self.tree.watches.fired = self.stats.fired
-        self.takes_clients = True
+        self.accepts_clients = True
         self.serving = True
 
     def stop_serving(self) -> None:
@@ -197,7 +197,7 @@ class Server(ConnectionServer):
             return f"too many connections from it, maxClientCnxns is {self._address_limit}"
         return ""
 
-    def gone(self, connection: ClientConnection) -> None:
+    def remove_connection(self, connection: ClientConnection) -> None:
         if connection not in self.connections:
             return
         del self.connections[connection]
@@ -269,7 +269,9 @@ class Server(ConnectionServer):
             session = self._ids.next()
         connection.session = session
         self.by_session[session] = connection
-        self._route(Request(session, 0, _CREATE_SESSION, INT.pack(connection.timeout), connection.identities, HERE))
+        self._route(
+            ServerRequest(session, 0, _CREATE_SESSION, INT.pack(connection.timeout), connection.identities, LOCAL)
+        )
 
     def reopen_session(self, connection: ClientConnection) -> None:
         """A client comes back to its session, perhaps from another member or a connection that we still hold."""
@@ -281,7 +283,7 @@ class Server(ConnectionServer):
         if self.tracker is not None:
             valid = self.tracker.touch(session, connection.timeout, self.env.now())
             if valid:
-                self.tracker.set_owner(session, HERE)
+                self.tracker.set_owner(session, LOCAL)
             connection.established(valid)
             return
         self._revalidating[session] = connection
@@ -298,7 +300,7 @@ class Server(ConnectionServer):
         for session in tracker.expired(now):
             log.info("session %#x expired", session)
             self.stats.stale_sessions_expired += 1
-            self._propose_close(Request(session, 0, _CLOSE_SESSION, b"", (), HERE))
+            self._propose_close(ServerRequest(session, 0, _CLOSE_SESSION, b"", (), LOCAL))
 
     def age(self, duration: int, earliest: int) -> None:
         """Let ``duration`` pass for sessions, but for those whose clients are connected. ``earliest``: by when all learners have named theirs (``touch_connected``)."""
@@ -315,13 +317,13 @@ class Server(ConnectionServer):
 
     def submit(self, connection: ClientConnection, cxid: int, op: int, body: bytes) -> None:
         self.outstanding += 1
-        request = Request(connection.session, cxid, op, body, connection.identities, HERE)
+        request = ServerRequest(connection.session, cxid, op, body, connection.identities, LOCAL)
         if self._preparer is None:
             self._route(request)
         else:
             self._process(request)
 
-    def _route(self, request: Request) -> None:
+    def _route(self, request: ServerRequest) -> None:
         if self._preparer is not None:
             self._process(request)
         elif self._core is not None and self._core.following:
@@ -351,7 +353,7 @@ class Server(ConnectionServer):
             if authinfo is not self._authinfo:
                 self._authinfo = authinfo
                 self._identities = tuple([Id(scheme, id_) for scheme, id_ in authinfo or ()])
-            self._process(Request(session, cxid, op, data[_FORWARDED_HEAD:], self._identities, link))
+            self._process(ServerRequest(session, cxid, op, data[_FORWARDED_HEAD:], self._identities, link))
         elif message.type == SYNC:
             if self._syncs:
                 self.sync_done(*self._syncs.popleft())
@@ -360,7 +362,7 @@ class Server(ConnectionServer):
         else:
             self._revalidated(data)
 
-    def _process(self, request: Request) -> None:
+    def _process(self, request: ServerRequest) -> None:
         """On the leader: the first step of every write of the ensemble."""
         op = request.op
         session = request.session
@@ -371,7 +373,7 @@ class Server(ConnectionServer):
         assert preparer is not None
         if not core.leading:
             return  # the coming drain hangs up on whoever sent it
-        if op == _SYNC and request.origin != HERE:
+        if op == _SYNC and request.origin != LOCAL:
             # the learner gives the answers that come to its syncs in order, so that each has to have one, whoever asked
             core.sync(request.origin, (session, request.cxid))
             return
@@ -402,7 +404,7 @@ class Server(ConnectionServer):
         self._turn_ms = self.env.wall_ms()
         return self._turn_ms
 
-    def _propose(self, request: Request) -> None:
+    def _propose(self, request: ServerRequest) -> None:
         core, preparer = self._core, self._preparer
         assert core is not None
         assert preparer is not None
@@ -410,7 +412,7 @@ class Server(ConnectionServer):
             time = self._turn_ms or self._begin_turn()
             self._propose_txn(preparer.prepare(request, core.next_zxid, time))
 
-    def _propose_close(self, request: Request) -> None:
+    def _propose_close(self, request: ServerRequest) -> None:
         """A session may have any number of ephemerals, so that preparing its end is measured by itself."""
         began = self.env.now()
         self._propose(request)
@@ -429,7 +431,7 @@ class Server(ConnectionServer):
 
     def delete_container(self, path: str) -> None:
         """On a leader: remove a container or TTL node that is no longer needed, if that is still so."""
-        self._propose(Request(0, 0, Op.DELETE_CONTAINER, INT.pack(len(path.encode())) + path.encode(), (), HERE))
+        self._propose(ServerRequest(0, 0, Op.DELETE_CONTAINER, INT.pack(len(path.encode())) + path.encode(), (), LOCAL))
 
     def _revalidate(self, link: int, data: bytes) -> None:
         """On the leader: a client of a learner comes back to its session."""
@@ -455,7 +457,7 @@ class Server(ConnectionServer):
         elif valid and session not in self.by_session:
             # The client gave us up, and may have been at another member for long, whose requests the leader refuses from now on. A ping
             # that is forwarded says so: members never forward a client's, and Apache's leaders do nothing for it.
-            self._route(Request(session, 0, _PING, b"", (), HERE))
+            self._route(ServerRequest(session, 0, _PING, b"", (), LOCAL))
 
     # ---- commits
 
@@ -471,7 +473,7 @@ class Server(ConnectionServer):
         connection = self.by_session.get(txn.session)
         outcome = tree.apply(txn, connection is not None)
         if txn.digest is not None and self.serving and tree.digest != txn.digest and self.settings.digest_enabled:
-            self._digest_differs(txn)
+            self._digest_mismatch(txn)
         record = txn.record
         self.applied_ms = txn.time
         if type(record) is CloseSession:
@@ -485,7 +487,7 @@ class Server(ConnectionServer):
             if type(record) is CloseSession:
                 connection.close()
 
-    def _digest_differs(self, txn: Txn) -> None:
+    def _digest_mismatch(self, txn: Txn) -> None:
         if self.stats.digest_mismatches_count == 0:
             log.error(
                 "Digests are not matching: after zxid %#x the leader's tree has %#x, ours %#x",
@@ -514,9 +516,9 @@ class Server(ConnectionServer):
     def flush(self) -> None:
         """The batch ends: write everything that it queued, once per connection."""
         self._in_batch = False
-        if self._preparer is not None and self._settled != self.tree.last_zxid:
-            self._settled = self.tree.last_zxid
-            self._preparer.applied(self._settled)
+        if self._preparer is not None and self._applied_zxid != self.tree.last_zxid:
+            self._applied_zxid = self.tree.last_zxid
+            self._preparer.applied(self._applied_zxid)
         if self._throttled:
             self._unthrottle()
         dirty = self._dirty

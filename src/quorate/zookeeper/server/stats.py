@@ -27,7 +27,7 @@ OPS = 128
 _EMPTY = Histogram()
 
 
-class Sizes:
+class BufferStats:
     """Last, least and greatest size in bytes, -1 before the first (BufferStats.java)."""
 
     __slots__ = ("last", "maximum", "minimum")
@@ -87,7 +87,7 @@ COUNTERS = (
 )
 """The counters, each an attribute of ServerStats."""
 
-NOTHING_COUNTED = (
+UNUSED_COUNTERS = (
     "add_dead_watcher_stall_time",
     "dead_watchers_cleared",
     "dead_watchers_queued",
@@ -149,7 +149,7 @@ AMOUNTS = (
 )
 """Histograms of plain numbers. sync_processor_batch_size is how many transactions one fsync covered."""
 
-SAME_AS = {
+ALIASES = {
     "startup_snap_load_time": "dbinittime",
     "sync_processor_queue_flush_time_ms": "fsynctime",
     "sync_processor_queue_size": "sync_processor_batch_size",
@@ -158,7 +158,7 @@ SAME_AS = {
 }
 """Summaries of Apache's that tell two things apart which are one here: whatever queued up goes into the next batch."""
 
-NOTHING_MEASURED = (
+UNUSED_SUMMARIES = (
     "connection_token_deficit",
     "dead_watchers_cleaner_latency",
     "learner_request_processor_queue_size",
@@ -199,8 +199,8 @@ class ServerStats:
         """Syncs that took longer than fsync.warningthresholdms."""
         self.ops = [0] * OPS
         """Requests by type: ``ops[op] += 1`` for a type that is in ``zookeeper.protocol.constants.Op``."""
-        self.client_response_size = Sizes()
-        self.proposal_size = Sizes()
+        self.client_response_size = BufferStats()
+        self.proposal_size = BufferStats()
 
         self.bytes_received_count = 0
         self.cnxn_closed_without_zk_server_running = 0
@@ -306,14 +306,14 @@ class ServerStats:
             ("request_commit_queued", self.commit_commit_proc_req_queued.total),
             ("sync_processor_request_queued", self.sync_processor_batch_size.total),
         ]
-        return counted + [(name, 0) for name in NOTHING_COUNTED]
+        return counted + [(name, 0) for name in UNUSED_COUNTERS]
 
     def summaries(self) -> list[Summary]:
         measured = [Summary(name, getattr(self, name), MILLISECONDS) for name in (*LATENCIES, *COMBINED)]
         measured += [Summary(name, getattr(self, name), 1) for name in AMOUNTS]
         by_name = {summary.name: summary for summary in measured}
-        measured += [by_name[other]._replace(name=name) for name, other in SAME_AS.items()]
-        return measured + [Summary(name, _EMPTY, MILLISECONDS) for name in NOTHING_MEASURED]
+        measured += [by_name[other]._replace(name=name) for name, other in ALIASES.items()]
+        return measured + [Summary(name, _EMPTY, MILLISECONDS) for name in UNUSED_SUMMARIES]
 
     def op_counts(self) -> list[tuple[str, int]]:
         """Requests by the names of Apache's op_count metrics, then all of them."""

@@ -90,7 +90,7 @@ class EnsembleMember(NamedTuple):
     observer: bool
 
 
-class MemberConfig(NamedTuple):
+class ConfigSummary(NamedTuple):
     """The settings in force, as the conf command shows them. Ports are -1 for none, times ms, limits ticks."""
 
     server_id: int
@@ -142,7 +142,7 @@ class MemberView(Protocol):
         """None for a standalone server."""
 
     @property
-    def config(self) -> MemberConfig: ...
+    def config(self) -> ConfigSummary: ...
 
     @property
     def stats(self) -> ServerStats: ...

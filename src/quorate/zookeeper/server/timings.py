@@ -18,12 +18,12 @@ Done = Callable[[StorageError | None], None]
 
 
 class Timings:
-    __slots__ = ("_env", "_stats", "alone", "preparing")
+    __slots__ = ("_env", "_stats", "preparing", "standalone")
 
     def __init__(self, env: Environment, stats: ServerStats) -> None:
         self._env = env
         self._stats = stats
-        self.alone = False
+        self.standalone = False
         """There are no other members, so that, as in Apache, no acknowledgement is measured."""
         self.preparing = 0
         """Nanoseconds that the proposals took which are not handed to the log yet."""
@@ -48,7 +48,7 @@ class Timings:
         """``entries`` are handed to the log at ``began``; what it must call when they are durable, which calls ``done``."""
         stats = self._stats
         count = len(entries)
-        created = 0 if self.alone else created_ms(entries[-1].payload)
+        created = 0 if self.standalone else created_ms(entries[-1].payload)
         if leading:
             stats.prep_process_time.record(self.preparing // count, count)
             self.preparing = 0

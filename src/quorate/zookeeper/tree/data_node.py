@@ -11,7 +11,7 @@ _INT_MAX: Final = 0x7FFFFFFF
 
 
 @mypyc_attr(acyclic=True)
-class Node:
+class DataNode:
     """A znode. Times are milliseconds since the epoch; versions are signed 32-bit and wrap as Java's do."""
 
     __slots__ = (
@@ -31,7 +31,7 @@ class Node:
         "version",
     )
 
-    # the defaults are for ``Node.__new__(Node)``: where this module is compiled, that calls __init__
+    # the defaults are for ``DataNode.__new__(Node)``: where this module is compiled, that calls __init__
     def __init__(
         self, data: bytes | None = None, acl: Acl = OPEN_ACL, owner: int = 0, zxid: int = 0, time: int = 0
     ) -> None:
@@ -85,6 +85,6 @@ class Node:
         return packed
 
 
-def new_root() -> Node:
+def new_root() -> DataNode:
     """The root (and the /zookeeper nodes) as every fresh Apache tree has them: all zero."""
-    return Node(b"", OPEN_ACL, 0, 0, 0)
+    return DataNode(b"", OPEN_ACL, 0, 0, 0)

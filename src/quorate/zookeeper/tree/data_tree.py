@@ -43,7 +43,7 @@ from quorate.zookeeper.protocol.txns import (
     SetData,
     Txn,
 )
-from quorate.zookeeper.tree.data_node import Node, new_root
+from quorate.zookeeper.tree.data_node import DataNode, new_root
 from quorate.zookeeper.tree.digest import node_digest
 from quorate.zookeeper.tree.quota import (
     covering,
@@ -54,7 +54,7 @@ from quorate.zookeeper.tree.quota import (
     parse_stats,
     stats_path,
 )
-from quorate.zookeeper.tree.watches import Watches
+from quorate.zookeeper.tree.watches import WatchManager
 
 # plain numbers: looking up a member of an enumeration costs more than comparing with it
 _NO_NODE: Final = int(Code.NO_NODE)
@@ -127,7 +127,7 @@ class DataTree:
 
     def __init__(self) -> None:
         """A fresh tree: the root and the system nodes."""
-        self.nodes: dict[str, Node] = {}
+        self.nodes: dict[str, DataNode] = {}
         self.sessions: dict[int, int] = {}
         """Session id to timeout in ms."""
         self.ephemerals: dict[int, set[str]] = {}
@@ -140,7 +140,7 @@ class DataTree:
         """(zxid, digest) of every 128th zxid, oldest first."""
         self.snapshot_digest: tuple[int, int] | None = None
         """Of the snapshot file this was loaded from: a zxid and the digest that the tree has once it is applied."""
-        self.watches = Watches()
+        self.watches = WatchManager()
         self.limited: set[str] = set()
         """Paths with a quota."""
         self.acls: dict[Acl, int] = {}
@@ -153,7 +153,7 @@ class DataTree:
         self.nodes["/zookeeper"].children = {"quota"}
         self.add_config()
 
-    def add_config(self) -> Node:
+    def add_config(self) -> DataNode:
         """Add the node of the membership, which trees from before 3.5 lack. No transaction does that."""
         parent, _, name = CONFIG_NODE.rpartition("/")
         above = self.nodes[parent]
@@ -167,7 +167,7 @@ class DataTree:
         self._put(CONFIG_NODE, node)
         return node
 
-    def _put(self, path: str, node: Node) -> None:
+    def _put(self, path: str, node: DataNode) -> None:
         self.nodes[path] = node
         node.digest = node_digest(path, node)
         self.digest += node.digest
@@ -267,7 +267,7 @@ class DataTree:
         if parent is None or not slash:
             return TxnResult(_NO_NODE, path)
         if path in nodes:
-            self._create_again(record, parent_path, parent, zxid)
+            self._replay_create(record, parent_path, parent, zxid)
             return TxnResult(_NODE_EXISTS, path)
         op = record.op
         if record.ephemeral:
@@ -280,7 +280,7 @@ class DataTree:
             owner = 0
         acl = record.acl
         data = record.data
-        nodes[path] = node = Node(data, acl, owner, zxid, time)
+        nodes[path] = node = DataNode(data, acl, owner, zxid, time)
         if parent.children is None:
             parent.children = {name}
         else:
@@ -312,7 +312,7 @@ class DataTree:
             watches.trigger(parent_path, _CHILDREN_CHANGED, zxid, parent.acl)
         return TxnResult(0, path, node.stat() if reply and op != _CREATE else None)
 
-    def _create_again(self, record: Create, parent_path: str, parent: Node, zxid: int) -> None:
+    def _replay_create(self, record: Create, parent_path: str, parent: DataNode, zxid: int) -> None:
         """A replayed create whose node is there already.
 
         Apache lifts the parent's numbers for the oldest kind of create only; the member that did not restart has them
@@ -336,7 +336,7 @@ class DataTree:
             return _NO_NODE
         node = nodes.pop(path, None)
         if node is not None and node.children is not None:
-            self._drop_later(path, node, node.children, zxid)
+            self._drop_newer_children(path, node, node.children, zxid)
         children = parent.children
         if children is not None:
             children.discard(name)
@@ -371,7 +371,7 @@ class DataTree:
             watches.trigger(parent_path, _CHILDREN_CHANGED, zxid, parent.acl)
         return 0
 
-    def _drop_later(self, path: str, node: Node, names: set[str], zxid: int) -> None:
+    def _drop_newer_children(self, path: str, node: DataNode, names: set[str], zxid: int) -> None:
         """The children of a node that is being deleted: it had none when that was decided.
 
         They belong to a later node of the same path, which the snapshot had already; replay will make them again. (Apache
@@ -431,14 +431,14 @@ class DataTree:
 
     # ---- what hangs on a node
 
-    def _changed(self, path: str, node: Node) -> None:
+    def _changed(self, path: str, node: DataNode) -> None:
         """The Stat has changed."""
         node.packed_stat = None
         digest = node_digest(path, node)
         self.digest += digest - node.digest
         node.digest = digest
 
-    def _change_acl(self, node: Node, acl: Acl) -> None:
+    def _change_acl(self, node: DataNode, acl: Acl) -> None:
         if node.acl is not OPEN_ACL:
             self._release(node.acl)
         if acl is not OPEN_ACL:

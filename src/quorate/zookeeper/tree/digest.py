@@ -10,8 +10,8 @@ import zlib
 from typing import Final
 
 from quorate.common.fast_bytes import BytesWriter, write_i32_be, write_i64_be
-from quorate.zookeeper.tree.data_node import Node
-from quorate.zookeeper.tree.outstanding_changes import Change
+from quorate.zookeeper.tree.data_node import DataNode
+from quorate.zookeeper.tree.outstanding_changes import ChangeRecord
 
 DIGEST_VERSION: Final = 2
 crc32: Final = zlib.crc32
@@ -21,7 +21,7 @@ _COPIED: Final = 4096
 """Data up to here is copied to one piece, for a second call costs more."""
 
 
-def node_digest(path: str, node: Node | Change) -> int:
+def node_digest(path: str, node: DataNode | ChangeRecord) -> int:
     """The digest of ``node`` as it is now, or as it will be: 0 to 2**32 - 1."""
     if path.startswith("/zookeeper/"):
         return 0

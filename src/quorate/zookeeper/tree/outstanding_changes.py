@@ -2,11 +2,11 @@
 
 from quorate.common.mypyc import mypyc_attr
 from quorate.zookeeper.protocol.acl import Acl
-from quorate.zookeeper.tree.data_node import Node
+from quorate.zookeeper.tree.data_node import DataNode
 
 
 @mypyc_attr(acyclic=True)
-class Change:
+class ChangeRecord:
     """A node as it will be once the transactions up to ``zxid`` are applied; ``alive`` is False if it is gone then."""
 
     __slots__ = (
@@ -46,8 +46,8 @@ class Change:
         self.alive = True
 
 
-def change_of(node: Node) -> Change:
-    change = Change(node.data, node.acl, node.owner, node.czxid, node.ctime)
+def change_of(node: DataNode) -> ChangeRecord:
+    change = ChangeRecord(node.data, node.acl, node.owner, node.czxid, node.ctime)
     change.mzxid = node.mzxid
     change.pzxid = node.pzxid
     change.mtime = node.mtime
@@ -61,8 +61,8 @@ def change_of(node: Node) -> Change:
     return change
 
 
-def copy_change(old: Change) -> Change:
-    change = Change(old.data, old.acl, old.owner, old.czxid, old.ctime)
+def copy_change(old: ChangeRecord) -> ChangeRecord:
+    change = ChangeRecord(old.data, old.acl, old.owner, old.czxid, old.ctime)
     change.mzxid = old.mzxid
     change.pzxid = old.pzxid
     change.mtime = old.mtime

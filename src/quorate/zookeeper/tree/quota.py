@@ -13,7 +13,7 @@ import re
 from typing import Final
 
 from quorate.zookeeper.protocol.constants import QUOTA_ROOT
-from quorate.zookeeper.tree.data_node import Node
+from quorate.zookeeper.tree.data_node import DataNode
 
 LIMITS: Final = "zookeeper_limits"
 STATS: Final = "zookeeper_stats"
@@ -77,7 +77,7 @@ def covering(limited: set[str], path: str) -> str | None:
     return path
 
 
-def measure(nodes: dict[str, Node], path: str) -> dict[str, int]:
+def measure(nodes: dict[str, DataNode], path: str) -> dict[str, int]:
     """Count and bytes of data of the subtree at ``path``, itself included; zeros if there is none."""
     count = size = 0
     waiting = [path]
@@ -93,7 +93,7 @@ def measure(nodes: dict[str, Node], path: str) -> dict[str, int]:
     return {"count": count, "bytes": size}
 
 
-def exceeds(nodes: dict[str, Node], limited: set[str], path: str, bytes_diff: int, count_diff: int) -> bool:
+def exceeds(nodes: dict[str, DataNode], limited: set[str], path: str, bytes_diff: int, count_diff: int) -> bool:
     """Whether a change of so many bytes and nodes at ``path`` breaks a hard limit, going by what ``tree`` has applied.
 
     A create counts 1 and the bytes of its data, a setData 0 and the difference.

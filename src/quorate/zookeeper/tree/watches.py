@@ -143,7 +143,7 @@ class WatchTable:
             del self.paths[watcher]
 
 
-class Watches:
+class WatchManager:
     """All watches on one member's tree.
 
     ``data_watchers`` and ``child_watchers`` (path to watchers) and ``recursive`` (how many recursive watches there are)
@@ -211,27 +211,27 @@ class Watches:
         ``acl`` is the node's access list; for a deleted node, the last one.
         """
         if event == _CHILDREN_CHANGED:
-            told = self._child.fire(path)
+            recipients = self._child.fire(path)
         else:
-            told = self._data.fire(path)
+            recipients = self._data.fire(path)
             if event == _DELETED and path in self.child_watchers:
-                told.update(self._child.fire(path))
+                recipients.update(self._child.fire(path))
             if self.recursive:
-                self._add_recursive_above(path, told)
-        if not told:
+                self._add_recursive_above(path, recipients)
+        if not recipients:
             return
         if event in self.fired:
-            self.fired[event].record(len(told))
+            self.fired[event].record(len(recipients))
         frame = event_frame(path, event, zxid)
         if acl is OPEN_ACL:
-            for watcher in told:
+            for watcher in recipients:
                 watcher.notify(frame)
         else:
-            for watcher in told:
+            for watcher in recipients:
                 if permitted(acl, READ, watcher.identities):
                     watcher.notify(frame)
 
-    def _add_recursive_above(self, path: str, told: dict[Watcher, int]) -> None:
+    def _add_recursive_above(self, path: str, recipients: dict[Watcher, int]) -> None:
         data = self.data_watchers
         while path != "/":
             path = path[: path.rfind("/")] or "/"
@@ -239,7 +239,7 @@ class Watches:
             if watchers is not None:
                 for watcher, mode in watchers.items():
                     if mode & _RECURSIVE:
-                        told[watcher] = mode
+                        recipients[watcher] = mode
 
     # ---- reports
 

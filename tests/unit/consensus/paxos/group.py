@@ -10,18 +10,18 @@ from collections.abc import Callable, Sequence
 from random import Random
 
 from quorate.consensus.paxos.messages import (
-    Adopt,
-    Append,
+    AdoptLog,
+    AppendLog,
     Chosen,
+    LeaderChange,
     Message,
     PaxosEntry,
     ReadFailed,
     ReadReady,
-    RoleChange,
     StorePromise,
     Write,
 )
-from quorate.consensus.paxos.peer import Peer
+from quorate.consensus.paxos.peer import PaxosPeer
 from quorate.consensus.paxos.settings import PaxosSettings
 from quorate.simulation.engine.scheduler import MILLISECOND, Clock, RandomStream, Scheduler
 
@@ -37,10 +37,10 @@ class Store:
     def carry_out(self, write: Write) -> None:
         if isinstance(write, StorePromise):
             self.promised = write.ballot
-        elif isinstance(write, Adopt):
+        elif isinstance(write, AdoptLog):
             self.promised = self.accepted = write.ballot
             self.entries[write.first - 1 :] = write.entries
-        elif isinstance(write, Append):
+        elif isinstance(write, AppendLog):
             self.entries += write.entries
 
 
@@ -59,7 +59,7 @@ class Member:
         self.backlog: list[tuple[Callable[..., None], tuple[object, ...]]] = []
         self.waking = False
         self.clock = group.clocks[sid]
-        self.peer = Peer(
+        self.peer = PaxosPeer(
             group.settings(sid),
             self.now(),
             Random(f"{group.seed} {sid} {group.scheduler.now}"),
@@ -120,7 +120,7 @@ class Member:
                 assert event.first == self.applied + 1
                 self.group.chosen(self, event.first, event.entries)
                 self.applied += len(event.entries)
-            elif isinstance(event, RoleChange):
+            elif isinstance(event, LeaderChange):
                 self.group.role(self, event)
             elif isinstance(event, ReadReady | ReadFailed):
                 self.group.read_ended(self, event)
@@ -164,7 +164,7 @@ class Member:
         stream = self.group.stream
         for _ in range(stream.between(0, len(self.waiting))):
             self.store.carry_out(self.waiting.popleft())
-        if self.waiting and isinstance(self.waiting[0], Append) and stream.chance(0.5):
+        if self.waiting and isinstance(self.waiting[0], AppendLog) and stream.chance(0.5):
             entries = self.waiting[0].entries
             self.store.entries += entries[: stream.between(0, len(entries))]
 
@@ -279,7 +279,7 @@ class Group:
                 quorum = self.settings(1).quorums(len(self.sids))[1]
                 assert holders >= quorum, f"{entry} is chosen at {index} with {holders} of {quorum} disks"
 
-    def role(self, member: Member, change: RoleChange) -> None:
+    def role(self, member: Member, change: LeaderChange) -> None:
         if change.ready:
             assert self.leaders.setdefault(change.ballot, member.sid) == member.sid
             assert member.applied >= 1

@@ -5,7 +5,7 @@ from itertools import count
 
 import pytest
 
-from quorate.consensus.paxos.handshake import NONCE_SIZE, Greeting, Refused
+from quorate.consensus.paxos.handshake import NONCE_SIZE, Handshake, HandshakeError
 
 CLUSTER = 7
 KEY, OTHER = b"k" * 64, b"o" * 64
@@ -14,15 +14,15 @@ PROOF = 32
 _nonces = count(1)
 
 
-def dialling(sid: int = 2, to: int = 1, keys: Sequence[bytes] = (KEY,), cluster: int = CLUSTER) -> Greeting:
-    return Greeting(cluster, sid, to, next(_nonces).to_bytes(NONCE_SIZE), keys)
+def dialling(sid: int = 2, to: int = 1, keys: Sequence[bytes] = (KEY,), cluster: int = CLUSTER) -> Handshake:
+    return Handshake(cluster, sid, to, next(_nonces).to_bytes(NONCE_SIZE), keys)
 
 
-def dialled(sid: int = 1, keys: Sequence[bytes] = (KEY,), cluster: int = CLUSTER) -> Greeting:
-    return Greeting(cluster, sid, 0, next(_nonces).to_bytes(NONCE_SIZE), keys)
+def dialled(sid: int = 1, keys: Sequence[bytes] = (KEY,), cluster: int = CLUSTER) -> Handshake:
+    return Handshake(cluster, sid, 0, next(_nonces).to_bytes(NONCE_SIZE), keys)
 
 
-def greet(one: Greeting, two: Greeting) -> None:
+def greet(one: Handshake, two: Handshake) -> None:
     """Carry everything both ways until nothing is left to say. Raises Refused."""
     data = one.begin()
     while data:
@@ -34,18 +34,18 @@ def greet(one: Greeting, two: Greeting) -> None:
 def test_members_with_one_key_know_each_other(keys: Sequence[bytes]) -> None:
     one, two = dialling(keys=keys), dialled(keys=keys)
     greet(one, two)
-    assert one.over
-    assert two.over
+    assert one.done
+    assert two.done
     assert (one.sid, two.sid) == (1, 2)
 
 
 def test_bytes_may_come_one_by_one_and_frames_right_behind() -> None:
     one, two = dialling(), dialled()
-    answer = b"".join(two.feed(bytes((byte,))) for byte in one.begin())
-    answer = b"".join(one.feed(bytes((byte,))) for byte in answer)
-    answer = two.feed(answer + b"a frame")
+    response = b"".join(two.feed(bytes((byte,))) for byte in one.begin())
+    response = b"".join(one.feed(bytes((byte,))) for byte in response)
+    response = two.feed(response + b"a frame")
     assert two.rest() == b"a frame"
-    assert one.feed(answer + b"another") == b""
+    assert one.feed(response + b"another") == b""
     assert one.rest() == b"another"
 
 
@@ -56,8 +56,8 @@ def test_bytes_may_come_one_by_one_and_frames_right_behind() -> None:
 def test_while_the_key_is_changed_members_take_both(mine: Sequence[bytes], theirs: Sequence[bytes]) -> None:
     for one, two in ((dialling(keys=mine), dialled(keys=theirs)), (dialling(keys=theirs), dialled(keys=mine))):
         greet(one, two)
-        assert one.over
-        assert two.over
+        assert one.done
+        assert two.done
 
 
 @pytest.mark.parametrize(
@@ -72,29 +72,29 @@ def test_with_different_keys_both_are_told_and_neither_is_satisfied(
     mine: bytes, theirs: bytes, says: str, hears: str
 ) -> None:
     one, two = dialling(keys=(mine,)), dialled(keys=(theirs,))
-    with pytest.raises(Refused, match=says) as refused:
+    with pytest.raises(HandshakeError, match=says) as refused:
         one.feed(two.feed(one.begin()))
-    with pytest.raises(Refused, match=hears):
-        two.feed(refused.value.answer)
-    assert not one.over
-    assert not two.over
+    with pytest.raises(HandshakeError, match=hears):
+        two.feed(refused.value.response)
+    assert not one.done
+    assert not two.done
 
 
 def test_the_one_that_is_dialled_takes_no_wrong_proof() -> None:
     one, two = dialling(keys=(OTHER, KEY)), dialled()
-    with pytest.raises(Refused, match="member 2 does not have") as refused:
+    with pytest.raises(HandshakeError, match="member 2 does not have") as refused:
         two.feed(one.feed(two.feed(one.begin())))
-    with pytest.raises(Refused, match="member 1 refuses this member"):
-        one.feed(refused.value.answer)
-    assert not one.over
+    with pytest.raises(HandshakeError, match="member 1 refuses this member"):
+        one.feed(refused.value.response)
+    assert not one.done
 
 
 def test_a_proof_is_worth_nothing_from_the_other_end_or_on_another_connection() -> None:
     asked = dialled()
     hello = dialling().begin()
-    answer = asked.feed(hello)
-    reflected = answer[-PROOF:]
-    with pytest.raises(Refused):
+    response = asked.feed(hello)
+    reflected = response[-PROOF:]
+    with pytest.raises(HandshakeError):
         asked.feed(b"\1" + reflected)
 
     # what a member said before, said again by somebody without the key
@@ -104,14 +104,14 @@ def test_a_proof_is_worth_nothing_from_the_other_end_or_on_another_connection() 
     two.feed(proof)
     again = dialled()
     again.feed(spoken)
-    with pytest.raises(Refused):
+    with pytest.raises(HandshakeError):
         again.feed(proof)
 
 
 def test_a_proof_is_worth_nothing_to_another_member() -> None:
     """Somebody between member 2, which dials member 1, and member 3."""
     one, three = dialling(sid=2, to=1), dialled(sid=3)
-    with pytest.raises(Refused, match="looks for member 1; this is 3"):
+    with pytest.raises(HandshakeError, match="looks for member 1; this is 3"):
         three.feed(one.begin())
 
 
@@ -126,5 +126,5 @@ def test_a_proof_is_worth_nothing_to_another_member() -> None:
     ],
 )
 def test_strangers_are_told_apart(greeting: bytes, why: str) -> None:
-    with pytest.raises(Refused, match=why):
+    with pytest.raises(HandshakeError, match=why):
         dialled().feed(greeting)

@@ -7,8 +7,8 @@ from pathlib import Path
 from tests.unit.consensus.paxos.hosts import Hosts
 
 from quorate.consensus.paxos.members import PaxosMember
-from quorate.consensus.paxos.peer import Drained
-from quorate.consensus.paxos.reconfiguration import Joining
+from quorate.consensus.paxos.peer import PaxosOutput
+from quorate.consensus.paxos.reconfiguration import Reconfiguration
 from quorate.consensus.paxos.settings import MILLISECOND
 from quorate.errors import QuorateError, UsageError
 
@@ -58,7 +58,7 @@ def test_a_newcomer_is_added_while_writes_never_pause(tmp_path: Path) -> None:
 
             drain, peer = group.drain, group.peer
 
-            def busy_drain() -> Drained:
+            def busy_drain() -> PaxosOutput:
                 log = peer.acceptor.log
                 if writing and group.leading and log.last - log.decided < 5000:
                     for _ in range(50):
@@ -148,7 +148,7 @@ class Rounds:
     """A newcomer of a group whose election timeout is 100."""
 
     def __init__(self) -> None:
-        self.joining = Joining(PaxosMember(4, {}), True, 0, 10_000, lambda error: None)
+        self.joining = Reconfiguration(PaxosMember(4, {}), True, 0, 10_000, lambda error: None)
 
     def __call__(self, now: int, progress: int, last: int) -> bool:
         return self.joining.caught_up(now, progress, last, 100)

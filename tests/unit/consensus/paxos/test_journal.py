@@ -7,7 +7,7 @@ import pytest
 
 from quorate.common.disk import Remove
 from quorate.consensus.paxos.journal import FOLDER, HEADER, RECORD, GroupLog, Journal, path_of
-from quorate.consensus.paxos.messages import Adopt, Append, Install, PaxosEntry, StorePromise, Write
+from quorate.consensus.paxos.messages import AdoptLog, AppendLog, Install, PaxosEntry, StorePromise, Write
 from quorate.errors import CorruptionError, StorageError, UsageError
 from quorate.simulation.engine.disk.device import VirtualDisk
 from quorate.simulation.engine.disk.files import VirtualFiles
@@ -30,10 +30,10 @@ class Model:
         entries = self.entries[group]
         if isinstance(write, StorePromise):
             self.promised[group] = write.ballot
-        elif isinstance(write, Adopt):
+        elif isinstance(write, AdoptLog):
             self.promised[group] = self.accepted[group] = write.ballot
             entries[write.first - 1 :] = write.entries
-        elif isinstance(write, Append):
+        elif isinstance(write, AppendLog):
             entries += write.entries
         else:
             self.base[group] = write.index
@@ -143,10 +143,10 @@ class Run:
             return StorePromise(model.promised[group] + stream.between(1, 9), 1)
         if kind == 1:
             first = stream.between(base + 1, last + 1)
-            return Adopt(model.promised[group] + 1, first, self.entries(stream.between(0, 5)), 1)
+            return AdoptLog(model.promised[group] + 1, first, self.entries(stream.between(0, 5)), 1)
         if kind == 2:
             return Install(stream.between(base, last + stream.choice((0, 0, 5))), 1)
-        return Append(self.entries(stream.between(1, 3)), 1)
+        return AppendLog(self.entries(stream.between(1, 3)), 1)
 
     def entries(self, count: int) -> tuple[PaxosEntry, ...]:
         stream = self.stream
@@ -199,8 +199,8 @@ class Files:
         content.write(offset, data)
 
 
-def append(*payloads: bytes) -> Append:
-    return Append(tuple(PaxosEntry(0, payload) for payload in payloads), 1)
+def append(*payloads: bytes) -> AppendLog:
+    return AppendLog(tuple(PaxosEntry(0, payload) for payload in payloads), 1)
 
 
 def test_a_bit_that_flips_in_an_acknowledged_record_is_corruption_and_named() -> None:
@@ -263,7 +263,7 @@ def test_an_adoption_in_parts_counts_as_a_whole_or_not_at_all(monkeypatch: pytes
     files.journal([[(1, append(b"old", b"chosen"))]])
     before = files.disk.size(path_of(1))
     entries = tuple(PaxosEntry(0, bytes([number]) * 600) for number in range(1, 8))
-    journal = files.journal([[(1, Adopt(7 << 16 | 1, 2, entries, 1))]])
+    journal = files.journal([[(1, AdoptLog(7 << 16 | 1, 2, entries, 1))]])
     found, _ = files.recover()
     assert found[1].entries == [PaxosEntry(0, b"old"), *entries]
     assert found[1].accepted == 7 << 16 | 1
@@ -276,7 +276,7 @@ def test_an_adoption_in_parts_counts_as_a_whole_or_not_at_all(monkeypatch: pytes
     assert found[1].entries == [PaxosEntry(0, b"old"), PaxosEntry(0, b"chosen")]
     assert before < size
     del journal
-    files.journal([[(1, Adopt(9 << 16 | 1, 2, entries[:1], 1))]])
+    files.journal([[(1, AdoptLog(9 << 16 | 1, 2, entries[:1], 1))]])
     assert files.recover()[0][1].entries == [PaxosEntry(0, b"old"), entries[0]]
 
 

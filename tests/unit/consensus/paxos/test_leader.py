@@ -15,7 +15,7 @@ from quorate.consensus.paxos.messages import (
     ReadRequest,
     ballot_of,
 )
-from quorate.consensus.paxos.peer import Peer
+from quorate.consensus.paxos.peer import PaxosPeer
 from quorate.consensus.paxos.settings import PaxosSettings
 
 THREE = tuple(PaxosMember(sid, {}) for sid in (1, 2, 3))
@@ -34,7 +34,9 @@ def test_a_snapshot_that_comes_in_the_midst_of_phase_1_stands_for_what_is_promis
     simulation (seed 235)."""
     settings = PaxosSettings(1, (1, 2, 3))
     before, ballot, newer = ballot_of(1, 2), ballot_of(2, 1), ballot_of(1, 3)
-    peer = Peer(settings, 0, Random(1), entries=[command(1), command(2)], decided=2, promised=before, accepted=before)
+    peer = PaxosPeer(
+        settings, 0, Random(1), entries=[command(1), command(2)], decided=2, promised=before, accepted=before
+    )
     peer.connected(2)
     peer.connected(3)
     peer.following = before
@@ -52,7 +54,7 @@ def test_a_snapshot_that_comes_in_the_midst_of_phase_1_stands_for_what_is_promis
     log = peer.acceptor.log
     assert (log.base, log.last) == (5, 7)
     assert log.members == members
-    assert [entry.kind for entry in log.after(5)] == [Kind.COMMAND, Kind.NOTHING]
+    assert [entry.kind for entry in log.after(5)] == [Kind.COMMAND, Kind.NOOP]
 
 
 def test_a_reply_to_a_read_of_the_process_before_is_nobody_s() -> None:
@@ -61,7 +63,7 @@ def test_a_reply_to_a_read_of_the_process_before_is_nobody_s() -> None:
     answers: list[list[Event]] = []
     request = 0
     for life in range(2):
-        peer = Peer(PaxosSettings(1, (1, 2, 3)), 0, Random(f"life {life}"), promised=ballot, accepted=ballot)
+        peer = PaxosPeer(PaxosSettings(1, (1, 2, 3)), 0, Random(f"life {life}"), promised=ballot, accepted=ballot)
         peer.connected(2)
         peer.receive(2, Heartbeat(ballot, 1, 0))
         peer.drain()

@@ -8,7 +8,7 @@ from tests.unit.simulation.worlds import TwoMachines
 
 from quorate.common.environment import MILLISECOND, Connection
 from quorate.consensus.paxos import wire
-from quorate.consensus.paxos.handshake import Greeting
+from quorate.consensus.paxos.handshake import Handshake
 from quorate.consensus.paxos.links import Links
 from quorate.simulation.engine.machine import Machine, SimulatedEnvironment
 
@@ -221,7 +221,7 @@ def test_members_with_different_keys_stay_apart_and_both_say_so_now_and_then(cap
 def test_a_stranger_is_never_up_and_strangers_do_not_pile_up() -> None:
     pair = Pair(1, MILLISECOND, (b"key" * 20, b"key" * 20))
     pair.lesser.begin()
-    hello = Greeting(7, 2, 1, bytes(32), (b"",)).begin()
+    hello = Handshake(7, 2, 1, bytes(32), (b"",)).begin()
     strangers = [Stranger(words) for words in (hello, b"", hello + b"\1" + bytes(32) + wire.frame([b"hello"])) * 30]
     for stranger in strangers:
         pair.greater.enter(

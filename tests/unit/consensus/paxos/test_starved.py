@@ -6,7 +6,7 @@ import pytest
 from tests.unit.consensus.paxos.group import Group
 
 from quorate.consensus.paxos.messages import Heartbeat, ballot_of
-from quorate.consensus.paxos.peer import Peer
+from quorate.consensus.paxos.peer import PaxosPeer
 from quorate.consensus.paxos.settings import MILLISECOND, PaxosSettings
 
 SECOND = 1000 * MILLISECOND
@@ -55,7 +55,7 @@ def test_a_group_that_is_well_again_soon_misses_a_dead_leader() -> None:
 def test_a_process_that_was_held_up_listens_before_it_gives_up_its_leader() -> None:
     ballot = ballot_of(1, 2)
     settings = PaxosSettings(1, (1, 2, 3))
-    peer = Peer(settings, 0, Random(1), promised=ballot, accepted=ballot)
+    peer = PaxosPeer(settings, 0, Random(1), promised=ballot, accepted=ballot)
     for sid in (2, 3):
         peer.connected(sid)
     peer.receive(2, Heartbeat(ballot, 1, 0))

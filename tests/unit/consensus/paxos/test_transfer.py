@@ -92,38 +92,38 @@ def test_one_that_cannot_be_read_is_an_error(tmp_path: Path) -> None:
 
 
 def test_what_is_held_and_how_long() -> None:
-    holds = snapshot_transfer.Holds(800)
+    holds = snapshot_transfer.SnapshotHolds(800)
     assert holds.indices(0) == set()
-    holds.ask(2, 50, 200, now=0, logged=0)
-    holds.ask(3, 70, 200, now=0, logged=500)
+    holds.hold(2, 50, 200, now=0, logged=0)
+    holds.hold(3, 70, 200, now=0, logged=500)
     assert holds.indices(900) == {50, 70}
-    assert not holds.expire(now=50, patience=10)
-    holds.ask(2, 50, 200, now=45, logged=900)
-    assert holds.expire(now=51, patience=10)
+    assert not holds.expire(now=50, timeout=10)
+    holds.hold(2, 50, 200, now=45, logged=900)
+    assert holds.expire(now=51, timeout=10)
     assert holds.indices(900) == {50}
     # who begins anew may take as long again
-    holds.ask(2, 80, 200, now=60, logged=900)
+    holds.hold(2, 80, 200, now=60, logged=900)
     assert holds.indices(1900) == {80}
 
 
 def test_whoever_is_slower_than_the_log_grows_is_not_waited_for(caplog: pytest.LogCaptureFixture) -> None:
-    holds = snapshot_transfer.Holds(800)
-    holds.ask(2, 50, 200, now=0, logged=0)
-    holds.ask(2, 50, 200, now=1, logged=900)
+    holds = snapshot_transfer.SnapshotHolds(800)
+    holds.hold(2, 50, 200, now=0, logged=0)
+    holds.hold(2, 50, 200, now=1, logged=900)
     assert holds.indices(1000) == {50}
     assert holds.indices(1001) == set()
     # though it goes on asking: the file may be there for a moment yet
-    holds.ask(2, 50, 200, now=2, logged=1001)
+    holds.hold(2, 50, 200, now=2, logged=1001)
     assert holds.indices(1001) == set()
     assert not caplog.text
-    holds.ask(2, 80, 200, now=3, logged=1001)
+    holds.hold(2, 80, 200, now=3, logged=1001)
     assert holds.indices(2001) == {80}
     assert "member 2 fetches a snapshot more slowly than the log grows" in caplog.text
 
 
 def test_however_large_a_snapshot_is_the_log_after_it_has_to_go_into_a_message() -> None:
-    holds = snapshot_transfer.Holds(800)
-    holds.ask(2, 80, 1 << 40, now=0, logged=0)
+    holds = snapshot_transfer.SnapshotHolds(800)
+    holds.hold(2, 80, 1 << 40, now=0, logged=0)
     assert holds.indices(snapshot_transfer.HELD_MAX) == {80}
     assert holds.indices(snapshot_transfer.HELD_MAX + 1) == set()
 
@@ -141,7 +141,7 @@ def test_whoever_reads_what_came_goes_on_asking_so_that_it_is_held(tmp_path: Pat
         def failed(error: StorageError) -> None:
             raise error
 
-        incoming = snapshot_transfer.Incoming(disk, 1, 3, ask, lambda path: came.set(), failed)
+        incoming = snapshot_transfer.SnapshotDownload(disk, 1, 3, ask, lambda path: came.set(), failed)
         incoming.request()
         incoming.chunk(3, pack(">QQQ", 9, 4, 0) + b"0009")
         await came.wait()
