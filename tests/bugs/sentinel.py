@@ -22,22 +22,22 @@ from quorate.simulation.engine.scheduler import SECOND
 from quorate.simulation.sentinel.run import SIMULATION
 
 _record = persistence.record
-_heard = HelloHandler.heard
+_heard = HelloHandler.process
 _claims = InfoHandler._claims_to_be_master
 _beat = Tilt.beat
 _count = Election.count
 
 
 def _told_before_saved(self: Persistence, done: Callable[[str], None]) -> None:
-    self._soon()
+    self._schedule_save()
     done("")
 
 
-def _votes_again(self: Election, epoch: int, runid: str, answer: Callable[[str, int], None]) -> None:
+def _votes_again(self: Election, epoch: int, runid: str, reply: Callable[[str, int], None]) -> None:
     if epoch > self._config.current_epoch:
         self._epochs.adopt(epoch, self._master)
     self._vote(runid, epoch)
-    self._persistence.when_durable(lambda problem: answer(runid, epoch))
+    self._persistence.when_durable(lambda problem: reply(runid, epoch))
 
 
 def _without_sentinels(master: Master) -> None:
@@ -102,7 +102,7 @@ def _not_told(self: Failover) -> None:
     master = self._master
     assert master.promoted is not None
     master.promoted.role_reported = MASTER
-    self._events.about(30, "+failover-state-wait-promotion", master.promoted)
+    self._events.emit_for(30, "+failover-state-wait-promotion", master.promoted)
     self._state.enter("wait_promotion")
     self.promoted(master.promoted)
 
@@ -153,16 +153,16 @@ BUGS: Final = Catalogue(
     _bug("votes-not-kept", "the epoch of the last vote is not in the file", Patch(persistence, "record", _without_votes), faults=_CRASHES, options=_SOON),
     _bug("sentinels-not-kept", "the other sentinels are not in the file, so that one alone is a majority after a restart", Patch(persistence, "record", _without_sentinels), faults=_CRASHES, options={**_SOON, "quorum": 1}),
     _bug("no-majority", "a candidate's own vote is enough", Patch(Election, "votes_needed", _one_vote_is_enough), faults=("isolated",), options=_SOON),
-    _bug("older-hellos", "a hello with an older configuration counts", Patch(HelloHandler, "heard", _older_hellos_count), faults=("isolated",), options=_SOON),
-    _bug("hellos-of-others", "hellos about another master count for this one", Patch(HelloHandler, "heard", _whatever_its_name), faults=("stranger",)),
-    _bug("nobody-waits", "sentinels do not leave a failover to the one that leads it", Patch(Election, "_held_until", _at_once), Patch(Election, "_bound", _never), Patch(Election, "_settling", _never), Patch(Election, "_rank", _at_once), issue="redis#2370", options={"again": True}),
+    _bug("older-hellos", "a hello with an older configuration counts", Patch(HelloHandler, "process", _older_hellos_count), faults=("isolated",), options=_SOON),
+    _bug("hellos-of-others", "hellos about another master count for this one", Patch(HelloHandler, "process", _whatever_its_name), faults=("stranger",)),
+    _bug("nobody-waits", "sentinels do not leave a failover to the one that leads it", Patch(Election, "_blocked_until", _at_once), Patch(Election, "_is_bound", _never), Patch(Election, "_is_settling", _never), Patch(Election, "_rank", _at_once), issue="redis#2370", options={"again": True}),
     _bug("old-master-stays", "an old master that comes back is not made a replica", Patch(InfoHandler, "_claims_to_be_master", _only_the_promoted), options={"again": True}),
     _bug("replicas-stay", "a replica that follows another server is not given back", Patch(InfoHandler, "_follows", _never), faults=("misled",)),
     _bug("strict-by-priority", "strict mode chooses by priority, and does not fence", Patch(StrictSelection, "begin", _by_priority), faults=("lagging",), options={**_STRICT, "priorities": True}),
     _bug("strict-without-some", "strict mode promotes though a replica is missing that may have more", Patch(StrictSelection, "_missing", _all_are_there), faults=("lagging",), options={**_STRICT, "down_after": 200 * MILLISECOND}),
     _bug("strict-without-the-absent", "strict mode promotes without a replica that has left the master, and may come back to it", Patch(StrictSelection, "_missing", _without_the_absent), options={**_STRICT, "enabled": ["reunion"], "think": 100 * MILLISECOND, "again": False}),
     _bug("fences-undone", "a sentinel gives fenced replicas back without looking for a promoted server", Patch(FenceGuard, "may_follow", _always), options=_AMBUSH),
-    _bug("any-history", "strict mode compares offsets of different histories", Patch(replication_ids, "reach", _any_history), options={**_STRICT, "enabled": ["lagging"], "faults": 10, "sync_delay": 3 * SECOND, "sentinels": 3, "quorum": 2, "failover_timeout": 2 * SECOND, "again": True}),
+    _bug("any-history", "strict mode compares offsets of different histories", Patch(replication_ids, "offset_in", _any_history), options={**_STRICT, "enabled": ["lagging"], "faults": 10, "sync_delay": 3 * SECOND, "sentinels": 3, "quorum": 2, "failover_timeout": 2 * SECOND, "again": True}),
     _bug("promotion-not-awaited", "the new master is announced before it is one", Patch(Failover, "promote", _not_told), faults=("crash", "isolated"), options=_SOON),
     _bug("tilt-for-ever", "TILT does not end", Patch(Tilt, "beat", _for_ever), faults=("clock", "pause"), options={"again": True, "sentinels": 3, "quorum": 3, "down_after": 3 * SECOND, "faults": 20}),
     _bug("asked-for-at-once", "two failovers that are asked for at once share an epoch", Patch(Election, "count", _nobody_is_asked), faults=("switchover",), options={"faults": 40}),

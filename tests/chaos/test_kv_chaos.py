@@ -210,7 +210,7 @@ def torture(chaos: Chaos, failures: list[Callable[[Chaos, int, int], None]], rou
 def judge(chaos: Chaos) -> None:
     cluster, load = chaos.cluster, chaos.load
     for history in (load.registers, load.transactions):
-        report = table.judge(history)
+        report = table.check_history(history)
         assert report.outcome == "ok", f"{report.summary}\n{report.details}"
         active = {op.process for op in history.operations if op.outcome == "ok"}
         assert len(active) == 4
@@ -313,6 +313,6 @@ def test_a_lost_reply_never_doubles_an_increment(tmp_path: Path, report: list[st
         assert increments.unknown == dict.fromkeys(Increments.KEYS, 0)
         wrong = asyncio.run(counters(load)) + judge_watches(load)
         assert not wrong, "\n".join(wrong[:20])
-        verdict = table.judge(load.registers)
+        verdict = table.check_history(load.registers)
         assert verdict.outcome == "ok", f"{verdict.summary}\n{verdict.details}"
     report.append(f"kv, {cuts} replies lost, {sum(increments.counted.values())} increments, each once")

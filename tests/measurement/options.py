@@ -39,9 +39,12 @@ def documented() -> dict[str, set[str]]:
         },
         "sentinel.conf": {
             *[name for name in _first_column(sentinel) if "…" not in name and not name.startswith("-")],
-            *directives._HEEDED,
-            *directives._HEEDED_TLS,
-            *[f"sentinel {name}" for name in (*sentinel_directives._GLOBAL, *sentinel_directives._OF_MASTER, *by_hand)],
+            *directives._SUPPORTED,
+            *directives._SUPPORTED_TLS,
+            *[
+                f"sentinel {name}"
+                for name in (*sentinel_directives._GLOBAL, *sentinel_directives._PER_MASTER, *by_hand)
+            ],
         },
         "node.toml": {normalized("node.toml", key) for page in ("kv.md", "registry.md") for key in _node_keys(page)},
     }

@@ -27,7 +27,7 @@ STEPS = 250
 def _tlc() -> None:
     try:
         tlc.find_tlc()
-    except tlc.TlcMissing as error:
+    except tlc.TlcMissingError as error:
         pytest.skip(str(error))
 
 

@@ -48,7 +48,7 @@ def plant(command: str) -> None:
         from quorate.sentinel.commands import dispatch
         from quorate.sentinel.server import responses
 
-        patch(dispatch, "run", lambda _, request: request, responses.Later)
+        patch(dispatch, "run", lambda _, request: request, responses.DeferredReply)
     else:
         from quorate.consul.http.router import Router
         from quorate.kv.server import server

@@ -28,10 +28,10 @@ from quorate.sentinel.config.file import ConfigFile
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.events import DEBUG
 from quorate.sentinel.monitor.monitor import Monitor
-from quorate.sentinel.server.connection import Clients
-from quorate.sentinel.server.process import Process
+from quorate.sentinel.server.connection import SentinelServer
+from quorate.sentinel.server.process import ServerProcess
 from quorate.sentinel.server.pubsub import Channels
-from quorate.sentinel.server.scripts import Scripts
+from quorate.sentinel.server.scripts import ScriptQueue
 
 log = logging.getLogger(__name__)
 
@@ -70,9 +70,9 @@ class SentinelProcess:
             lambda: os._exit(_SIMULATED_FAILURE),
             lambda path: os.access(path, os.X_OK),
         )
-        self._scripts = Scripts(env, Programs(env.loop), self._publish, self._monitor.parameters)
+        self._scripts = ScriptQueue(env, Programs(env.loop), self._publish, self._monitor.parameters)
         self._process = _Process(env, file, self._worker, self._scripts)
-        self._clients = Clients(env, config, self._monitor, self._channels, self._process, dispatch.run)
+        self._clients = SentinelServer(env, config, self._monitor, self._channels, self._process, dispatch.run)
         self._events: dict[str, int] = {}
         """How often each was published, for metrics."""
         try:
@@ -209,10 +209,10 @@ class _Resolver:
             task.cancel()
 
 
-class _Process(Process):
+class _Process(ServerProcess):
     """What commands see of the process."""
 
-    def __init__(self, env: AsyncioEnvironment, file: ConfigFile, worker: Worker, scripts: Scripts) -> None:
+    def __init__(self, env: AsyncioEnvironment, file: ConfigFile, worker: Worker, scripts: ScriptQueue) -> None:
         self._env = env
         self._worker = worker
         self.scripts = scripts

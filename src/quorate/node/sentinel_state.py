@@ -45,7 +45,7 @@ class StateFile:
         if _fingerprint(self._file.path) != self._seen:
             # where it cannot be read it is written as it was
             with contextlib.suppress(ConfigError):
-                self._file.look_again()
+                self._file.reload()
         return self._file.render(self._file.config).encode("utf-8", "surrogateescape")
 
     def _replaced(self, text: bytes) -> tuple[str, float]:

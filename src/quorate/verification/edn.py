@@ -61,7 +61,7 @@ def elements(text: str, source: str) -> Iterator[tuple[Any, int]]:
         line = parser.line
         yield parser.value(), line
     if parser.more():
-        raise parser.wrong("something follows the history, expected the end of the file")
+        raise parser.error("something follows the history, expected the end of the file")
 
 
 class Parser:
@@ -83,7 +83,7 @@ class Parser:
         self._counted = self._at
         return self._line
 
-    def wrong(self, message: str) -> UsageError:
+    def error(self, message: str) -> UsageError:
         return UsageError(f"{self._source}:{self.line}: {message}")
 
     def more(self) -> bool:
@@ -106,7 +106,7 @@ class Parser:
     def closes(self, closer: str) -> bool:
         """Step over ``closer`` if it is next. Raises UsageError at the end of the text."""
         if not self.more():
-            raise self.wrong(f"the file ends, expected {closer!r}")
+            raise self.error(f"the file ends, expected {closer!r}")
         if self._text[self._at] != closer:
             return False
         self._at += 1
@@ -115,9 +115,9 @@ class Parser:
     def value(self) -> Any:
         """The value that comes next."""
         if not self.more():
-            raise self.wrong("the file ends, expected a value")
+            raise self.error("the file ends, expected a value")
         if self._depth > MAX_DEPTH:
-            raise self.wrong(f"values nest deeper than {MAX_DEPTH}")
+            raise self.error(f"values nest deeper than {MAX_DEPTH}")
         self._depth += 1
         found = self._value(self._text[self._at])
         self._depth -= 1
@@ -135,7 +135,7 @@ class Parser:
         if first == "#":
             return self._dispatched()
         if first in ")]}":
-            raise self.wrong(f"{first!r} closes nothing, expected a value")
+            raise self.error(f"{first!r} closes nothing, expected a value")
         return self._atom()
 
     def _skip(self) -> None:
@@ -169,23 +169,23 @@ class Parser:
         while not self.closes("}"):
             key = freeze(self.value())
             if key in found:
-                raise self.wrong(f"the key {key!r} stands twice in a map")
+                raise self.error(f"the key {key!r} stands twice in a map")
             if self.closes("}"):
-                raise self.wrong(f"the key {key!r} has no value")
+                raise self.error(f"the key {key!r} has no value")
             found[key] = self.value()
         return found
 
     def _string(self) -> str:
         match = _STRING.match(self._text, self._at)
         if match is None:
-            raise self.wrong("a string has no end, expected '\"'")
+            raise self.error("a string has no end, expected '\"'")
 
         def escaped(escape: re.Match[str]) -> str:
             code = escape[1]
             if len(code) == 5:
                 return chr(int(code[1:], 16))
             if code not in _ESCAPES:
-                raise self.wrong(f"a string holds the escape \\{code}, which EDN has not")
+                raise self.error(f"a string holds the escape \\{code}, which EDN has not")
             return _ESCAPES[code]
 
         text = _ESCAPE.sub(escaped, match[1])
@@ -195,14 +195,14 @@ class Parser:
     def _character(self) -> str:
         match = _CHARACTER.match(self._text, self._at)
         if match is None:
-            raise self.wrong("the file ends, expected a character after '\\'")
+            raise self.error("the file ends, expected a character after '\\'")
         name = match[1]
         if len(name) == 5 and name[0] == "u":
             found = chr(int(name[1:], 16))
         elif len(name) == 1 or name in _CHARACTERS:
             found = _CHARACTERS.get(name, name)
         else:
-            raise self.wrong(f"\\{name} is no character")
+            raise self.error(f"\\{name} is no character")
         self._at = match.end()
         return found
 
@@ -218,19 +218,19 @@ class Parser:
             return found
         if following == "#":
             # ##Inf, ##-Inf and ##NaN: none of them is a value that a history can be judged by
-            raise self.wrong("infinities and NaN are not supported, expected a value")
+            raise self.error("infinities and NaN are not supported, expected a value")
         if not following.isalpha():
-            raise self.wrong("'#' begins no value here, expected #{...}, #_ or a tag")
+            raise self.error("'#' begins no value here, expected #{...}, #_ or a tag")
         self._token()
         return self.value()
 
     def _token(self) -> str:
         match = _ATOM.match(self._text, self._at)
         if match is None:
-            raise self.wrong(f"{self._text[self._at]!r} begins no value")
+            raise self.error(f"{self._text[self._at]!r} begins no value")
         token = match[0]
         if len(token) > _MAX_TOKEN:
-            raise self.wrong(f"a number or name is longer than {_MAX_TOKEN} characters")
+            raise self.error(f"a number or name is longer than {_MAX_TOKEN} characters")
         self._at = match.end()
         return token
 
@@ -245,10 +245,10 @@ class Parser:
             return float(token.rstrip("M"))
         if token[0].isdigit() or (token[0] in "+-" and token[1:2].isdigit()):
             self._at = start
-            raise self.wrong(f"{token!r} is no number")
+            raise self.error(f"{token!r} is no number")
         if token[0] == ":":
             if len(token) == 1 or token[1] == ":":
                 self._at = start
-                raise self.wrong(f"{token!r} is no keyword")
+                raise self.error(f"{token!r} is no keyword")
             return Name(token[1:])
         return Name(token)

@@ -49,7 +49,7 @@ def parse_history(text: str, source: str, *, notation: str | None = None, indepe
     if notation is None:
         notation = "edn" if _EDN_START.match(text) else "json"
     events = edn.elements(text, source) if notation == "edn" else _json_elements(text, source)
-    history = _assembled(events, source)
+    history = _assemble(events, source)
     if not history.operations:
         raise UsageError(f"{source}: no operation in it, expected a history")
     if independent is None:
@@ -65,26 +65,26 @@ def _json_elements(text: str, source: str) -> _Events:
     at = line = 0
     counted = 0
 
-    def go_on(place: int) -> int:
+    def skip_blanks(place: int) -> int:
         blank = _BLANK.match(text, place)
         return place if blank is None else blank.end()
 
-    at = go_on(0)
+    at = skip_blanks(0)
     array = text.startswith("[", at)
-    at = go_on(at + 1) if array else at
+    at = skip_blanks(at + 1) if array else at
     first = True
     while at < len(text):
         line += text.count("\n", counted, at)
         counted = at
         if array:
             if text[at] == "]":
-                if go_on(at + 1) < len(text):
+                if skip_blanks(at + 1) < len(text):
                     raise UsageError(f"{source}:{line + 1}: something follows the array, expected the end of the file")
                 return
             if not first:
                 if text[at] != ",":
                     raise UsageError(f"{source}:{line + 1}: expected ',' or ']'")
-                at = go_on(at + 1)
+                at = skip_blanks(at + 1)
                 line += text.count("\n", counted, at)
                 counted = at
         first = False
@@ -97,7 +97,7 @@ def _json_elements(text: str, source: str) -> _Events:
         except ValueError as error:
             raise UsageError(f"{source}:{line + 1}: not JSON: {error}") from None
         yield value, line + 1
-        at = go_on(at)
+        at = skip_blanks(at)
     if array:
         line += text.count("\n", counted)
         raise UsageError(f"{source}:{line + 1}: the file ends, expected ']'")
@@ -107,7 +107,7 @@ def _refuse(constant: str) -> Any:
     raise ValueError(f"{constant} is no value")
 
 
-def _assembled(events: _Events, source: str) -> History:
+def _assemble(events: _Events, source: str) -> History:
     now = 0
     history = History(lambda: now)
     history.source = source

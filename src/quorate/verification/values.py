@@ -13,7 +13,7 @@ MAX_DEPTH: Final = 64
 _SHOWN = 60
 
 
-class Word:
+class Marker:
     """A value equal to itself alone."""
 
     __slots__ = ("text",)
@@ -25,13 +25,13 @@ class Word:
         return self.text
 
 
-TRUE: Final = Word("true")
-FALSE: Final = Word("false")
-ANY: Final = Word("anything")
+TRUE: Final = Marker("true")
+FALSE: Final = Marker("false")
+ANY: Final = Marker("anything")
 """A state of which nothing is known yet."""
 
 
-_MAP: Final = Word("map")
+_MAP: Final = Marker("map")
 """The first item of a frozen map; its entries follow, ordered by how their keys are shown."""
 
 

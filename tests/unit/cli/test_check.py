@@ -8,7 +8,7 @@ import pytest
 from tests.unit.verification.workload import generate
 
 from quorate.cli.main import main
-from quorate.verification.checkers.table import CHECKERS, Options, findings, judge
+from quorate.verification.checkers.table import CHECKERS, Options, check_history, findings
 from quorate.verification.history import History
 
 EDN = """\
@@ -70,7 +70,7 @@ def test_undecided_is_no_success(tmp_path: Path, capsys: pytest.CaptureFixture[s
     out = capsys.readouterr().out
     assert "undecided: the time is up, with 1 of 1 key ('x') still open" in out
     looks = count()
-    report = judge(history, options=Options(time_limit=0.5, clock=lambda: float(next(looks))))
+    report = check_history(history, options=Options(time_limit=0.5, clock=lambda: float(next(looks))))
     assert report.outcome == "unknown"
 
 

@@ -8,9 +8,9 @@ from quorate.common.disk import File
 from quorate.sentinel.commands import dispatch
 from quorate.sentinel.config.model import MasterConfig, SentinelConfig
 from quorate.sentinel.monitor.monitor import Monitor
-from quorate.sentinel.protocol.resp import Replies, Value, command
-from quorate.sentinel.server.connection import Client, Clients
-from quorate.sentinel.server.process import Process
+from quorate.sentinel.protocol.resp import ReplyParser, Value, command
+from quorate.sentinel.server.connection import Client, SentinelServer
+from quorate.sentinel.server.process import ServerProcess
 from quorate.sentinel.server.pubsub import Channels
 
 
@@ -30,7 +30,7 @@ class Wire:
         """Bytes that the client does not take."""
         self.handler: Client = bench.clients.accept()
         self._bench = bench
-        self._replies = Replies()
+        self._replies = ReplyParser()
         self.handler.connected(self)
 
     # ---- Connection
@@ -95,7 +95,7 @@ class Bench:
             lambda path, arguments: None,
             lambda: None,
         )
-        self.clients = Clients(self.env, self.config, self.monitor, self.channels, Process(), dispatch.run)
+        self.clients = SentinelServer(self.env, self.config, self.monitor, self.channels, ServerProcess(), dispatch.run)
         self.monitor.start()
 
     def _save(self, done: Callable[[str], None]) -> None:

@@ -9,7 +9,7 @@ from quorate.sentinel.protocol.resp import Value
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, SECOND
 from quorate.simulation.sentinel import options
-from quorate.simulation.sentinel.redis import Server
+from quorate.simulation.sentinel.redis import RedisServer
 from quorate.simulation.sentinel.world import FIRST_SERVER, MASTER, World
 
 CALM = {
@@ -56,7 +56,7 @@ class Scenario:
         for sid in self.world.member_ids:
             self.world.start(sid)
         self.world.start_writers()
-        self.until(lambda: not self.world.astray() and self._acquainted())
+        self.until(lambda: not self.world.disagreement() and self._acquainted())
         self.run_until(SECOND)
 
     @property
@@ -75,7 +75,7 @@ class Scenario:
     def master(self, sid: int) -> Master:
         return self.monitor(sid).masters[MASTER]
 
-    def server(self, sid: int) -> Server:
+    def server(self, sid: int) -> RedisServer:
         server = self.world.server(sid)
         assert server is not None
         return server
@@ -98,12 +98,12 @@ class Scenario:
     def until(self, condition: Callable[[], Any], patience: int = 60 * SECOND) -> None:
         limit = self.now + patience
         while not condition():
-            assert self.now < limit, f"not within {patience / SECOND:g} s: {self.world.astray()}"
+            assert self.now < limit, f"not within {patience / SECOND:g} s: {self.world.disagreement()}"
             self._step()
 
     def until_switched(self, dead: int) -> None:
         """Until all but ``dead``, the old master, have another one."""
-        self.until(lambda: self.world.leader() != dead and not self.world.astray(dead))
+        self.until(lambda: self.world.leader() != dead and not self.world.disagreement(dead))
 
     def _step(self) -> None:
         assert self.world.scheduler.step()

@@ -19,7 +19,7 @@ def user(rules: str) -> User:
 
 
 def allowed(made: User, *, arguments: list[bytes]) -> set[str]:
-    return {name for name, command in ALL.items() if made.refuses(command, arguments) is None}
+    return {name for name, command in ALL.items() if made.denial(command, arguments) is None}
 
 
 @pytest.mark.parametrize(
@@ -49,22 +49,22 @@ def test_everything_but_what_is_dangerous() -> None:
 
 def test_channels() -> None:
     made = user("+@pubsub &a* &+sdown")
-    assert made.refuses(ALL["subscribe"], [b"abc", b"+sdown"]) is None
-    assert made.refuses(ALL["subscribe"], [b"abc", b"-sdown"]) == ("channel", "-sdown")
-    assert made.refuses(ALL["psubscribe"], [b"a*"]) is None
-    assert made.refuses(ALL["psubscribe"], [b"ab*"]) == ("channel", "ab*")
-    assert made.refuses(ALL["publish"], [b"b", b"a"]) == ("channel", "b")
-    assert made.refuses(ALL["punsubscribe"], [b"b"]) is None
-    assert made.may_hear([b"a"], [b"a*"])
-    assert not made.may_hear([b"a"], [b"*"])
+    assert made.denial(ALL["subscribe"], [b"abc", b"+sdown"]) is None
+    assert made.denial(ALL["subscribe"], [b"abc", b"-sdown"]) == ("channel", "-sdown")
+    assert made.denial(ALL["psubscribe"], [b"a*"]) is None
+    assert made.denial(ALL["psubscribe"], [b"ab*"]) == ("channel", "ab*")
+    assert made.denial(ALL["publish"], [b"b", b"a"]) == ("channel", "b")
+    assert made.denial(ALL["punsubscribe"], [b"b"]) is None
+    assert made.may_subscribe([b"a"], [b"a*"])
+    assert not made.may_subscribe([b"a"], [b"*"])
 
 
 def test_a_command_needs_one_selector_that_allows_all_of_it() -> None:
     made = user("+ping (+subscribe &a) (+publish &b)")
-    assert made.refuses(ALL["ping"], []) is None
-    assert made.refuses(ALL["subscribe"], [b"a"]) is None
-    assert made.refuses(ALL["subscribe"], [b"b"]) == ("channel", "b")
-    assert made.refuses(ALL["info"], []) == ("command", "info")
+    assert made.denial(ALL["ping"], []) is None
+    assert made.denial(ALL["subscribe"], [b"a"]) is None
+    assert made.denial(ALL["subscribe"], [b"b"]) == ("channel", "b")
+    assert made.denial(ALL["info"], []) == ("command", "info")
     assert str(made) == (
         "user u off resetchannels -@all +ping (resetchannels &a -@all +subscribe) (resetchannels &b -@all +publish)"
     )

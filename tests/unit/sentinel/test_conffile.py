@@ -242,5 +242,5 @@ def test_options_of_the_command_line_come_last_but_do_not_undo_a_failover(tmp_pa
 def test_what_somebody_wrote_meanwhile_stays(tmp_path: Path) -> None:
     file = loaded(tmp_path, "sentinel monitor m 127.0.0.1 1 2\n")
     written(tmp_path, "# a note\nsentinel monitor m 127.0.0.1 1 2\n")
-    file.look_again()
+    file.reload()
     assert file.render(file.config).startswith("# a note\nsentinel monitor m")

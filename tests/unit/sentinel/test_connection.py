@@ -7,7 +7,7 @@ from quorate.sentinel.commands import dispatch
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.protocol.resp import Push, ReplyError, command
 from quorate.sentinel.server.connection import UNREAD_LONG_MAX, UNREAD_MAX, Client
-from quorate.sentinel.server.responses import Answer
+from quorate.sentinel.server.responses import CommandResult
 
 VOTE = "sentinel is-master-down-by-addr 10.0.0.1 6379 7 " + "a" * 40
 
@@ -69,7 +69,7 @@ def test_dear_requests_of_one_client_leave_room_for_others(monkeypatch: pytest.M
     greedy, other = bench.client(), bench.client()
     run = dispatch.run
 
-    def dear(client: Client, request: list[bytes]) -> Answer:
+    def dear(client: Client, request: list[bytes]) -> CommandResult:
         bench.env.spend(8)
         return run(client, request)
 

@@ -5,11 +5,11 @@ from tests.unit.sentinel.scenario import FIRST, Scenario
 
 from quorate.common.address import is_address
 from quorate.sentinel.commands.sentinel_set import set_options
-from quorate.sentinel.config.debug_parameters import Parameters
+from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.monitor.replica_selection import candidates
 from quorate.sentinel.monitor.resolver import is_name
-from quorate.sentinel.protocol.info_parser import Report
-from quorate.sentinel.protocol.rdb_versions import can_copy
+from quorate.sentinel.protocol.info_parser import ParsedInfo
+from quorate.sentinel.protocol.rdb_versions import can_load_rdb
 
 REPLICA = """# Server\r
 redis_version:7.0.15\r
@@ -29,7 +29,7 @@ master_repl_offset:1234\r
 
 
 def test_info_of_a_replica() -> None:
-    report = Report(REPLICA)
+    report = ParsedInfo(REPLICA)
     assert (report.role, report.master_host, report.master_port) == ("slave", "10.0.0.1", 6379)
     assert (report.link_up, report.link_down_ms, report.offset) == (False, 7000, 1234)
     assert (report.priority, report.announced, report.version) == (10, False, "redis 7.0.15")
@@ -48,11 +48,11 @@ def test_info_of_a_replica() -> None:
     ],
 )
 def test_a_master_lists_its_replicas(line: str, found: list[tuple[str, int]]) -> None:
-    assert Report(f"role:master\r\n{line}\r\n").replicas == found
+    assert ParsedInfo(f"role:master\r\n{line}\r\n").replicas == found
 
 
 def test_what_is_missing_or_nonsense_in_info_has_a_value() -> None:
-    report = Report("role:?\r\nslave_priority:many\r\nno colon\r\nmaster_repl_offset:\xb2\r\n")
+    report = ParsedInfo("role:?\r\nslave_priority:many\r\nno colon\r\nmaster_repl_offset:\xb2\r\n")
     assert (report.role, report.priority, report.offset, report.runid, report.version) == ("", 0, 0, "", "redis")
 
 
@@ -72,18 +72,18 @@ def test_what_is_missing_or_nonsense_in_info_has_a_value() -> None:
 )
 def test_who_can_copy_from_whom(replica: str, master: str, can: bool) -> None:
     """The table that was found by trying all of them."""
-    assert can_copy(replica, master) is can
+    assert can_load_rdb(replica, master) is can
 
 
 def test_parameters_are_set_from_left_to_right() -> None:
-    parameters = Parameters()
+    parameters = DebugParameters()
     assert parameters.change(["INFO-period", "100", "ping-period", "0", "ask-period", "5"]) == (
         "ERR Invalid argument '0' for SENTINEL DEBUG 'ping-period'"
     )
     assert (parameters.info_period, parameters.ping_period, parameters.ask_period) == (100, 1000, 1000)
     assert parameters.change(["nonsense", "1"]).startswith("ERR Unknown option")
-    assert list(parameters.shown())[:2] == ["INFO-PERIOD", "PING-PERIOD"]
-    assert len(parameters.shown()) == 13
+    assert list(parameters.as_dict())[:2] == ["INFO-PERIOD", "PING-PERIOD"]
+    assert len(parameters.as_dict()) == 13
 
 
 def test_addresses_and_names() -> None:
@@ -104,7 +104,7 @@ def test_the_best_replica_has_the_lowest_priority_then_the_highest_offset() -> N
     monitor = scenario.monitor(1)
     assert candidates(master, monitor.parameters, monitor.env.now()) == [third, second, first]
     third.priority = 0
-    second.in_step = False
+    second.has_master_data = False
     assert candidates(master, monitor.parameters, monitor.env.now()) == [first, second]
 
 

@@ -3,7 +3,7 @@
 import pytest
 from tests.unit.sentinel.scenario import FIRST, Scenario
 
-from quorate.sentinel.monitor.election import FORCED_ROUND, LEAP
+from quorate.sentinel.monitor.election import EPOCH_LEAP, FORCED_VOTE_TIMEOUT
 from quorate.sentinel.monitor.epochs import highest_epoch
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 
@@ -71,22 +71,22 @@ def test_a_forced_failover_without_a_majority_may_leap_from_the_bound() -> None:
     scenario.kill(3)
     assert scenario.monitor(1).failover(scenario.master(1)) == ""
     scenario.until(lambda: scenario.world.leader() != FIRST)
-    assert epoch + LEAP[0] <= scenario.master(1).config_epoch <= bound(scenario)
+    assert epoch + EPOCH_LEAP[0] <= scenario.master(1).config_epoch <= bound(scenario)
     scenario.world.start(2)
     scenario.world.start(3)
-    scenario.until(lambda: not scenario.world.astray())
+    scenario.until(lambda: not scenario.world.disagreement())
 
 
 @pytest.mark.parametrize("wall_ms", [0, 1_800_000_000_000])
 def test_the_bound_outgrows_the_longest_leap(wall_ms: int) -> None:
-    assert highest_epoch(wall_ms + FORCED_ROUND // MILLISECOND) > highest_epoch(wall_ms) + 1 + LEAP[1]
+    assert highest_epoch(wall_ms + FORCED_VOTE_TIMEOUT // MILLISECOND) > highest_epoch(wall_ms) + 1 + EPOCH_LEAP[1]
 
 
 def test_an_answer_beyond_the_bound_does_not_hold_up_the_election(caplog: pytest.LogCaptureFixture) -> None:
     scenario = Scenario(writers=0)
     # sentinel 3 is broken: it answers for ever that it leads a failover
     broken = scenario.master(3)
-    broken.failover_state, broken.asking_votes, broken.failover_epoch = "select_slave", True, 2 * bound(scenario)
+    broken.failover_state, broken.requesting_votes, broken.failover_epoch = "select_slave", True, 2 * bound(scenario)
     scenario.kill(FIRST)
     scenario.until(lambda: scenario.world.leader() != FIRST, 10 * SECOND)
     assert "in the answer of '10.0.0.3:26379'" in caplog.text

@@ -66,7 +66,7 @@ def test_a_master_that_comes_back_becomes_a_replica_soon() -> None:
     scenario.until_switched(FIRST)
     scenario.world.start(FIRST)
     # the original takes 10 s
-    scenario.until(lambda: not scenario.world.astray(), 5 * SECOND)
+    scenario.until(lambda: not scenario.world.disagreement(), 5 * SECOND)
 
 
 def test_the_new_master_may_die_at_once() -> None:
@@ -85,10 +85,10 @@ def test_a_planned_failover_loses_nothing_and_has_the_same_events() -> None:
     assert scenario.monitor(1).failover(scenario.master(1)) == ""
     assert scenario.monitor(1).failover(scenario.master(1)) == "INPROG Failover already in progress"
     assert scenario.master(1).flags & FORCE_FAILOVER
-    scenario.until(lambda: scenario.world.leader() != FIRST and not scenario.world.astray(), 2 * SECOND)
+    scenario.until(lambda: scenario.world.leader() != FIRST and not scenario.world.disagreement(), 2 * SECOND)
     assert scenario.told(1, asked) == LEADER
     scenario.run_until(SECOND)
-    kept = scenario.world.kept[scenario.world.leader()].data
+    kept = scenario.world.redis_disks[scenario.world.leader()].data
     written = [key for writer in scenario.world.writers for key in writer.acknowledged]
     assert len(written) > 100
     assert [key for key in written if key not in kept] == []
@@ -107,7 +107,7 @@ def test_one_failure_costs_one_failover(seed: int) -> None:
     scenario.kill(FIRST)
     scenario.until(lambda: scenario.world.leader() != FIRST, 2 * SECOND)
     scenario.run_until(10 * SECOND)
-    assert len(scenario.world.judge.addresses) == 2
+    assert len(scenario.world.invariants.addresses) == 2
 
 
 def test_after_a_pause_a_sentinel_only_watches() -> None:
@@ -149,5 +149,5 @@ def test_a_replica_that_was_away_is_pointed_to_the_new_master() -> None:
     scenario.run_until(3 * SECOND)
     scenario.world.start(FIRST + 1)
     # the original waits for the failover-timeout
-    scenario.until(lambda: not scenario.world.astray(FIRST), 4 * SECOND)
+    scenario.until(lambda: not scenario.world.disagreement(FIRST), 4 * SECOND)
     assert "+fix-slave-config" in {text.split()[0] for _, _, text in scenario.events}

@@ -56,7 +56,7 @@ def test_the_wait_for_the_first_address_is_not_down_time(scenario: Scenario, fai
     assert scenario.master(1).address.ip == name_of(FIRST)
     scenario.run_until(3 * TIMEOUT)
     scenario.world.dns.behave(MILLISECOND, False)
-    scenario.until(lambda: not scenario.world.astray())
+    scenario.until(lambda: not scenario.world.disagreement())
     scenario.run_until(SECOND)
     assert suspicions(scenario) == []
 
@@ -76,7 +76,7 @@ def test_replicas_vouch_for_the_death_of_a_master_that_was_never_resolved(scenar
 
 def test_a_new_address_is_followed_when_look_ups_work_again(scenario: Scenario) -> None:
     """The old address accepts connections all the time, as if another server had taken it."""
-    scenario.world.judge.stepped = lambda sid, monitor: None  # type: ignore[method-assign]
+    scenario.world.invariants.stepped = lambda sid, monitor: None  # type: ignore[method-assign]
     scenario.world.dns.behave(SECOND, True)
     drop_links(scenario)
     scenario.run_until(5 * SECOND)

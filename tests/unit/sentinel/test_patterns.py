@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.sentinel.protocol.glob import Pattern
+from quorate.sentinel.protocol.glob import GlobPattern
 
 
 @pytest.mark.parametrize(
@@ -31,14 +31,14 @@ from quorate.sentinel.protocol.glob import Pattern
     ],
 )
 def test_matching(pattern: str, yes: list[str], no: list[str]) -> None:
-    made = Pattern(pattern.encode())
+    made = GlobPattern(pattern.encode())
     assert [text for text in yes + no if made.matches(text.encode())] == yes
 
 
 def test_case_can_be_ignored() -> None:
-    assert Pattern(b"Sent*", ignore_case=True).matches(b"sENTINEL")
-    assert not Pattern(b"Sent*").matches(b"sENTINEL")
+    assert GlobPattern(b"Sent*", ignore_case=True).matches(b"sENTINEL")
+    assert not GlobPattern(b"Sent*").matches(b"sENTINEL")
 
 
 def test_many_stars_take_no_longer() -> None:
-    assert not Pattern(b"a*" * 1000 + b"b").matches(b"a" * 20_000)
+    assert not GlobPattern(b"a*" * 1000 + b"b").matches(b"a" * 20_000)

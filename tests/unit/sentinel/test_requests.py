@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.sentinel.protocol.requests import BYTES_MAX, Requests
+from quorate.sentinel.protocol.requests import BYTES_MAX, RequestParser
 from quorate.sentinel.protocol.resp import ProtocolError, command
 
 
@@ -10,9 +10,9 @@ def test_requests_are_read_however_the_stream_is_cut() -> None:
     stream = command("SENTINEL", "masters") + b"PING\r\n" + b"*0\r\n\r\n" + command("SET", b"\r\n", 5) + b'ping "a b"\n'
     expected = [[b"SENTINEL", b"masters"], [b"PING"], [b"SET", b"\r\n", b"5"], [b"ping", b"a b"]]
     for size in (1, 2, 5, len(stream)):
-        requests = Requests()
+        requests = RequestParser()
         assert [one for at in range(0, len(stream), size) for one in requests.feed(stream[at : at + size])] == expected
-        assert requests.held == 0
+        assert requests.buffered_bytes == 0
 
 
 @pytest.mark.parametrize(
@@ -31,27 +31,27 @@ def test_requests_are_read_however_the_stream_is_cut() -> None:
 )
 def test_what_is_no_request_is_refused_as_redis_does(data: bytes, message: str) -> None:
     with pytest.raises(ProtocolError) as caught:
-        Requests().feed(command("PING") + data)
+        RequestParser().feed(command("PING") + data)
     assert str(caught.value) == message
     assert caught.value.requests == [[b"PING"]]
 
 
 def test_a_client_that_has_not_logged_in_sends_short_requests() -> None:
     for data, what in ((b"*11\r\n", "multibulk"), (b"*1\r\n$20000\r\n", "bulk")):
-        requests = Requests()
+        requests = RequestParser()
         requests.trusted = False
         with pytest.raises(ProtocolError, match=f"unauthenticated {what} length"):
             requests.feed(data)
 
 
 def test_many_arguments_are_bounded_together() -> None:
-    requests = Requests()
+    requests = RequestParser()
     requests.feed(b"*1000\r\n" + (b"$10000\r\n" + b"x" * 10000 + b"\r\n") * 20)
     with pytest.raises(ProtocolError):
         requests.feed((b"$10000\r\n" + b"x" * 10000 + b"\r\n") * 10)
-    assert requests.held < 2 * BYTES_MAX
+    assert requests.buffered_bytes < 2 * BYTES_MAX
 
 
 def test_inline_commands_have_quotes() -> None:
-    assert Requests().feed(b' a\tb  "\\x41\\n\\"\\q" x\n') == [[b"a", b"b", b'A\n"q', b"x"]]
-    assert Requests().feed(b"'a\\'b\\n' \xff\n\"\"\n") == [[b"a'b\\n", b"\xff"], [b""]]
+    assert RequestParser().feed(b' a\tb  "\\x41\\n\\"\\q" x\n') == [[b"a", b"b", b'A\n"q', b"x"]]
+    assert RequestParser().feed(b"'a\\'b\\n' \xff\n\"\"\n") == [[b"a'b\\n", b"\xff"], [b""]]

@@ -4,11 +4,11 @@ import pytest
 
 from quorate.sentinel.protocol.resp import (
     NULL_ARRAY,
-    Members,
     ProtocolError,
     Push,
-    Replies,
     ReplyError,
+    ReplyParser,
+    RespSet,
     Value,
     Verbatim,
     encode,
@@ -26,7 +26,7 @@ VALUES: list[tuple[Value, bytes, bytes]] = [
     (NULL_ARRAY, b"*-1\r\n", b"_\r\n"),
     ([b"a", [1]], b"*2\r\n$1\r\na\r\n*1\r\n:1\r\n", b"*2\r\n$1\r\na\r\n*1\r\n:1\r\n"),
     ({b"a": 1}, b"*2\r\n$1\r\na\r\n:1\r\n", b"%1\r\n$1\r\na\r\n:1\r\n"),
-    (Members(["a"]), b"*1\r\n+a\r\n", b"~1\r\n+a\r\n"),
+    (RespSet(["a"]), b"*1\r\n+a\r\n", b"~1\r\n+a\r\n"),
     (Push([b"m"]), b"*1\r\n$1\r\nm\r\n", b">1\r\n$1\r\nm\r\n"),
 ]
 
@@ -42,7 +42,7 @@ def test_replies_are_read_however_the_stream_is_cut() -> None:
         "OK",
         b"a\r\nb",
         [],
-        [1, [None, {b"k": [b"v"]}], Members([1]), Push([b"x", 2])],
+        [1, [None, {b"k": [b"v"]}], RespSet([1]), Push([b"x", 2])],
         0.5,
         False,
         Verbatim(b"text"),
@@ -51,14 +51,14 @@ def test_replies_are_read_however_the_stream_is_cut() -> None:
     ]
     stream = b"".join(encode(value, 3) for value in values)
     for size in (1, 2, 3, 7, len(stream)):
-        replies = Replies()
+        replies = ReplyParser()
         read = [value for at in range(0, len(stream), size) for value in replies.feed(stream[at : at + size])]
         assert read == values
         assert [type(value) for value in read] == [type(value) for value in values]
 
 
 def test_attributes_are_passed_over() -> None:
-    assert Replies().feed(b"|1\r\n+ttl\r\n:5\r\n*2\r\n:1\r\n|1\r\n+a\r\n:1\r\n:2\r\n") == [[1, 2]]
+    assert ReplyParser().feed(b"|1\r\n+ttl\r\n:5\r\n*2\r\n:1\r\n|1\r\n+a\r\n:1\r\n:2\r\n") == [[1, 2]]
 
 
 @pytest.mark.parametrize(
@@ -78,11 +78,11 @@ def test_attributes_are_passed_over() -> None:
 )
 def test_what_is_no_reply_is_refused(data: bytes) -> None:
     with pytest.raises(ProtocolError):
-        Replies().feed(data)
+        ReplyParser().feed(data)
 
 
 def test_a_reply_of_many_small_values_is_bounded() -> None:
-    replies = Replies(bytes_max=1000)
+    replies = ReplyParser(bytes_max=1000)
     replies.feed(b"*1000\r\n" + b":1\r\n" * 240)
     with pytest.raises(ProtocolError):
         replies.feed(b":1\r\n" * 240)

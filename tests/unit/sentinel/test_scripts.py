@@ -11,8 +11,8 @@ import uvloop
 
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.programs import Programs
-from quorate.sentinel.config.debug_parameters import Parameters
-from quorate.sentinel.server.scripts import QUEUED_MOST, RUNNING_MOST, Scripts
+from quorate.sentinel.config.debug_parameters import DebugParameters
+from quorate.sentinel.server.scripts import QUEUED_MAX, RUNNING_MAX, ScriptQueue
 
 
 class Bench:
@@ -20,9 +20,9 @@ class Bench:
         self.folder = folder
         self.loop = uvloop.new_event_loop()
         self.events: list[str] = []
-        self.parameters = Parameters()
+        self.parameters = DebugParameters()
         self.parameters.script_retry_delay = 1
-        self.scripts = Scripts(
+        self.scripts = ScriptQueue(
             AsyncioEnvironment(self.loop),
             Programs(self.loop),
             lambda event, text, level: self.events.append(f"{event} {text}"),
@@ -88,15 +88,15 @@ def test_one_that_hangs_is_killed_after_ten_tries(bench: Bench) -> None:
 
 def test_some_run_at_once_and_the_oldest_of_too_many_is_forgotten(bench: Bench) -> None:
     path = bench.script('while ! [ -e go ]; do sleep 0.01; done; echo "$1" >> said')
-    for number in range(QUEUED_MOST + 1):
+    for number in range(QUEUED_MAX + 1):
         bench.scripts.schedule(path, [str(number)])
-    assert (len(bench.scripts.jobs), bench.scripts.running) == (QUEUED_MOST, RUNNING_MOST)
-    bench.until(lambda: sum(job.process_id > 0 for job in bench.scripts.jobs) == RUNNING_MOST)
+    assert (len(bench.scripts.jobs), bench.scripts.running) == (QUEUED_MAX, RUNNING_MAX)
+    bench.until(lambda: sum(job.process_id > 0 for job in bench.scripts.jobs) == RUNNING_MAX)
     first, last = bench.scripts.pending()[0], bench.scripts.pending()[-1]
     assert list(first) == ["argv", "flags", "pid", "run-time", "retry-num"]
     assert (first["flags"], first["retry-num"]) == ("running", 1)
-    assert (last["argv"], last["flags"], last["run-delay"]) == ([path, str(QUEUED_MOST)], "scheduled", 0)
+    assert (last["argv"], last["flags"], last["run-delay"]) == ([path, str(QUEUED_MAX)], "scheduled", 0)
     (bench.folder / "go").touch()
     bench.done()
     said = {int(line) for line in (bench.folder / "said").read_text().split()}
-    assert said == set(range(QUEUED_MOST + 1)) - {RUNNING_MOST}
+    assert said == set(range(QUEUED_MAX + 1)) - {RUNNING_MAX}

@@ -3,14 +3,16 @@
 import pytest
 from tests.unit.sentinel.scenario import FIRST, Scenario
 
-from quorate.sentinel.monitor.strict import NOWHERE
+from quorate.sentinel.monitor.strict import FENCE_ADDRESS
 from quorate.sentinel.monitor.switchover import FENCED
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 
 
 def lost(scenario: Scenario) -> list[bytes]:
     world = scenario.world
-    return [key for writer in world.writers for key in writer.promised if key not in world.kept[world.leader()].data]
+    return [
+        key for writer in world.writers for key in writer.promised if key not in world.redis_disks[world.leader()].data
+    ]
 
 
 def goes_on(scenario: Scenario, patience: int = 15 * SECOND) -> None:
@@ -62,19 +64,21 @@ def test_strict_waits_for_a_replica_that_left_long_ago() -> None:
 
 def test_a_fence_outlives_a_restart() -> None:
     scenario = Scenario(strict=True)
-    scenario.world.ambushes["+selected-slave"] = lambda sid: scenario.world.scheduler.after(0, scenario.kill, sid)
+    scenario.world.event_triggers["+selected-slave"] = lambda sid: scenario.world.scheduler.after(0, scenario.kill, sid)
     scenario.kill(FIRST)
-    scenario.until(lambda: not scenario.world.ambushes)
-    assert scenario.world.address(FIRST) not in {scenario.world.kept[sid].master for sid in (FIRST + 1, FIRST + 2)}
+    scenario.until(lambda: not scenario.world.event_triggers)
+    assert scenario.world.address(FIRST) not in {
+        scenario.world.redis_disks[sid].master for sid in (FIRST + 1, FIRST + 2)
+    }
 
 
 @pytest.mark.parametrize("step", ["+selected-slave", "+promoted-slave", "+slave-reconf-sent"])
 def test_strict_goes_on_when_its_leader_dies_and_the_master_stays_dead(step: str) -> None:
     scenario = Scenario(strict=True)
     world = scenario.world
-    world.ambushes[step] = lambda sid: world.scheduler.after(0, scenario.kill, sid)
+    world.event_triggers[step] = lambda sid: world.scheduler.after(0, scenario.kill, sid)
     scenario.kill(FIRST)
-    scenario.until(lambda: not world.ambushes)
+    scenario.until(lambda: not world.event_triggers)
     goes_on(scenario)
     assert lost(scenario) == []
 
@@ -84,8 +88,8 @@ def test_a_replica_that_was_left_fenced_gets_its_master_back() -> None:
     master = scenario.master(1)
     replica = next(iter(master.replicas.values()))
     assert replica.link.send(None, "SLAVEOF", "127.0.0.1", 1)
-    scenario.until(lambda: scenario.world.astray())
-    scenario.until(lambda: not scenario.world.astray(), 20 * SECOND)
+    scenario.until(lambda: scenario.world.disagreement())
+    scenario.until(lambda: not scenario.world.disagreement(), 20 * SECOND)
 
 
 def test_a_late_hello_does_not_take_a_confirmation_back() -> None:
@@ -113,13 +117,13 @@ def test_a_replica_that_restarts_empty_is_not_promoted() -> None:
 def test_a_replica_that_restarts_from_an_older_snapshot_is_not_promoted() -> None:
     """Redis keeps the replication id in a snapshot."""
     scenario = Scenario(strict=True, replicas=1)
-    history = scenario.server(FIRST + 1).history
+    history = scenario.server(FIRST + 1).backlog
     saved = history.id, history.offset
     goes_on(scenario)
     scenario.kill(FIRST)
     scenario.kill(FIRST + 1)
     scenario.world.start(FIRST + 1)
-    scenario.server(FIRST + 1).history.replace(*saved)
+    scenario.server(FIRST + 1).backlog.replace(*saved)
     scenario.server(FIRST + 1).resumable = True
     scenario.run_until(5 * SECOND)
     assert scenario.world.leader() == FIRST
@@ -138,7 +142,7 @@ def test_a_replica_that_has_restarted_and_caught_up_is_promoted() -> None:
 def test_a_fenced_master_that_restarts_empty_gives_way_to_a_replica() -> None:
     scenario = Scenario(strict=True, keeps_data=False, think=100 * MILLISECOND)
     chosen(scenario, 1)
-    scenario.until(lambda: scenario.world.kept[FIRST].master)
+    scenario.until(lambda: scenario.world.redis_disks[FIRST].master)
     scenario.kill(1)
     scenario.kill(FIRST)
     scenario.run_until(100 * MILLISECOND)
@@ -151,7 +155,7 @@ def test_a_fenced_master_is_reinstated_if_all_servers_restart() -> None:
     """No replica can show that it has everything, and no server is a master."""
     scenario = Scenario(strict=True, think=100 * MILLISECOND)
     chosen(scenario, 1)
-    scenario.until(lambda: scenario.world.kept[FIRST].master)
+    scenario.until(lambda: scenario.world.redis_disks[FIRST].master)
     for sid in (1, *scenario.world.servers):
         scenario.kill(sid)
     for sid in scenario.world.servers:
@@ -195,7 +199,7 @@ def fail_over_with_full_disks(scenario: Scenario, patch: pytest.MonkeyPatch, lea
         for sid in [elected] * leader + [sid for sid in world.sentinels if sid != elected][:others]:
             patch.setattr(scenario.monitor(sid), "save", lambda done: world.scheduler.after(0, done, "disk full"))
 
-    world.ambushes["+selected-slave"] = fill
+    world.event_triggers["+selected-slave"] = fill
     scenario.kill(FIRST)
     scenario.until(lambda: all(scenario.master(sid).config_epoch for sid in world.sentinels), 2 * SECOND)
 
@@ -207,7 +211,10 @@ def test_the_new_master_gets_no_replica_until_a_majority_has_saved_it(
     scenario = Scenario(strict=True, sentinels=sentinels, quorum=sentinels // 2 + 1)
     fail_over_with_full_disks(scenario, monkeypatch, leader, others)
     scenario.run_until(20 * SECOND)  # beyond the failover-timeout, when every sentinel repairs replicas
-    assert {scenario.server(sid).master for sid in (FIRST + 1, FIRST + 2)} == {None, (NOWHERE.host, NOWHERE.port)}
+    assert {scenario.server(sid).master for sid in (FIRST + 1, FIRST + 2)} == {
+        None,
+        (FENCE_ADDRESS.host, FENCE_ADDRESS.port),
+    }
     monkeypatch.undo()
     goes_on(scenario)
     assert lost(scenario) == []
@@ -308,6 +315,6 @@ def test_an_operators_promotion_does_not_replace_the_handover() -> None:
     master = scenario.master(1)
     assert master.promoted is not None
     assert master.promoted.link.send(None, "REPLICAOF", "NO", "ONE")
-    scenario.monitor(1).heartbeat.ask_info(master.promoted)
+    scenario.monitor(1).heartbeat.request_info(master.promoted)
     scenario.until(lambda: master.config_epoch or not master.failover_state)
     assert "+promoted-slave" not in scenario.told(1)

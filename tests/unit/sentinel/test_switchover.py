@@ -5,7 +5,7 @@ import re
 import pytest
 from tests.unit.sentinel.scenario import FIRST, Scenario
 
-from quorate.sentinel.protocol.rdb_versions import can_copy
+from quorate.sentinel.protocol.rdb_versions import can_load_rdb
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
 
 REPLICAS = (FIRST + 1, FIRST + 2)
@@ -20,7 +20,7 @@ def without(rights: str) -> Scenario:
 
 def switch(scenario: Scenario, *words: str) -> int:
     assert scenario.ask(1, "SENTINEL", "FAILOVER", "mymaster", *words) == "OK"
-    scenario.until(lambda: scenario.world.leader() != FIRST and not scenario.world.astray(), 3 * SECOND)
+    scenario.until(lambda: scenario.world.leader() != FIRST and not scenario.world.disagreement(), 3 * SECOND)
     return scenario.world.leader()
 
 
@@ -29,7 +29,7 @@ def check_writes(scenario: Scenario) -> None:
     writers = scenario.world.writers
     before = len(writers[0].acknowledged)
     scenario.until(lambda: len(writers[0].acknowledged) > before + 10, 5 * SECOND)
-    kept = scenario.world.kept[scenario.world.leader()].data
+    kept = scenario.world.redis_disks[scenario.world.leader()].data
     assert [key for writer in writers for key in writer.acknowledged if key not in kept] == []
 
 
@@ -40,7 +40,7 @@ def test_missing_rights_lose_no_write(rights: str) -> None:
     check_writes(scenario)
     assert not any("+convert-to-slave" in scenario.told(sid) for sid in (1, 2, 3)), "the old master needed a repair"
     if "CONFIG" not in rights:
-        assert scenario.world.kept[FIRST].master == scenario.world.address(new)
+        assert scenario.world.redis_disks[FIRST].master == scenario.world.address(new)
 
 
 @pytest.mark.parametrize("second", [("NO", "ONE"), (f"10.0.0.{REPLICAS[0]}", "6379")])
@@ -85,14 +85,14 @@ def test_a_closed_stream_counts_as_complete_only_before_redis_7(version: str, st
     scenario.until(lambda: master.promoted)
     old.drop_replicas()
     old.replicated([b"SET", b"last", b"1"])
-    scenario.until(lambda: not scenario.world.astray(), 5 * SECOND)
+    scenario.until(lambda: not scenario.world.disagreement(), 5 * SECOND)
     assert (scenario.world.leader() == FIRST) == stays
 
 
 def test_the_master_stays_if_it_can_neither_pause_nor_follow(caplog: pytest.LogCaptureFixture) -> None:
     scenario = without("CLIENT|PAUSE SLAVEOF")
     assert scenario.monitor(1).failover(scenario.master(1)) == ""
-    scenario.until(lambda: not scenario.world.astray(), SECOND)
+    scenario.until(lambda: not scenario.world.disagreement(), SECOND)
     assert "stays the master of mymaster: it refuses to become a replica" in caplog.text
     check_writes(scenario)
 
@@ -129,25 +129,25 @@ def test_the_priority_counts_before_the_version(caplog: pytest.LogCaptureFixture
 
 @pytest.mark.parametrize("number", ["", "7.\N{SUPERSCRIPT TWO}", "7." + "1" * 5000], ids=["empty", "sign", "long"])
 def test_an_unreadable_version_excludes_no_replica(number: str) -> None:
-    assert can_copy("redis 6.2.14", f"redis {number}")
+    assert can_load_rdb("redis 6.2.14", f"redis {number}")
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_the_offsets_that_a_returning_master_had_alone_are_logged(seed: int, caplog: pytest.LogCaptureFixture) -> None:
     scenario = Scenario(seed, writers=0)
     old = scenario.server(FIRST)
-    shared = old.history.offset
+    shared = old.backlog.offset
     scenario.world.machines[FIRST].pause(scenario.now + 3 * SECOND)
     scenario.until_switched(FIRST)
 
     def write_until_demoted() -> bool:
         if old.master is None:
-            old.history.feed(b"a write")
+            old.backlog.feed(b"a write")
         return old.master is not None
 
     scenario.until(write_until_demoted)
-    last = old.history.offset
-    scenario.until(lambda: not scenario.world.astray())
+    last = old.backlog.offset
+    scenario.until(lambda: not scenario.world.disagreement())
     scenario.run_until(SECOND)
     assert set(re.findall(r"from offset (\d+) to (\d+) are lost", caplog.text)) == {(str(shared + 1), str(last))}
 

@@ -221,7 +221,7 @@ def test_quorate_check_knows_it(script: Script, tmp_path: Path) -> None:
     script.assign()
     script.poll((0, "a"), (1, "b"), end=True)
     script.history.write(tmp_path / "history")
-    report = table.judge(read_history(tmp_path / "history"))
+    report = table.check_history(read_history(tmp_path / "history"))
     assert (report.outcome, report.details) == (
         "violation",
         "aborted read: c read 'b' in 't-0', whose send by p failed\n",

@@ -196,7 +196,7 @@ def test_jepsen_s_histories_are_read() -> None:
     {:type :invoke, :process 1, :f :txn, :value [[:r 5 nil] [:r 6 nil]], :time 3, :index 2}
     {:type :ok, :process 1, :f :txn, :value [[:r 5 nil] [:r 6 nil]], :time 4, :index 3}
     """
-    report = table.judge(parse_history(text, "history.edn"), "list-append")
+    report = table.check_history(parse_history(text, "history.edn"), "list-append")
     assert report.outcome == "violation"
     assert "transaction 0 (0) ended before transaction 1 (1) began" in report.details
 

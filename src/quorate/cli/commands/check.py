@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from quorate.errors import UsageError
-from quorate.verification.checkers.table import CHECKERS, Options, judge
+from quorate.verification.checkers.table import CHECKERS, Options, check_history
 from quorate.verification.history_reader import read_history
 from quorate.verification.values import ANY
 
@@ -66,7 +66,7 @@ def run(arguments: argparse.Namespace) -> int:
         raise UsageError(f"{file}: {error.strerror or error}") from None
     options = Options(arguments.time_limit, _initial(arguments.initial), arguments.reads, arguments.null_unknown)
     began = time.perf_counter()
-    report = judge(history, model, options)
+    report = check_history(history, model, options)
     seconds = time.perf_counter() - began
     sys.stdout.write(f"{file}: {report.summary}, checked in {seconds:.2f} s\n")
     if report.details:

@@ -14,7 +14,7 @@ from quorate.cli.duration import seconds
 from quorate.errors import UsageError
 from quorate.verification.explorer.explorer import Explorer
 from quorate.verification.explorer.zab import Bounds, ZabSpace
-from quorate.verification.explorer.zab_trace_format import tell
+from quorate.verification.explorer.zab_trace_format import format_trace
 
 _WHY: Final = {
     "states": "no violation in what was visited; --max-states ended it",
@@ -88,7 +88,7 @@ def run(arguments: argparse.Namespace) -> int:
     if found.trace is None:
         sys.stdout.write(f"{_WHY.get(found.end, 'no violation; every state within the bounds was visited')}\n")
         return 0
-    story = tell(space, found.trace, found.violation)
+    story = format_trace(space, found.trace, found.violation)
     sys.stdout.write("\n" + story.text(shutil.get_terminal_size((140, 24)).columns))
     if arguments.html is not None:
         arguments.html.write_text(story.html(), encoding="utf-8")

@@ -1,11 +1,18 @@
 """AUTH, and ACL with its subcommands."""
 
 from quorate.sentinel.commands.replies import client_line
-from quorate.sentinel.protocol.resp import ReplyError, Value, integer
+from quorate.sentinel.protocol.resp import ReplyError, Value, parse_integer
 from quorate.sentinel.server.acl import DEFAULT, RuleError, User
 from quorate.sentinel.server.command_table import ALL, CATEGORIES, COMMANDS, find
 from quorate.sentinel.server.connection import Client
-from quorate.sentinel.server.responses import NOT_AN_INTEGER, SYNTAX_ERROR, Answer, Later, failure, wrong_use
+from quorate.sentinel.server.responses import (
+    NOT_AN_INTEGER,
+    SYNTAX_ERROR,
+    CommandResult,
+    DeferredReply,
+    error_reply,
+    subcommand_error,
+)
 
 WRONG_PASSWORD = ReplyError("WRONGPASS invalid username-password pair or user is disabled.")
 _PASSWORD_BITS = 256
@@ -24,21 +31,21 @@ def _text(word: bytes) -> str:
 
 def log_in(client: Client, name: bytes, password: bytes) -> ReplyError | None:
     """Returns the error, if there is one."""
-    users = client.clients.users
+    users = client.server.users
     username = _text(name)
     if users.authenticate(username, password) is None:
-        users.refused("auth", _text(client.request[0]), username, client_line(client), client.clients.env.now())
+        users.log_denial("auth", _text(client.request[0]), username, client_line(client), client.server.env.now())
         return WRONG_PASSWORD
     client.username = username
     client.authenticated = True
     return None
 
 
-def auth(client: Client, arguments: list[bytes]) -> Answer:
+def auth(client: Client, arguments: list[bytes]) -> CommandResult:
     if len(arguments) > 2:
         return SYNTAX_ERROR
     if len(arguments) == 1:
-        if client.clients.users.by_name[DEFAULT].no_password:
+        if client.server.users.by_name[DEFAULT].no_password:
             return ReplyError(
                 "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?"
             )
@@ -46,94 +53,94 @@ def auth(client: Client, arguments: list[bytes]) -> Answer:
     return log_in(client, arguments[0], arguments[1]) or "OK"
 
 
-def cat(client: Client, arguments: list[bytes]) -> Answer:
+def cat(client: Client, arguments: list[bytes]) -> CommandResult:
     if not arguments:
         return [category.encode() for category in CATEGORIES]
     if len(arguments) > 1:
-        return wrong_use(client.request)
+        return subcommand_error(client.request)
     category = _text(arguments[0])
     if category.lower() not in CATEGORIES:
         return ReplyError(f"ERR Unknown category '{category}'")
     return [name.encode() for name, one in ALL.items() if one.listed and category.lower() in one.categories]
 
 
-def delete_user(client: Client, arguments: list[bytes]) -> Answer:
+def delete_user(client: Client, arguments: list[bytes]) -> CommandResult:
     removed = 0
     for name in map(_text, arguments):
         if name == DEFAULT:
             return ReplyError("ERR The 'default' user cannot be removed")
-        removed += client.clients.users.remove(name)
-    client.clients.users_changed()
+        removed += client.server.users.remove(name)
+    client.server.users_changed()
     return removed
 
 
-def set_user(client: Client, arguments: list[bytes]) -> Answer:
+def set_user(client: Client, arguments: list[bytes]) -> CommandResult:
     name, *rules = map(_text, arguments)
     if set(name) & set(" \t\n\r\v\f\0"):
         return ReplyError("ERR Usernames can't contain spaces or null characters")
     try:
-        client.clients.users.change(name, rules)
+        client.server.users.change(name, rules)
     except RuleError as error:
         return ReplyError(f"ERR {error}")
-    client.clients.users_changed()
+    client.server.users_changed()
     return "OK"
 
 
-def get_user(client: Client, arguments: list[bytes]) -> Answer:
-    user = client.clients.users.by_name.get(_text(arguments[0]))
-    return None if user is None else user.described()
+def get_user(client: Client, arguments: list[bytes]) -> CommandResult:
+    user = client.server.users.by_name.get(_text(arguments[0]))
+    return None if user is None else user.describe()
 
 
-def list_users(client: Client, arguments: list[bytes]) -> Answer:
-    return [str(user).encode("utf-8", "surrogateescape") for user in client.clients.users.sorted()]
+def list_users(client: Client, arguments: list[bytes]) -> CommandResult:
+    return [str(user).encode("utf-8", "surrogateescape") for user in client.server.users.sorted()]
 
 
-def user_names(client: Client, arguments: list[bytes]) -> Answer:
-    return [user.name.encode("utf-8", "surrogateescape") for user in client.clients.users.sorted()]
+def user_names(client: Client, arguments: list[bytes]) -> CommandResult:
+    return [user.name.encode("utf-8", "surrogateescape") for user in client.server.users.sorted()]
 
 
-def who_am_i(client: Client, arguments: list[bytes]) -> Answer:
+def who_am_i(client: Client, arguments: list[bytes]) -> CommandResult:
     return client.username.encode("utf-8", "surrogateescape")
 
 
-def generate_password(client: Client, arguments: list[bytes]) -> Answer:
+def generate_password(client: Client, arguments: list[bytes]) -> CommandResult:
     """Not from the environment's random numbers, which can be foretold."""
     if len(arguments) > 1:
-        return wrong_use(client.request)
+        return subcommand_error(client.request)
     bits = _PASSWORD_BITS
     if arguments:
-        asked = integer(arguments[0])
-        if asked is None:
+        requested = parse_integer(arguments[0])
+        if requested is None:
             return NOT_AN_INTEGER
-        bits = asked
+        bits = requested
     if not 0 < bits <= _PASSWORD_BITS_MAX:
         return ReplyError(
             "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096"
         )
     digits = (bits + 3) // 4
-    return client.clients.process.secret((digits + 1) // 2).hex()[:digits].encode()
+    return client.server.process.secret((digits + 1) // 2).hex()[:digits].encode()
 
 
-def log(client: Client, arguments: list[bytes]) -> Answer:
-    users = client.clients.users
+def log(client: Client, arguments: list[bytes]) -> CommandResult:
+    users = client.server.users
     if len(arguments) > 1:
-        return wrong_use(client.request)
+        return subcommand_error(client.request)
     count = _LOG_ENTRIES
     if arguments:
         if arguments[0].lower() == b"reset":
-            users.refusals.clear()
+            users.acl_log.clear()
             return "OK"
-        asked = integer(arguments[0])
-        if asked is None:
+        requested = parse_integer(arguments[0])
+        if requested is None:
             return NOT_AN_INTEGER
-        count = max(0, asked)
-    now = client.clients.env.now()
-    return [refusal.described(now) for refusal in list(users.refusals)[:count]]
+        count = max(0, requested)
+    now = client.server.env.now()
+    return [denial.describe(now) for denial in list(users.acl_log)[:count]]
 
 
-def dry_run(client: Client, arguments: list[bytes]) -> Answer:
+def dry_run(client: Client, arguments: list[bytes]) -> CommandResult:
     name = _text(arguments[0])
-    user: User | None = client.clients.users.by_name.get(name)
+    user: User | None = client.server.users.by_name.get(name)
     if user is None:
         return ReplyError(f"ERR User '{name}' not found")
     found = find(arguments[1:])
@@ -141,23 +148,23 @@ def dry_run(client: Client, arguments: list[bytes]) -> Answer:
         if "wrong number" in found:
             return found
         return ReplyError(f"ERR Command '{_text(arguments[1])}' not found")
-    refusal = user.refuses(*found)
-    if refusal is None:
+    denial = user.denial(*found)
+    if denial is None:
         return "OK"
-    reason, thing = refusal
+    reason, target = denial
     if reason == "channel":
-        return f"This user has no permissions to access the '{thing}' channel".encode("utf-8", "surrogateescape")
-    return f"This user has no permissions to run the '{thing}' command".encode()
+        return f"This user has no permissions to access the '{target}' channel".encode("utf-8", "surrogateescape")
+    return f"This user has no permissions to run the '{target}' command".encode()
 
 
-def save(client: Client, arguments: list[bytes]) -> Answer:
-    clients = client.clients
-    if not clients.config.aclfile:
+def save(client: Client, arguments: list[bytes]) -> CommandResult:
+    server = client.server
+    if not server.config.aclfile:
         return _NO_FILE
-    later = Later()
+    deferred = DeferredReply()
 
     def written(error: str) -> None:
-        later(
+        deferred(
             "OK"
             if not error
             else ReplyError(
@@ -165,22 +172,22 @@ def save(client: Client, arguments: list[bytes]) -> Answer:
             )
         )
 
-    clients.process.write_acl_file(clients.users.text(), written)
-    return later
+    server.process.write_acl_file(server.users.text(), written)
+    return deferred
 
 
-def load(client: Client, arguments: list[bytes]) -> Answer:
-    clients = client.clients
-    if not clients.config.aclfile:
+def load(client: Client, arguments: list[bytes]) -> CommandResult:
+    server = client.server
+    if not server.config.aclfile:
         return _NO_FILE
     try:
-        text = clients.process.read_acl_file()
+        text = server.process.read_acl_file()
     except OSError as error:
-        return ReplyError(f"ERR Error loading ACLs, opening file '{clients.config.aclfile}': {error.strerror}")
-    wrong = clients.users.load(text)
+        return ReplyError(f"ERR Error loading ACLs, opening file '{server.config.aclfile}': {error.strerror}")
+    wrong = server.users.load(text)
     if wrong:
-        return failure(wrong)
-    clients.users_changed()
+        return error_reply(wrong)
+    server.users_changed()
     return "OK"
 
 

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 
 from quorate.sentinel.commands import tracking
-from quorate.sentinel.commands.replies import client_line, joined
-from quorate.sentinel.protocol.resp import ReplyError, Value, Verbatim, integer
+from quorate.sentinel.commands.replies import client_line, format_address
+from quorate.sentinel.protocol.resp import ReplyError, Value, Verbatim, parse_integer
 from quorate.sentinel.server.command_table import COMMANDS
 from quorate.sentinel.server.connection import Client
 from quorate.sentinel.server.responses import (
@@ -13,9 +13,9 @@ from quorate.sentinel.server.responses import (
     REPLIES_ON,
     REPLIES_SKIP,
     SYNTAX_ERROR,
-    Answer,
-    Several,
-    wrong_use,
+    CommandResult,
+    MultipleReplies,
+    subcommand_error,
 )
 
 Filter = Callable[[Client], bool]
@@ -25,8 +25,8 @@ def _text(word: bytes) -> str:
     return word.decode("utf-8", "surrogateescape")
 
 
-def _lines(clients: list[Client]) -> Answer:
-    return Verbatim("".join(client_line(client) + "\n" for client in clients).encode("utf-8", "surrogateescape"))
+def _lines(found: list[Client]) -> CommandResult:
+    return Verbatim("".join(client_line(client) + "\n" for client in found).encode("utf-8", "surrogateescape"))
 
 
 def _printable(text: bytes) -> bool:
@@ -36,22 +36,22 @@ def _printable(text: bytes) -> bool:
 # ---- this connection
 
 
-def get_id(client: Client, arguments: list[bytes]) -> Answer:
+def get_id(client: Client, arguments: list[bytes]) -> CommandResult:
     return client.id
 
 
-def get_name(client: Client, arguments: list[bytes]) -> Answer:
+def get_name(client: Client, arguments: list[bytes]) -> CommandResult:
     return client.name or None
 
 
-def set_name(client: Client, arguments: list[bytes]) -> Answer:
+def set_name(client: Client, arguments: list[bytes]) -> CommandResult:
     if not _printable(arguments[0]):
         return ReplyError("ERR Client names cannot contain spaces, newlines or special characters.")
     client.name = arguments[0]
     return "OK"
 
 
-def set_info(client: Client, arguments: list[bytes]) -> Answer:
+def set_info(client: Client, arguments: list[bytes]) -> CommandResult:
     attribute = arguments[0].lower()
     if attribute not in (b"lib-name", b"lib-ver"):
         return ReplyError(f"ERR Unrecognized option '{_text(arguments[0])}'")
@@ -61,11 +61,11 @@ def set_info(client: Client, arguments: list[bytes]) -> Answer:
     return "OK"
 
 
-def get_info(client: Client, arguments: list[bytes]) -> Answer:
+def get_info(client: Client, arguments: list[bytes]) -> CommandResult:
     return _lines([client])
 
 
-def set_replies(client: Client, arguments: list[bytes]) -> Answer:
+def set_replies(client: Client, arguments: list[bytes]) -> CommandResult:
     choice = arguments[0].lower()
     if choice == b"on":
         client.replies = REPLIES_ON
@@ -77,14 +77,14 @@ def set_replies(client: Client, arguments: list[bytes]) -> Answer:
             client.replies = REPLIES_SKIP
     else:
         return SYNTAX_ERROR
-    return Several()
+    return MultipleReplies()
 
 
-def keep(client: Client, arguments: list[bytes]) -> Answer:
+def no_evict(client: Client, arguments: list[bytes]) -> CommandResult:
     choice = arguments[0].lower()
     if choice not in (b"on", b"off"):
         return SYNTAX_ERROR
-    client.kept = choice == b"on"
+    client.no_evict = choice == b"on"
     return "OK"
 
 
@@ -102,8 +102,8 @@ def _of_kind(word: bytes) -> Filter | ReplyError:
     return lambda client: _kind(client) == kind
 
 
-def list_clients(client: Client, arguments: list[bytes]) -> Answer:
-    connected = client.clients.connected
+def list_clients(client: Client, arguments: list[bytes]) -> CommandResult:
+    connected = client.server.connected
     if not arguments:
         return _lines(list(connected.values()))
     option = arguments[0].lower()
@@ -111,28 +111,28 @@ def list_clients(client: Client, arguments: list[bytes]) -> Answer:
         wanted = _of_kind(arguments[1])
         return wanted if isinstance(wanted, ReplyError) else _lines([one for one in connected.values() if wanted(one)])
     if option == b"id" and len(arguments) > 1:
-        numbers = [integer(word) for word in arguments[1:]]
+        numbers = [parse_integer(word) for word in arguments[1:]]
         if None in numbers:
             return ReplyError("ERR Invalid client ID")
         return _lines([connected[number] for number in numbers if number in connected])
     return SYNTAX_ERROR
 
 
-def kill(client: Client, arguments: list[bytes]) -> Answer:
-    everybody = list(client.clients.connected.values())
+def kill(client: Client, arguments: list[bytes]) -> CommandResult:
+    connected = list(client.server.connected.values())
     if len(arguments) == 1:
-        for one in everybody:
-            if joined(*one.address) == _text(arguments[0]):
+        for one in connected:
+            if format_address(*one.address) == _text(arguments[0]):
                 one.kill()
                 return "OK"
         return ReplyError("ERR No such client")
-    spare_me = True
+    skip_me = True
     filters: list[Filter] = []
     for option, value in zip(arguments[::2], arguments[1::2], strict=False):
         if option.lower() == b"skipme":
             if value.lower() not in (b"yes", b"no"):
                 return SYNTAX_ERROR
-            spare_me = value.lower() == b"yes"
+            skip_me = value.lower() == b"yes"
             continue
         made = _filter(client, option.lower(), value)
         if isinstance(made, ReplyError):
@@ -140,7 +140,7 @@ def kill(client: Client, arguments: list[bytes]) -> Answer:
         filters.append(made)
     if len(arguments) % 2:
         return SYNTAX_ERROR
-    killed = [one for one in everybody if not (spare_me and one is client) and all(test(one) for test in filters)]
+    killed = [one for one in connected if not (skip_me and one is client) and all(test(one) for test in filters)]
     for one in killed:
         one.kill()
     return len(killed)
@@ -149,50 +149,50 @@ def kill(client: Client, arguments: list[bytes]) -> Answer:
 def _filter(client: Client, option: bytes, value: bytes) -> Filter | ReplyError:
     text = _text(value)
     if option == b"id":
-        number = integer(value)
+        number = parse_integer(value)
         if number is None or number < 1:
             return ReplyError("ERR client-id should be greater than 0")
         return lambda one: one.id == number
     if option == b"type":
         return _of_kind(value)
     if option == b"addr":
-        return lambda one: joined(*one.address) == text
+        return lambda one: format_address(*one.address) == text
     if option == b"laddr":
-        return lambda one: joined(*one.local) == text
+        return lambda one: format_address(*one.local) == text
     if option == b"user":
-        if text not in client.clients.users.by_name:
+        if text not in client.server.users.by_name:
             return ReplyError(f"ERR No such user '{text}'")
         return lambda one: one.username == text
     return SYNTAX_ERROR
 
 
-def pause(client: Client, arguments: list[bytes]) -> Answer:
+def pause(client: Client, arguments: list[bytes]) -> CommandResult:
     if len(arguments) > 2:
-        return wrong_use(client.request)
+        return subcommand_error(client.request)
     mode = arguments[1].lower() if len(arguments) > 1 else b"all"
     if mode not in (b"write", b"all"):
         return ReplyError("ERR CLIENT PAUSE mode must be WRITE or ALL")
-    milliseconds = integer(arguments[0])
+    milliseconds = parse_integer(arguments[0])
     if milliseconds is None:
         return ReplyError("ERR timeout is not an integer or out of range")
     if milliseconds < 0:
         return ReplyError("ERR timeout is negative")
     if mode == b"all":  # no command of a sentinel writes
-        client.clients.pause(milliseconds)
+        client.server.pause(milliseconds)
     return "OK"
 
 
-def unpause(client: Client, arguments: list[bytes]) -> Answer:
-    client.clients.unpause()
+def unpause(client: Client, arguments: list[bytes]) -> CommandResult:
+    client.server.unpause()
     return "OK"
 
 
-def unblock(client: Client, arguments: list[bytes]) -> Answer:
+def unblock(client: Client, arguments: list[bytes]) -> CommandResult:
     if len(arguments) > 2:
-        return wrong_use(client.request)
+        return subcommand_error(client.request)
     if len(arguments) > 1 and arguments[1].lower() not in (b"timeout", b"error"):
         return ReplyError("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
-    return NOT_AN_INTEGER if integer(arguments[0]) is None else 0
+    return NOT_AN_INTEGER if parse_integer(arguments[0]) is None else 0
 
 
 def show_help(client: Client, arguments: list[bytes]) -> Value:
@@ -208,7 +208,7 @@ HANDLERS = {
     "client|info": get_info,
     "client|kill": kill,
     "client|list": list_clients,
-    "client|no-evict": keep,
+    "client|no-evict": no_evict,
     "client|pause": pause,
     "client|reply": set_replies,
     "client|setinfo": set_info,

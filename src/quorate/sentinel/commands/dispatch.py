@@ -5,15 +5,16 @@ The checks come in the order of Redis 7.0, so that a request with several mistak
 
 from collections.abc import Callable
 
-from quorate.sentinel.commands import acl, pubsub, sentinel, server
+from quorate.sentinel.commands import acl, pubsub, sentinel
 from quorate.sentinel.commands import client as commands_client
+from quorate.sentinel.commands import server as commands_server
 from quorate.sentinel.commands.replies import client_line
 from quorate.sentinel.protocol.resp import ReplyError
 from quorate.sentinel.server.command_table import find
 from quorate.sentinel.server.connection import Client
-from quorate.sentinel.server.responses import Answer, Several
+from quorate.sentinel.server.responses import CommandResult, MultipleReplies
 
-Handler = Callable[[Client, list[bytes]], Answer]
+Handler = Callable[[Client, list[bytes]], CommandResult]
 """Gets the words behind the command's name."""
 
 HANDLERS: dict[str, Handler] = {
@@ -21,7 +22,7 @@ HANDLERS: dict[str, Handler] = {
     **commands_client.HANDLERS,
     **pubsub.HANDLERS,
     **sentinel.HANDLERS,
-    **server.HANDLERS,
+    **commands_server.HANDLERS,
 }
 """By the command's full name."""
 
@@ -30,27 +31,27 @@ _FOREIGN = frozenset((b"post", b"host:"))
 """How a request of HTTP begins, or goes on: a web page may have made a browser send it."""
 
 
-def run(client: Client, request: list[bytes]) -> Answer:
+def run(client: Client, request: list[bytes]) -> CommandResult:
     """The answer to a request, or a promise of it."""
-    clients = client.clients
-    clients.traffic.commands += 1
+    server = client.server
+    server.stats.commands += 1
     if client.tracking is not None and request[0].lower() != b"client":
         client.tracking.caching = ""  # it was for one command
     found = find(request)
     if isinstance(found, ReplyError):
         if request[0].lower() in _FOREIGN:
             client.drop()
-            return Several()
+            return MultipleReplies()
         return found
     command, arguments = found
-    if not client.authenticated and not clients.users.open and "no_auth" not in command.flags:
+    if not client.authenticated and not server.users.open and "no_auth" not in command.flags:
         return ReplyError("NOAUTH Authentication required.")
     client.last_command = command.name
-    user = clients.users.by_name.get(client.username)
-    refusal = None if user is None or "no_auth" in command.flags else user.refuses(command, arguments)
-    if refusal is not None:
-        clients.users.refused(*refusal, client.username, client_line(client), clients.env.now())
-        if refusal[0] == "channel":
+    user = server.users.by_name.get(client.username)
+    denial = None if user is None or "no_auth" in command.flags else user.denial(command, arguments)
+    if denial is not None:
+        server.users.log_denial(*denial, client.username, client_line(client), server.env.now())
+        if denial[0] == "channel":
             return ReplyError("NOPERM this user has no permissions to access one of the channels used as arguments")
         return ReplyError(f"NOPERM this user has no permissions to run the '{command.name}' command")
     if client.protocol == 2 and (client.channels or client.patterns) and command.name not in _WHILE_SUBSCRIBED:

@@ -9,7 +9,7 @@ import quorate
 from quorate.common import internal_errors
 from quorate.common.environment import MILLISECOND
 from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN
-from quorate.sentinel.server.connection import Clients
+from quorate.sentinel.server.connection import SentinelServer
 
 VERSION = "7.0.15"
 """The Redis whose behaviour this is; clients choose by it what they may use."""
@@ -43,9 +43,9 @@ def _none(names: Iterable[str]) -> Lines:
     return {name: "0.00" if name.endswith("_perc") else 0 for name in names}
 
 
-def _server(clients: Clients) -> Lines:
-    env, process, config = clients.env, clients.process, clients.config
-    uptime = (env.now() - clients.started) // (1000 * MILLISECOND)
+def _server(server: SentinelServer) -> Lines:
+    env, process, config = server.env, server.process, server.config
+    uptime = (env.now() - server.started) // (1000 * MILLISECOND)
     return {
         "redis_version": VERSION,
         "quorate_version": quorate.__version__,  # other sentinels of ours know us by it
@@ -75,49 +75,49 @@ def _server(clients: Clients) -> Lines:
     }
 
 
-def _clients(clients: Clients) -> Lines:
+def _clients(server: SentinelServer) -> Lines:
     lines: Lines = {
-        "connected_clients": len(clients.connected),
+        "connected_clients": len(server.connected),
         "cluster_connections": 0,
-        "maxclients": clients.config.max_clients,
-        "client_recent_max_input_buffer": max((one.unread for one in clients.connected.values()), default=0),
-        "client_recent_max_output_buffer": max((one.unsent for one in clients.connected.values()), default=0),
+        "maxclients": server.config.max_clients,
+        "client_recent_max_input_buffer": max((one.unread for one in server.connected.values()), default=0),
+        "client_recent_max_output_buffer": max((one.unsent for one in server.connected.values()), default=0),
     }
     lines |= _none(_NO_CLIENTS)
-    lines["tracking_clients"] = sum(one.tracking is not None for one in clients.connected.values())
+    lines["tracking_clients"] = sum(one.tracking is not None for one in server.connected.values())
     return lines
 
 
-def _stats(clients: Clients) -> Lines:
-    traffic = clients.traffic
-    commands, received, sent = traffic.measured(clients.env.now())
+def _stats(server: SentinelServer) -> Lines:
+    stats = server.stats
+    commands, received, sent = stats.current_rates(server.env.now())
     return {
-        "total_connections_received": traffic.connections,
-        "total_commands_processed": traffic.commands,
+        "total_connections_received": stats.connections,
+        "total_commands_processed": stats.commands,
         "instantaneous_ops_per_sec": int(commands),
-        "total_net_input_bytes": traffic.input,
-        "total_net_output_bytes": traffic.output,
+        "total_net_input_bytes": stats.input,
+        "total_net_output_bytes": stats.output,
         "total_net_repl_input_bytes": 0,
         "total_net_repl_output_bytes": 0,
         "instantaneous_input_kbps": f"{received / 1024:.2f}",
         "instantaneous_output_kbps": f"{sent / 1024:.2f}",
         "instantaneous_input_repl_kbps": "0.00",
         "instantaneous_output_repl_kbps": "0.00",
-        "rejected_connections": traffic.rejected,
+        "rejected_connections": stats.rejected,
         **_none(_NO_DATA),
-        "pubsub_channels": clients.channels.channels,
-        "pubsub_patterns": clients.channels.patterns,
+        "pubsub_channels": server.channels.channels,
+        "pubsub_patterns": server.channels.patterns,
         **_none(_NO_MEMORY),
-        "total_error_replies": traffic.errors,
+        "total_error_replies": stats.errors,
         "dump_payload_sanitizations": 0,
-        "total_reads_processed": traffic.reads,
-        "total_writes_processed": traffic.writes,
+        "total_reads_processed": stats.reads,
+        "total_writes_processed": stats.writes,
         **_none(_NO_THREADS),
     }
 
 
-def _cpu(clients: Clients) -> Lines:
-    system, user, children_system, children_user = clients.process.cpu_seconds()
+def _cpu(server: SentinelServer) -> Lines:
+    system, user, children_system, children_user = server.process.cpu_seconds()
     return {
         "used_cpu_sys": f"{system:.6f}",
         "used_cpu_user": f"{user:.6f}",
@@ -128,11 +128,11 @@ def _cpu(clients: Clients) -> Lines:
     }
 
 
-def _sentinel(clients: Clients) -> Lines:
-    monitor = clients.monitor
-    scripts = clients.process.scripts
+def _sentinel(server: SentinelServer) -> Lines:
+    monitor = server.monitor
+    scripts = server.process.scripts
     tilt = monitor.tilt
-    since = (clients.env.now() - tilt.at) // (1000 * MILLISECOND) if tilt.active else -1
+    since = (server.env.now() - tilt.at) // (1000 * MILLISECOND) if tilt.active else -1
     lines: Lines = {
         "sentinel_masters": len(monitor.masters),
         "sentinel_tilt": int(tilt.active),
@@ -146,7 +146,7 @@ def _sentinel(clients: Clients) -> Lines:
         lines[internal_errors.METRIC] = errors
     for number, master in enumerate(monitor.masters.values()):
         status = "odown" if master.flags & O_DOWN else "sdown" if master.flags & S_DOWN else "ok"
-        host = master.address.announced_host(clients.config)
+        host = master.address.announced_host(server.config)
         lines[f"master{number}"] = (
             f"name={master.name},status={status},address={host}:{master.address.port},"
             f"slaves={len(master.replicas)},sentinels={len(master.sentinels) + 1}"
@@ -154,7 +154,7 @@ def _sentinel(clients: Clients) -> Lines:
     return lines
 
 
-SECTIONS: dict[str, Callable[[Clients], Lines]] = {
+SECTIONS: dict[str, Callable[[SentinelServer], Lines]] = {
     "Server": _server,
     "Clients": _clients,
     "Stats": _stats,
@@ -164,11 +164,11 @@ SECTIONS: dict[str, Callable[[Clients], Lines]] = {
 _ALL = {"all", "default", "everything"}
 
 
-def information(clients: Clients, asked: Iterable[str]) -> str:
-    """The text of INFO with the sections that were ``asked`` for, in lower case; all without any."""
-    wanted = set(asked) or _ALL
+def info_text(server: SentinelServer, sections: Iterable[str]) -> str:
+    """The text of INFO with the sections that were ``sections`` for, in lower case; all without any."""
+    wanted = set(sections) or _ALL
     return "\r\n".join(
-        f"# {name}\r\n" + "".join(f"{key}:{value}\r\n" for key, value in lines(clients).items())
+        f"# {name}\r\n" + "".join(f"{key}:{value}\r\n" for key, value in lines(server).items())
         for name, lines in SECTIONS.items()
         if wanted & {*_ALL, name.lower()}
     )

@@ -96,29 +96,29 @@ def _replica(replica: RedisReplica) -> dict[str, str | int]:
     }
 
 
-def joined(host: str, port: int) -> str:
+def format_address(host: str, port: int) -> str:
     """An address as one word."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def client_line(client: Client) -> str:
     """A client as CLIENT LIST shows it. Buffers are not divided as in Redis: what it tells of their parts is 0."""
-    now = client.clients.env.now()
+    now = client.server.env.now()
     second = 1000 * MILLISECOND
     subscribed = bool(client.channels or client.patterns)
     tracking = client.tracking
     flags = "P" * subscribed
     if tracking is not None:
         flags += "t" + "B" * ("bcast" in tracking.modes)
-    flags += "e" * client.kept
+    flags += "e" * client.no_evict
     fields: dict[str, str | int] = {
         "id": client.id,
-        "addr": joined(*client.address),
-        "laddr": joined(*client.local),
+        "addr": format_address(*client.address),
+        "laddr": format_address(*client.local),
         "fd": -1,
         "name": client.name.decode("utf-8", "surrogateescape"),
         "age": (now - client.connected_at) // second,
-        "idle": (now - client.heard_at) // second,
+        "idle": (now - client.last_request_at) // second,
         "flags": flags or "N",
         "db": 0,
         "sub": len(client.channels),

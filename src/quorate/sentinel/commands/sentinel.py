@@ -5,10 +5,10 @@ The forms of arguments are checked here, what they mean is checked by the monito
 
 from quorate.sentinel.commands import replies, sentinel_set
 from quorate.sentinel.monitor.instances import Instance, Master, age_ms
-from quorate.sentinel.protocol.resp import NULL_ARRAY, ReplyError, Value, integer
+from quorate.sentinel.protocol.resp import NULL_ARRAY, ReplyError, Value, parse_integer
 from quorate.sentinel.server.command_table import COMMANDS
 from quorate.sentinel.server.connection import Client
-from quorate.sentinel.server.responses import NOT_AN_INTEGER, Answer, Later, failure
+from quorate.sentinel.server.responses import NOT_AN_INTEGER, CommandResult, DeferredReply, error_reply
 
 NO_SUCH_MASTER = ReplyError("ERR No such master with that name")
 _FAILURES = {"crash-after-election": 1, "crash-after-promotion": 2}
@@ -26,49 +26,49 @@ def _bulk(text: str) -> bytes:
 
 
 def _master(client: Client, name: bytes) -> Master | None:
-    return client.clients.monitor.masters.get(_text(name))
+    return client.server.monitor.masters.get(_text(name))
 
 
 def _described(client: Client, one: Instance) -> Value:
-    return replies.instance(one, client.clients.config, client.clients.env.now())
+    return replies.instance(one, client.server.config, client.server.env.now())
 
 
 # ---- what is known
 
 
-def masters(client: Client, arguments: list[bytes]) -> Answer:
-    return [_described(client, master) for master in client.clients.monitor.masters.values()]
+def masters(client: Client, arguments: list[bytes]) -> CommandResult:
+    return [_described(client, master) for master in client.server.monitor.masters.values()]
 
 
-def master(client: Client, arguments: list[bytes]) -> Answer:
+def master(client: Client, arguments: list[bytes]) -> CommandResult:
     found = _master(client, arguments[0])
     return NO_SUCH_MASTER if found is None else _described(client, found)
 
 
-def replicas(client: Client, arguments: list[bytes]) -> Answer:
+def replicas(client: Client, arguments: list[bytes]) -> CommandResult:
     found = _master(client, arguments[0])
     if found is None:
         return NO_SUCH_MASTER
     return [_described(client, replica) for replica in found.replicas.values() if replica.announced]
 
 
-def sentinels(client: Client, arguments: list[bytes]) -> Answer:
+def sentinels(client: Client, arguments: list[bytes]) -> CommandResult:
     found = _master(client, arguments[0])
     return NO_SUCH_MASTER if found is None else [_described(client, one) for one in found.sentinels.values()]
 
 
-def master_address(client: Client, arguments: list[bytes]) -> Answer:
-    found = client.clients.monitor.master_address(_text(arguments[0]))
-    return NULL_ARRAY if found is None else replies.address(found, client.clients.config)
+def master_address(client: Client, arguments: list[bytes]) -> CommandResult:
+    found = client.server.monitor.master_address(_text(arguments[0]))
+    return NULL_ARRAY if found is None else replies.address(found, client.server.config)
 
 
-def my_id(client: Client, arguments: list[bytes]) -> Answer:
-    return _bulk(client.clients.config.my_id)
+def my_id(client: Client, arguments: list[bytes]) -> CommandResult:
+    return _bulk(client.server.config.my_id)
 
 
-def info_cache(client: Client, arguments: list[bytes]) -> Answer:
+def info_cache(client: Client, arguments: list[bytes]) -> CommandResult:
     """Names and lists in turn, an array also in RESP3."""
-    now = client.clients.env.now()
+    now = client.server.env.now()
     cached: list[Value] = []
     for name in dict.fromkeys(arguments):
         found = _master(client, name)
@@ -81,11 +81,11 @@ def info_cache(client: Client, arguments: list[bytes]) -> Answer:
     return cached
 
 
-def check_quorum(client: Client, arguments: list[bytes]) -> Answer:
+def check_quorum(client: Client, arguments: list[bytes]) -> CommandResult:
     found = _master(client, arguments[0])
     if found is None:
         return NO_SUCH_MASTER
-    usable, quorum, majority = client.clients.monitor.check_quorum(found)
+    usable, quorum, majority = client.server.monitor.check_quorum(found)
     if quorum and majority:
         return f"OK {usable} usable Sentinels. Quorum and failover authorization can be reached"
     text = f"NOQUORUM {usable} usable Sentinels. "
@@ -96,8 +96,8 @@ def check_quorum(client: Client, arguments: list[bytes]) -> Answer:
     return ReplyError(text)
 
 
-def pending_scripts(client: Client, arguments: list[bytes]) -> Answer:
-    scripts = client.clients.process.scripts
+def pending_scripts(client: Client, arguments: list[bytes]) -> CommandResult:
+    scripts = client.server.process.scripts
     return (
         []
         if scripts is None
@@ -109,61 +109,61 @@ def _shown(value: object) -> Value:
     return [_bulk(word) for word in value] if isinstance(value, list) else _bulk(str(value))
 
 
-def is_master_down(client: Client, arguments: list[bytes]) -> Answer:
+def is_master_down(client: Client, arguments: list[bytes]) -> CommandResult:
     """Also how other sentinels ask for a vote, which is durable before it is answered."""
-    port, epoch = integer(arguments[1]), integer(arguments[2])
+    port, epoch = parse_integer(arguments[1]), parse_integer(arguments[2])
     if port is None or epoch is None:
         return NOT_AN_INTEGER
-    later = Later()
+    deferred = DeferredReply()
 
-    def answered(down: int, leader: str, leader_epoch: int) -> None:
-        later([int(down), _bulk(leader), leader_epoch])
+    def on_reply(down: int, leader: str, leader_epoch: int) -> None:
+        deferred([int(down), _bulk(leader), leader_epoch])
 
-    client.clients.monitor.is_master_down(_text(arguments[0]), port, epoch, _text(arguments[3]), answered)
-    return later
+    client.server.monitor.is_master_down(_text(arguments[0]), port, epoch, _text(arguments[3]), on_reply)
+    return deferred
 
 
 # ---- orders
 
 
-def monitor(client: Client, arguments: list[bytes]) -> Answer:
+def monitor(client: Client, arguments: list[bytes]) -> CommandResult:
     name, host, port, quorum = arguments
-    votes = integer(quorum)
+    votes = parse_integer(quorum)
     if votes is None:
         return ReplyError("ERR Invalid quorum")
-    number = integer(port)
+    number = parse_integer(port)
     if number is None:
         return ReplyError("ERR Invalid port")
     if votes <= 0:
         return ReplyError("ERR Quorum must be 1 or greater.")
-    later = Later()
-    client.clients.monitor.monitor(_text(name), _text(host), number, votes, later.outcome)
-    return later
+    deferred = DeferredReply()
+    client.server.monitor.monitor(_text(name), _text(host), number, votes, deferred.outcome)
+    return deferred
 
 
-def remove(client: Client, arguments: list[bytes]) -> Answer:
+def remove(client: Client, arguments: list[bytes]) -> CommandResult:
     if _master(client, arguments[0]) is None:
         return NO_SUCH_MASTER
-    later = Later()
-    client.clients.monitor.remove(_text(arguments[0]), later.outcome)
-    return later
+    deferred = DeferredReply()
+    client.server.monitor.remove(_text(arguments[0]), deferred.outcome)
+    return deferred
 
 
-def reset(client: Client, arguments: list[bytes]) -> Answer:
-    return client.clients.monitor.reset(_text(arguments[0]))
+def reset(client: Client, arguments: list[bytes]) -> CommandResult:
+    return client.server.monitor.reset(_text(arguments[0]))
 
 
-def set_options(client: Client, arguments: list[bytes]) -> Answer:
+def set_options(client: Client, arguments: list[bytes]) -> CommandResult:
     found = _master(client, arguments[0])
     if found is None:
         return NO_SUCH_MASTER
-    later = Later()
+    deferred = DeferredReply()
     options = [_text(word) for word in arguments[1:]]
-    sentinel_set.set_options(client.clients.monitor, found, options, later.outcome)
-    return later
+    sentinel_set.set_options(client.server.monitor, found, options, deferred.outcome)
+    return deferred
 
 
-def failover(client: Client, arguments: list[bytes]) -> Answer:
+def failover(client: Client, arguments: list[bytes]) -> CommandResult:
     """``COORDINATED`` is Valkey's word for a switchover that loses nothing."""
     coordinated = len(arguments) == 2 and arguments[1].lower() == b"coordinated"
     if len(arguments) > 1 and not coordinated:
@@ -171,46 +171,46 @@ def failover(client: Client, arguments: list[bytes]) -> Answer:
     found = _master(client, arguments[0])
     if found is None:
         return NO_SUCH_MASTER
-    error = client.clients.monitor.failover(found, coordinated)
-    return failure(error) if error else "OK"
+    error = client.server.monitor.failover(found, coordinated)
+    return error_reply(error) if error else "OK"
 
 
-def flush_config(client: Client, arguments: list[bytes]) -> Answer:
-    later = Later()
-    client.clients.monitor.flush_config(later.outcome)
-    return later
+def flush_config(client: Client, arguments: list[bytes]) -> CommandResult:
+    deferred = DeferredReply()
+    client.server.monitor.flush_config(deferred.outcome)
+    return deferred
 
 
-def config(client: Client, arguments: list[bytes]) -> Answer:
+def config(client: Client, arguments: list[bytes]) -> CommandResult:
     action, *words = map(_text, arguments)
     if action.lower() == "get" and words:
-        found = sentinel_set.config_get(client.clients.monitor, words)
+        found = sentinel_set.config_get(client.server.monitor, words)
         return {_bulk(name): _bulk(value) for name, value in found.items()}
     if action.lower() == "set" and words and not len(words) % 2:
-        later = Later()
+        deferred = DeferredReply()
         pairs = list(zip(words[::2], words[1::2], strict=True))
-        sentinel_set.config_set(client.clients.monitor, pairs, later.outcome)
-        return later
+        sentinel_set.config_set(client.server.monitor, pairs, deferred.outcome)
+        return deferred
     return _CONFIG_USAGE
 
 
-def debug(client: Client, arguments: list[bytes]) -> Answer:
+def debug(client: Client, arguments: list[bytes]) -> CommandResult:
     if not arguments:
-        parameters = client.clients.monitor.debug_parameters()
+        parameters = client.server.monitor.debug_parameters()
         return {_bulk(name): b"%d" % value for name, value in parameters.items()}
-    error = client.clients.monitor.set_debug_parameters([_text(word) for word in arguments])
-    return failure(error) if error else "OK"
+    error = client.server.monitor.set_debug_parameters([_text(word) for word in arguments])
+    return error_reply(error) if error else "OK"
 
 
-def simulate_failure(client: Client, arguments: list[bytes]) -> Answer:
-    client.clients.monitor.simulated_failure.flags = 0
+def simulate_failure(client: Client, arguments: list[bytes]) -> CommandResult:
+    client.server.monitor.simulated_failure.flags = 0
     for word in arguments:
         name = _text(word).lower()
         if name == "help":
             return [_bulk(failure_name) for failure_name in _FAILURES]
         if name not in _FAILURES:
             return ReplyError("ERR Unknown failure simulation specified")
-        client.clients.monitor.simulated_failure.flags |= _FAILURES[name]
+        client.server.monitor.simulated_failure.flags |= _FAILURES[name]
     return "OK"
 
 

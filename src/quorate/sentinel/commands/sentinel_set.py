@@ -6,12 +6,12 @@ Options are applied from left to right; the ones before a wrong one hold. The an
 from collections.abc import Callable, Iterable, Sequence
 
 from quorate.common.address import is_address
-from quorate.sentinel.config.debug_parameters import positive
+from quorate.sentinel.config.debug_parameters import parse_positive
 from quorate.sentinel.monitor.events import WARNING
 from quorate.sentinel.monitor.instances import Master
 from quorate.sentinel.monitor.monitor import NOT_SAVED, Monitor
 from quorate.sentinel.monitor.resolver import is_name
-from quorate.sentinel.protocol.glob import Pattern
+from quorate.sentinel.protocol.glob import GlobPattern
 
 _DENIED = (
     "ERR Reconfiguration of scripts path is denied for security reasons. Check the deny-scripts-reconfig configuration "
@@ -37,36 +37,36 @@ _NUMBERS = {
 # ---- SENTINEL SET
 
 
-def set_options(monitor: Monitor, master: Master, arguments: Sequence[str], answer: Callable[[str], None]) -> None:
+def set_options(monitor: Monitor, master: Master, arguments: Sequence[str], reply: Callable[[str], None]) -> None:
     at = 0
-    problem = ""
+    error = ""
     while at < len(arguments):
         option = arguments[at]
         count = 2 if option.lower() == "rename-command" else 1
         values = arguments[at + 1 : at + 1 + count]
         if len(values) < count:
-            problem = _unknown(option)
+            error = _unknown(option)
         else:
-            problem = _set(monitor, master, option, values)
-        if problem:
+            error = _set(monitor, master, option, values)
+        if error:
             break
         shown = ["******"] if option.lower() == "auth-pass" else values
-        monitor.events.about(WARNING, "+set", master, f" {option} {' '.join(shown)}")
+        monitor.events.emit_for(WARNING, "+set", master, f" {option} {' '.join(shown)}")
         at += 1 + count
     if at:
         # a wrong option does not undo the ones before it
         monitor.persistence.changed(master)
-        monitor.persistence.save(lambda failed: answer(problem or (NOT_SAVED if failed else "")))
+        monitor.persistence.save(lambda failed: reply(error or (NOT_SAVED if failed else "")))
     else:
-        answer(problem)
+        reply(error)
 
 
 def _set(monitor: Monitor, master: Master, option: str, values: Sequence[str]) -> str:
     config = master.config
     name, value = option.lower(), values[0]
     if name in _NUMBERS:
-        field, least = _NUMBERS[name]
-        number = positive(value, least)
+        field, minimum = _NUMBERS[name]
+        number = parse_positive(value, minimum)
         if number is None:
             return f"ERR Invalid argument '{value}' for SENTINEL SET '{option}'"
         setattr(config, field, number)
@@ -114,7 +114,7 @@ def _values(monitor: Monitor) -> dict[str, str]:
 
 
 def config_get(monitor: Monitor, patterns: Iterable[str]) -> dict[str, str]:
-    wanted = [Pattern(pattern.encode("utf-8", "surrogateescape"), ignore_case=True) for pattern in patterns]
+    wanted = [GlobPattern(pattern.encode("utf-8", "surrogateescape"), ignore_case=True) for pattern in patterns]
     return {
         name: value
         for name, value in _values(monitor).items()
@@ -122,20 +122,20 @@ def config_get(monitor: Monitor, patterns: Iterable[str]) -> dict[str, str]:
     }
 
 
-def config_set(monitor: Monitor, pairs: Sequence[tuple[str, str]], answer: Callable[[str], None]) -> None:
+def config_set(monitor: Monitor, pairs: Sequence[tuple[str, str]], reply: Callable[[str], None]) -> None:
     """All or nothing."""
     checked = {}
     for option, value in pairs:
         name = option.lower()
         if name not in _values(monitor):
-            answer(f"ERR Invalid argument '{option}' to SENTINEL CONFIG SET")
+            reply(f"ERR Invalid argument '{option}' to SENTINEL CONFIG SET")
             return
         if name in checked:
-            answer(f"ERR Duplicate argument '{option}' to SENTINEL CONFIG SET")
+            reply(f"ERR Duplicate argument '{option}' to SENTINEL CONFIG SET")
             return
         parsed = _parsed(name, value)
         if parsed is None:
-            answer(f"ERR Invalid value '{value}' to SENTINEL CONFIG SET '{option}'")
+            reply(f"ERR Invalid value '{value}' to SENTINEL CONFIG SET '{option}'")
             return
         checked[name] = parsed
     for name, parsed in checked.items():
@@ -143,7 +143,7 @@ def config_set(monitor: Monitor, pairs: Sequence[tuple[str, str]], answer: Calla
     if "sentinel-user" in checked or "sentinel-pass" in checked:
         for link in monitor.topology.peer_links():
             link.drop()
-    monitor.persistence.save(lambda failed: answer(NOT_SAVED if failed else ""))
+    monitor.persistence.save(lambda failed: reply(NOT_SAVED if failed else ""))
 
 
 def _parsed(name: str, value: str) -> bool | int | str | None:
@@ -151,7 +151,7 @@ def _parsed(name: str, value: str) -> bool | int | str | None:
     if name in ("resolve-hostnames", "announce-hostnames"):
         return {"yes": True, "no": False}.get(value.lower())
     if name == "announce-port":
-        port = positive(value, 0)
+        port = parse_positive(value, 0)
         return port if port is not None and port <= 65535 else None
     if name == "announce-ip":
         return value if not value or is_address(value) or is_name(value) else None

@@ -2,19 +2,19 @@
 
 from quorate.sentinel.commands.acl import log_in
 from quorate.sentinel.commands.client import set_name
-from quorate.sentinel.commands.info import VERSION, information
-from quorate.sentinel.protocol.glob import Pattern
-from quorate.sentinel.protocol.resp import ReplyError, Value, integer
+from quorate.sentinel.commands.info import VERSION, info_text
+from quorate.sentinel.protocol.glob import GlobPattern
+from quorate.sentinel.protocol.resp import ReplyError, Value, parse_integer
 from quorate.sentinel.server.command_table import ALL, COMMANDS, Command, find
 from quorate.sentinel.server.connection import Client
-from quorate.sentinel.server.responses import SYNTAX_ERROR, Answer, Several
+from quorate.sentinel.server.responses import SYNTAX_ERROR, CommandResult, MultipleReplies
 
 
 def _text(word: bytes) -> str:
     return word.decode("utf-8", "surrogateescape")
 
 
-def ping(client: Client, arguments: list[bytes]) -> Answer:
+def ping(client: Client, arguments: list[bytes]) -> CommandResult:
     if len(arguments) > 1:
         return ReplyError("ERR wrong number of arguments for 'ping' command")
     if client.protocol == 2 and (client.channels or client.patterns):
@@ -22,13 +22,13 @@ def ping(client: Client, arguments: list[bytes]) -> Answer:
     return arguments[0] if arguments else "PONG"
 
 
-def hello(client: Client, arguments: list[bytes]) -> Answer:
+def hello(client: Client, arguments: list[bytes]) -> CommandResult:
     protocol = client.protocol
     if arguments:
-        asked = integer(arguments[0])
-        if asked is None:
+        requested = parse_integer(arguments[0])
+        if requested is None:
             return ReplyError("ERR Protocol version is not an integer or out of range")
-        protocol = asked
+        protocol = requested
         if protocol not in (2, 3):
             return ReplyError("NOPROTO unsupported protocol version")
     name: bytes | None = None
@@ -45,15 +45,15 @@ def hello(client: Client, arguments: list[bytes]) -> Answer:
             at += 2
         else:
             return ReplyError(f"ERR Syntax error in HELLO option '{_text(arguments[at])}'")
-    if not client.authenticated and not client.clients.users.open:
+    if not client.authenticated and not client.server.users.open:
         return ReplyError(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH <user> <pass> option can be used to"
             " authenticate the client and select the RESP protocol version at the same time"
         )
     if name is not None:
-        answer = set_name(client, [name])
-        if isinstance(answer, ReplyError):
-            return answer
+        result = set_name(client, [name])
+        if isinstance(result, ReplyError):
+            return result
     client.protocol = protocol
     return {
         b"server": b"redis",
@@ -65,16 +65,16 @@ def hello(client: Client, arguments: list[bytes]) -> Answer:
     }
 
 
-def info(client: Client, arguments: list[bytes]) -> Answer:
-    text = information(client.clients, [_text(section).lower() for section in arguments])
+def info(client: Client, arguments: list[bytes]) -> CommandResult:
+    text = info_text(client.server, [_text(section).lower() for section in arguments])
     return text.encode("utf-8", "surrogateescape")
 
 
-def role(client: Client, arguments: list[bytes]) -> Answer:
-    return [b"sentinel", [name.encode("utf-8", "surrogateescape") for name in client.clients.monitor.masters]]
+def role(client: Client, arguments: list[bytes]) -> CommandResult:
+    return [b"sentinel", [name.encode("utf-8", "surrogateescape") for name in client.server.monitor.masters]]
 
 
-def shut_down(client: Client, arguments: list[bytes]) -> Answer:
+def shut_down(client: Client, arguments: list[bytes]) -> CommandResult:
     """There is nothing to save, so the options only have to make sense."""
     options = [argument.lower() for argument in arguments]
     if not set(options) <= {b"save", b"nosave", b"now", b"force", b"abort"} or {b"save", b"nosave"} <= set(options):
@@ -82,8 +82,8 @@ def shut_down(client: Client, arguments: list[bytes]) -> Answer:
     if b"abort" in options:
         return ReplyError("ERR No shutdown in progress.") if len(options) == 1 else SYNTAX_ERROR
     client.kill()
-    client.clients.process.shut_down()
-    return Several()
+    client.server.process.shut_down()
+    return MultipleReplies()
 
 
 # ---- COMMAND
@@ -93,21 +93,21 @@ def _listed() -> list[Command]:
     return [command for command in COMMANDS.values() if command.listed]
 
 
-def all_commands(client: Client, arguments: list[bytes]) -> Answer:
+def all_commands(client: Client, arguments: list[bytes]) -> CommandResult:
     return [command.info() for command in _listed()]
 
 
-def count(client: Client, arguments: list[bytes]) -> Answer:
+def count(client: Client, arguments: list[bytes]) -> CommandResult:
     return len(_listed())
 
 
-def command_info(client: Client, names: list[bytes]) -> Answer:
+def command_info(client: Client, names: list[bytes]) -> CommandResult:
     if not names:
         return all_commands(client, names)
     return [None if (found := ALL.get(_text(name).lower())) is None else found.info() for name in names]
 
 
-def command_docs(client: Client, names: list[bytes]) -> Answer:
+def command_docs(client: Client, names: list[bytes]) -> CommandResult:
     if names:
         found = [command for name in names if (command := ALL.get(_text(name).lower())) is not None]
     else:
@@ -115,7 +115,7 @@ def command_docs(client: Client, names: list[bytes]) -> Answer:
     return {command.name.encode(): command.docs() for command in found}
 
 
-def command_list(client: Client, arguments: list[bytes]) -> Answer:
+def command_list(client: Client, arguments: list[bytes]) -> CommandResult:
     commands = [command for command in ALL.values() if command.listed]
     if arguments:
         if len(arguments) != 3 or arguments[0].lower() != b"filterby":
@@ -126,14 +126,14 @@ def command_list(client: Client, arguments: list[bytes]) -> Answer:
         elif kind == b"aclcat":
             commands = [command for command in commands if _text(value).lower() in command.categories]
         elif kind == b"pattern":
-            pattern = Pattern(value, ignore_case=True)
+            pattern = GlobPattern(value, ignore_case=True)
             commands = [command for command in commands if pattern.matches(command.name.encode())]
         else:
             return SYNTAX_ERROR
     return [command.name.encode() for command in commands]
 
 
-def keys(client: Client, request: list[bytes]) -> Answer:
+def keys(client: Client, request: list[bytes]) -> CommandResult:
     found = find(request)
     if isinstance(found, ReplyError) and "wrong number" not in found:
         return ReplyError("ERR Invalid command specified")

@@ -3,57 +3,57 @@
 So the choice is only checked and kept, as Redis does it, for CLIENT TRACKINGINFO, CACHING and GETREDIR.
 """
 
-from quorate.sentinel.protocol.resp import Members, ReplyError, Value, integer
+from quorate.sentinel.protocol.resp import ReplyError, RespSet, Value, parse_integer
 from quorate.sentinel.server.connection import Client, Tracking
-from quorate.sentinel.server.responses import NOT_AN_INTEGER, SYNTAX_ERROR, Answer
+from quorate.sentinel.server.responses import NOT_AN_INTEGER, SYNTAX_ERROR, CommandResult
 
 
 def _text(word: bytes) -> str:
     return word.decode("utf-8", "surrogateescape")
 
 
-def track(client: Client, arguments: list[bytes]) -> Answer:
+def track(client: Client, arguments: list[bytes]) -> CommandResult:
     """CLIENT TRACKING."""
-    asked = Tracking()
+    requested = Tracking()
     words = iter(arguments[1:])
     for word in words:
         option = word.decode("utf-8", "replace").lower()
         if option in ("bcast", "optin", "optout", "noloop"):
-            asked.modes.add(option)
+            requested.modes.add(option)
             continue
         value = next(words, None) if option in ("redirect", "prefix") else None
         if value is None:
             return SYNTAX_ERROR
         if option == "prefix":
-            asked.prefixes.append(value)
-        elif asked.redirect:
+            requested.prefixes.append(value)
+        elif requested.redirect:
             return ReplyError("ERR A client can only redirect to a single other client")
         else:
-            number = integer(value)
+            number = parse_integer(value)
             if number is None:
                 return NOT_AN_INTEGER
-            if number not in client.clients.connected:
+            if number not in client.server.connected:
                 return ReplyError("ERR The client ID you want redirect to does not exist")
-            asked.redirect = number
+            requested.redirect = number
     switch = arguments[0].lower()
     if switch == b"off":
         client.tracking = None
         return "OK"
     if switch != b"on":
         return SYNTAX_ERROR
-    error = _conflict(asked, client.tracking)
+    error = _conflict(requested, client.tracking)
     if error:
         return ReplyError("ERR " + error)
     if client.tracking is not None:
-        asked.prefixes = client.tracking.prefixes + asked.prefixes
-    client.tracking = asked
+        requested.prefixes = client.tracking.prefixes + requested.prefixes
+    client.tracking = requested
     return "OK"
 
 
-def _conflict(asked: Tracking, before: Tracking | None) -> str:
+def _conflict(requested: Tracking, before: Tracking | None) -> str:
     """Why these choices do not go together."""
-    modes = asked.modes
-    if asked.prefixes and "bcast" not in modes:
+    modes = requested.modes
+    if requested.prefixes and "bcast" not in modes:
         return "PREFIX option requires BCAST mode to be enabled"
     if before is not None and ("bcast" in modes) != ("bcast" in before.modes):
         return "You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it with a different mode."
@@ -63,10 +63,10 @@ def _conflict(asked: Tracking, before: Tracking | None) -> str:
         return "You can't specify both OPTIN mode and OPTOUT mode"
     if before is not None and {"optin", "optout"} <= modes | before.modes:
         return "You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it with a different mode."
-    for number, prefix in enumerate(asked.prefixes):
+    for number, prefix in enumerate(requested.prefixes):
         for others, kind in (
             (before.prefixes if before else [], "an existing"),
-            (asked.prefixes[number + 1 :], "another provided"),
+            (requested.prefixes[number + 1 :], "another provided"),
         ):
             for other in others:
                 if prefix.startswith(other) or other.startswith(prefix):
@@ -74,31 +74,31 @@ def _conflict(asked: Tracking, before: Tracking | None) -> str:
     return ""
 
 
-def caching(client: Client, arguments: list[bytes]) -> Answer:
+def caching(client: Client, arguments: list[bytes]) -> CommandResult:
     """CLIENT CACHING."""
     tracking = client.tracking
     if tracking is None:
         return ReplyError(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled"
         )
-    answer = arguments[0].lower()
-    if answer not in (b"yes", b"no"):
+    choice = arguments[0].lower()
+    if choice not in (b"yes", b"no"):
         return SYNTAX_ERROR
-    mode = "optin" if answer == b"yes" else "optout"
+    mode = "optin" if choice == b"yes" else "optout"
     if mode not in tracking.modes:
         return ReplyError(
-            f"ERR CLIENT CACHING {answer.decode().upper()} is only valid when tracking is enabled in {mode.upper()} mode."
+            f"ERR CLIENT CACHING {choice.decode().upper()} is only valid when tracking is enabled in {mode.upper()} mode."
         )
-    tracking.caching = "caching-" + answer.decode()
+    tracking.caching = "caching-" + choice.decode()
     return "OK"
 
 
-def redirection(client: Client, arguments: list[bytes]) -> Answer:
+def redirection(client: Client, arguments: list[bytes]) -> CommandResult:
     """CLIENT GETREDIR."""
     return -1 if client.tracking is None else client.tracking.redirect
 
 
-def describe(client: Client, arguments: list[bytes]) -> Answer:
+def describe(client: Client, arguments: list[bytes]) -> CommandResult:
     """CLIENT TRACKINGINFO."""
     tracking = client.tracking
     flags = ["off"]
@@ -111,7 +111,7 @@ def describe(client: Client, arguments: list[bytes]) -> Answer:
             flags.append("noloop")
         prefixes = list(tracking.prefixes)
     return {
-        b"flags": Members(flag.encode() for flag in flags),
+        b"flags": RespSet(flag.encode() for flag in flags),
         b"redirect": redirection(client, arguments),  # type: ignore[dict-item]
         b"prefixes": prefixes,
     }

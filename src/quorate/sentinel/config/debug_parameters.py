@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 
-class Parameters:
+class DebugParameters:
     """They live as long as the process; no file keeps them."""
 
     __slots__ = (
@@ -44,7 +44,7 @@ class Parameters:
         self.script_max_runtime = 60_000
         self.script_retry_delay = 30_000
 
-    def shown(self) -> dict[str, int]:
+    def as_dict(self) -> dict[str, int]:
         return {name.upper(): getattr(self, _attribute(name)) for name in NAMES}
 
     def change(self, arguments: Sequence[str]) -> str:
@@ -54,7 +54,7 @@ class Parameters:
             name = arguments[at]
             if name.lower() not in NAMES or at + 1 == len(arguments):
                 return f"ERR Unknown option or number of arguments for SENTINEL DEBUG '{name}'"
-            value = positive(arguments[at + 1])
+            value = parse_positive(arguments[at + 1])
             if value is None:
                 return f"ERR Invalid argument '{arguments[at + 1]}' for SENTINEL DEBUG '{name}'"
             setattr(self, _attribute(name), value)
@@ -83,9 +83,9 @@ def _attribute(name: str) -> str:
     return name.lower().replace("-", "_")
 
 
-def positive(text: str, least: int = 1) -> int | None:
-    """The number in ``text`` if it is one of at least ``least`` that fits 63 bits, as SENTINEL SET wants it."""
+def parse_positive(text: str, minimum: int = 1) -> int | None:
+    """The number in ``text`` if it is one of at least ``minimum`` that fits 63 bits, as SENTINEL SET wants it."""
     if not text.isascii() or not text.isdigit() or len(text) > 18:
         return None
     number = int(text)
-    return number if number >= least else None
+    return number if number >= minimum else None

@@ -12,21 +12,21 @@ from quorate.sentinel.config.model import SentinelConfig
 LOG_LEVELS = {"debug": 10, "verbose": 15, "notice": 20, "warning": 30, "nothing": 100}
 """Python's number for each."""
 _SYSLOG_FACILITIES = ("user", *(f"local{number}" for number in range(8)))
-_MOST = (1 << 31) - 1
-_BIND_MOST = 16
+_NUMBER_MAX = (1 << 31) - 1
+_BIND_MAX = 16
 
 
-def truth(text: str) -> bool:
+def parse_bool(text: str) -> bool:
     """Raises ValueError."""
     if text.lower() not in ("yes", "no"):
         raise ValueError(f"expected yes or no, found {text!r}")
     return text.lower() == "yes"
 
 
-def number(text: str, least: int = 0, most: int = _MOST) -> int:
+def number(text: str, minimum: int = 0, maximum: int = _NUMBER_MAX) -> int:
     """Raises ValueError."""
-    if not text.isascii() or not text.isdigit() or len(text) > 20 or not least <= int(text) <= most:
-        raise ValueError(f"expected a number from {least} to {most}, found {text!r}")
+    if not text.isascii() or not text.isdigit() or len(text) > 20 or not minimum <= int(text) <= maximum:
+        raise ValueError(f"expected a number from {minimum} to {maximum}, found {text!r}")
     return int(text)
 
 
@@ -43,14 +43,14 @@ def one_of(*known: str) -> Callable[[str], str]:
     return chosen
 
 
-_HEEDED: dict[str, tuple[str, Callable[[str], Any]]] = {
+_SUPPORTED: dict[str, tuple[str, Callable[[str], Any]]] = {
     "port": ("port", port),
-    "protected-mode": ("protected_mode", truth),
+    "protected-mode": ("protected_mode", parse_bool),
     "logfile": ("logfile", str),
     "loglevel": ("loglevel", one_of(*LOG_LEVELS)),
-    "daemonize": ("daemonize", truth),
+    "daemonize": ("daemonize", parse_bool),
     "pidfile": ("pidfile", str),
-    "syslog-enabled": ("syslog", truth),
+    "syslog-enabled": ("syslog", parse_bool),
     "syslog-ident": ("syslog_ident", str),
     "syslog-facility": ("syslog_facility", one_of(*_SYSLOG_FACILITIES)),
     "requirepass": ("requirepass", str),
@@ -62,9 +62,9 @@ _HEEDED: dict[str, tuple[str, Callable[[str], Any]]] = {
     "maxclients": ("max_clients", lambda text: number(text, 1)),
 }
 """Field of SentinelConfig and how its value is read, by directive."""
-_HEEDED_TLS: dict[str, tuple[str, Callable[[str], Any]]] = {
+_SUPPORTED_TLS: dict[str, tuple[str, Callable[[str], Any]]] = {
     "tls-port": ("port", port),
-    "tls-replication": ("replication", truth),
+    "tls-replication": ("replication", parse_bool),
     "tls-cert-file": ("cert_file", str),
     "tls-key-file": ("key_file", str),
     "tls-key-file-pass": ("key_file_pass", str),
@@ -76,11 +76,11 @@ _HEEDED_TLS: dict[str, tuple[str, Callable[[str], Any]]] = {
     "tls-auth-clients": ("auth_clients", one_of("yes", "no", "optional")),
     "tls-protocols": ("protocols", str),
     "tls-ciphers": ("ciphers", str),
-    "tls-prefer-server-ciphers": ("prefer_server_ciphers", truth),
+    "tls-prefer-server-ciphers": ("prefer_server_ciphers", parse_bool),
 }
 """The same for TlsConfig."""
 
-_OF_SERVERS_WITH_DATA = """
+_DATA_SERVER_DIRECTIVES = """
 active-defrag-cycle-max active-defrag-cycle-min active-defrag-cycle-us active-defrag-ignore-bytes active-defrag-max-scan-fields
 active-defrag-threshold-lower active-defrag-threshold-upper active-expire-effort activedefrag activerehashing always-show-logo aof-disable-auto-gc
 aof-load-truncated aof-rewrite-cpulist aof-rewrite-incremental-fsync aof-timestamp-enabled aof-use-rdb-preamble aof_rewrite_cpulist appenddirname
@@ -117,7 +117,7 @@ stop-writes-on-bgsave-error stream-node-max-bytes stream-node-max-entries superv
 tls-dh-params-file tls-session-cache-size tls-session-cache-timeout tls-session-caching tracking-table-max-keys unixsocket unixsocketgroup
 unixsocketperm use-exit-on-panic watchdog-period zset-max-listpack-entries zset-max-listpack-value zset-max-ziplist-entries zset-max-ziplist-value
 """
-_ACCEPTED = frozenset(_OF_SERVERS_WITH_DATA.split())
+_ACCEPTED = frozenset(_DATA_SERVER_DIRECTIVES.split())
 _NO_EFFECT = {
     "unixsocket": "only TCP ports are served",
     "bind-source-addr": "connections go out from the address that the system chooses",
@@ -133,8 +133,8 @@ def apply(config: SentinelConfig, name: str, values: Sequence[str]) -> None:
     if name == "bind":
         if len(values) == 1:
             values = values[0].split()
-        if len(values) > _BIND_MOST:
-            raise ValueError(f"expected at most {_BIND_MOST} addresses, found {len(values)}")
+        if len(values) > _BIND_MAX:
+            raise ValueError(f"expected at most {_BIND_MAX} addresses, found {len(values)}")
         config.bind = tuple(values)
         return
     if name == "user":
@@ -153,10 +153,10 @@ def apply(config: SentinelConfig, name: str, values: Sequence[str]) -> None:
             f"is not supported in a sentinel of Quorate; take rights away from users instead (user default on nopass +@all -{' '.join(values[:1])})"
         )
     target: SentinelConfig | Any = config
-    found = _HEEDED.get(name)
+    found = _SUPPORTED.get(name)
     if found is None:
         target = config.tls
-        found = _HEEDED_TLS.get(name)
+        found = _SUPPORTED_TLS.get(name)
     if found is None:
         raise ValueError("no version of Redis or Valkey knows this directive")
     if len(values) != 1:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from ipaddress import ip_address
 from typing import Any, NamedTuple
 
-from quorate.sentinel.config.directives import number, port, truth
+from quorate.sentinel.config.directives import number, parse_bool, port
 from quorate.sentinel.config.model import (
     DOWN_AFTER_MS,
     FAILOVER_TIMEOUT_MS,
@@ -20,7 +20,7 @@ from quorate.sentinel.config.model import (
 )
 
 _ID_LENGTH = 40
-_EPOCH_MOST = (1 << 64) - 1
+_EPOCH_MAX = (1 << 64) - 1
 _FIRST = ("resolve-hostnames", "announce-hostnames")
 """What monitor lines depend on."""
 _ALIASES = {"known-slave": "known-replica", "primary-reboot-down-after-period": "master-reboot-down-after-period"}
@@ -31,7 +31,7 @@ def order(name: str) -> int:
     return 0 if name in _FIRST else 1 if name == "monitor" else 2
 
 
-def usual(name: str) -> str:
+def canonical_name(name: str) -> str:
     """The name of a statement, in lower case, of which there may be two."""
     return _ALIASES.get(name, name)
 
@@ -39,24 +39,24 @@ def usual(name: str) -> str:
 # ---- reading --------------------------------------------------------------------------------------------------------
 
 
-def apply(config: SentinelConfig, name: str, values: Sequence[str], folder: str, again: bool) -> None:
-    """Take over one statement by its ``usual`` name. ``folder`` is where relative paths begin. ``again``: another file may have said it before. Raises ValueError."""
+def apply(config: SentinelConfig, name: str, values: Sequence[str], folder: str, repeated: bool) -> None:
+    """Take over one statement by its ``usual`` name. ``folder`` is where relative paths begin. ``repeated``: another file may have said it before. Raises ValueError."""
     if name == "monitor":
-        _monitor(config, _counted(values, 4, "NAME HOST PORT QUORUM"), again)
+        _monitor(config, _expect_values(values, 4, "NAME HOST PORT QUORUM"), repeated)
     elif name == "current-epoch":
-        epoch = _epoch(_counted(values, 1, "one value")[0])
+        epoch = _epoch(_expect_values(values, 1, "one value")[0])
         config.current_epoch = max(config.current_epoch, epoch)
     elif name in _GLOBAL:
         field, read = _GLOBAL[name]
-        setattr(config, field, read(_counted(values, 1, "one value")[0]))
+        setattr(config, field, read(_expect_values(values, 1, "one value")[0]))
     elif name == "consistency":
-        mode, master = _counted(values, 2, "strict NAME or default NAME")
+        mode, master = _expect_values(values, 2, "strict NAME or default NAME")
         if mode.lower() not in ("strict", "default"):
             raise ValueError(f"expected strict or default, found {mode!r}")
         _master(config, master).strict = mode.lower() == "strict"
-    elif name in _OF_MASTER:
-        field, read = _OF_MASTER[name]
-        master, value = _counted(values, 2, "NAME VALUE")
+    elif name in _PER_MASTER:
+        field, read = _PER_MASTER[name]
+        master, value = _expect_values(values, 2, "NAME VALUE")
         found = _master(config, master)
         if name in _SCRIPTS and not os.access(os.path.join(folder, value), os.X_OK):
             raise ValueError(_SCRIPTS[name])
@@ -64,7 +64,7 @@ def apply(config: SentinelConfig, name: str, values: Sequence[str], folder: str,
         if name == "config-epoch":
             config.current_epoch = max(config.current_epoch, found.config_epoch)
     elif name == "known-replica":
-        master, host, at = _counted(values, 3, "NAME HOST PORT")
+        master, host, at = _expect_values(values, 3, "NAME HOST PORT")
         replicas = _master(config, master).replicas
         address = Address(host, port(at))
         if address not in replicas:
@@ -72,27 +72,27 @@ def apply(config: SentinelConfig, name: str, values: Sequence[str], folder: str,
     elif name == "known-sentinel":
         if len(values) == 3:
             return  # from Redis 2.8.0, which did not write the id
-        master, host, at, run_id = _counted(values, 4, "NAME HOST PORT ID")
+        master, host, at, run_id = _expect_values(values, 4, "NAME HOST PORT ID")
         found = _master(config, master)
         found.sentinels = [one for one in found.sentinels if one.run_id != run_id]
         found.sentinels.append(KnownSentinel(host, port(at), _id(run_id)))
     elif name == "rename-command":
-        master, command, new = _counted(values, 3, "NAME COMMAND NEW-NAME")
+        master, command, new = _expect_values(values, 3, "NAME COMMAND NEW-NAME")
         renamed = _master(config, master).renamed_commands
-        if command.lower() in renamed and not again:
+        if command.lower() in renamed and not repeated:
             raise ValueError("Same command renamed multiple times with rename-command.")
         renamed[command.lower()] = new
     else:
         raise ValueError("Unrecognized sentinel configuration statement.")
 
 
-def _counted(values: Sequence[str], count: int, expected: str) -> Sequence[str]:
+def _expect_values(values: Sequence[str], count: int, expected: str) -> Sequence[str]:
     if len(values) != count:
         raise ValueError(f"expected {expected}, found {len(values)} values")
     return values
 
 
-def _monitor(config: SentinelConfig, values: Sequence[str], again: bool) -> None:
+def _monitor(config: SentinelConfig, values: Sequence[str], repeated: bool) -> None:
     name, host, at, quorum = values
     if not quorum.isdigit() or int(quorum) < 1:
         raise ValueError("Quorum must be 1 or greater.")
@@ -103,7 +103,7 @@ def _monitor(config: SentinelConfig, values: Sequence[str], again: bool) -> None
     known = config.masters.get(name)
     if known is None:
         config.masters[name] = MasterConfig(name, host, port(at), number(quorum))
-    elif again:
+    elif repeated:
         known.host, known.port, known.quorum = host, port(at), number(quorum)
     else:
         raise ValueError("Duplicate master name.")
@@ -134,15 +134,15 @@ def _positive(text: str) -> int:
 
 
 def _epoch(text: str) -> int:
-    return number(text, 0, _EPOCH_MOST)
+    return number(text, 0, _EPOCH_MAX)
 
 
 _Reader = Callable[[str], Any]
 _GLOBAL: dict[str, tuple[str, _Reader]] = {
     "myid": ("my_id", _id),
-    "deny-scripts-reconfig": ("deny_scripts_reconfig", truth),
-    "resolve-hostnames": ("resolve_hostnames", truth),
-    "announce-hostnames": ("announce_hostnames", truth),
+    "deny-scripts-reconfig": ("deny_scripts_reconfig", parse_bool),
+    "resolve-hostnames": ("resolve_hostnames", parse_bool),
+    "announce-hostnames": ("announce_hostnames", parse_bool),
     "announce-ip": ("announce_ip", str),
     "announce-port": ("announce_port", port),
     "sentinel-user": ("sentinel_user", str),
@@ -150,7 +150,7 @@ _GLOBAL: dict[str, tuple[str, _Reader]] = {
     "state-config-file": ("state_config_file", str),
     "metrics-port": ("metrics_port", port),
 }
-_OF_MASTER: dict[str, tuple[str, _Reader]] = {
+_PER_MASTER: dict[str, tuple[str, _Reader]] = {
     "down-after-milliseconds": ("down_after_ms", _positive),
     "failover-timeout": ("failover_timeout_ms", _positive),
     "parallel-syncs": ("parallel_syncs", number),
@@ -172,25 +172,25 @@ _SCRIPTS = {
 
 # ---- writing --------------------------------------------------------------------------------------------------------
 
-KEPT = frozenset(("state-config-file", "metrics-port"))
+NEVER_WRITTEN = frozenset(("state-config-file", "metrics-port"))
 """Lines that only people change. A sentinel never writes them."""
 
 
-class Statement(NamedTuple):
+class SentinelDirective(NamedTuple):
     """One line to be written. ``usual``: it says what holds without it, and is written only if the file has it already."""
 
     name: str
     master: str
     words: tuple[str, ...]
     """All after ``sentinel NAME``."""
-    usual: bool = False
+    is_default: bool = False
 
 
-def general(config: SentinelConfig) -> Iterator[Statement]:
+def global_directives(config: SentinelConfig) -> Iterator[SentinelDirective]:
     """What ``config`` says of no single master."""
 
-    def one(name: str, value: object, default: object = None) -> Statement:
-        return Statement(name, "", (_text(value),), value == default)
+    def one(name: str, value: object, default: object = None) -> SentinelDirective:
+        return SentinelDirective(name, "", (_text(value),), value == default)
 
     yield one("myid", config.my_id, "")
     yield one("deny-scripts-reconfig", config.deny_scripts_reconfig, True)
@@ -203,12 +203,12 @@ def general(config: SentinelConfig) -> Iterator[Statement]:
     yield one("sentinel-pass", config.sentinel_pass, "")
 
 
-def of_master(master: MasterConfig) -> Iterator[Statement]:
-    def one(name: str, value: object, default: object = None) -> Statement:
-        return Statement(name, master.name, (master.name, _text(value)), value == default)
+def master_directives(master: MasterConfig) -> Iterator[SentinelDirective]:
+    def one(name: str, value: object, default: object = None) -> SentinelDirective:
+        return SentinelDirective(name, master.name, (master.name, _text(value)), value == default)
 
-    def many(name: str, *values: object) -> Statement:
-        return Statement(name, master.name, (master.name, *map(_text, values)))
+    def many(name: str, *values: object) -> SentinelDirective:
+        return SentinelDirective(name, master.name, (master.name, *map(_text, values)))
 
     yield many("monitor", master.host, master.port, master.quorum)
     yield one("down-after-milliseconds", master.down_after_ms, DOWN_AFTER_MS)
@@ -226,7 +226,7 @@ def of_master(master: MasterConfig) -> Iterator[Statement]:
     yield one("forget-replicas-after-milliseconds", master.forget_replicas_after_ms, 0)
     yield one("forget-sentinels-after-milliseconds", master.forget_sentinels_after_ms, 0)
     mode = "strict" if master.strict else "default"
-    yield Statement("consistency", master.name, (mode, master.name), not master.strict)
+    yield SentinelDirective("consistency", master.name, (mode, master.name), not master.strict)
     yield one("config-epoch", master.config_epoch)
     yield one("leader-epoch", master.leader_epoch)
     for replica in master.replicas:

@@ -20,7 +20,7 @@ from typing import Protocol
 from zlib import crc32
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
-from quorate.sentinel.config.debug_parameters import Parameters
+from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.epochs import Epochs
 from quorate.sentinel.monitor.events import WARNING, Events
@@ -39,18 +39,18 @@ from quorate.sentinel.monitor.tilt import Tilt
 
 SLOT = 40 * MILLISECOND
 """Between the starts of two candidates; longer than a vote takes, which needs two saves one after the other. Where the disk is slow it is longer still."""
-_DOUBLED_MOST = 5
+_DOUBLINGS_MAX = 5
 JITTER = 5 * MILLISECOND
-ROUND = 1000 * MILLISECOND
+VOTE_TIMEOUT = 1000 * MILLISECOND
 """How long a candidate waits for votes."""
-FORCED_ROUND = 500 * MILLISECOND
-LEAP = (1000, 100_000)
-RETRY_LEAST, RETRY_MOST = 20, 300
+FORCED_VOTE_TIMEOUT = 500 * MILLISECOND
+EPOCH_LEAP = (1000, 100_000)
+RETRY_MIN, RETRY_MAX = 20, 300
 """Milliseconds until the next attempt after a vote that nobody won."""
-GRACE = 1000 * MILLISECOND
+VOTE_GRACE = 1000 * MILLISECOND
 """For the sentinel that we voted for, when it can no longer be reached, or says that it does nothing."""
-RECONSIDER = 50 * MILLISECOND
-SETTLING = 10_000 * MILLISECOND
+RECHECK_INTERVAL = 50 * MILLISECOND
+SETTLING_PERIOD = 10_000 * MILLISECOND
 """After a switch an original may take the new master for down: it connects late, and counts what others said of the old one. While we see the new master well it gets no vote."""
 
 
@@ -77,7 +77,7 @@ class Election:
         state: FailoverState,
         env: Environment,
         config: SentinelConfig,
-        parameters: Parameters,
+        parameters: DebugParameters,
         events: Events,
         persistence: Persistence,
         tilt: Tilt,
@@ -99,10 +99,10 @@ class Election:
 
     # ---- the candidate
 
-    def consider(self) -> None:
+    def schedule(self) -> None:
         """The master is objectively down: stand for election when it is our turn."""
         if self._master.failover_state == NO_FAILOVER and self._timer is None:
-            self._start_at(max(self._env.now(), self._master.retry_at) + self._turn())
+            self._start_at(max(self._env.now(), self._master.retry_at) + self._start_delay())
 
     def stop(self) -> None:
         """Cancel a scheduled candidacy."""
@@ -110,9 +110,11 @@ class Election:
             self._timer.cancel()
             self._timer = None
 
-    def _turn(self) -> int:
+    def _start_delay(self) -> int:
         """How long to let those before us go first."""
-        slot = min(max(SLOT, 3 * self._persistence.save_time) << min(self._master.lost_votes, _DOUBLED_MOST), ROUND)
+        slot = min(
+            max(SLOT, 3 * self._persistence.save_time) << min(self._master.lost_votes, _DOUBLINGS_MAX), VOTE_TIMEOUT
+        )
         return self._rank() * slot + int(JITTER * self._env.random.random())
 
     def _rank(self) -> int:
@@ -128,40 +130,40 @@ class Election:
         )
 
     def _start_at(self, when: int) -> None:
-        self._timer = self._env.call_at(when, self._start_if_right)
+        self._timer = self._env.call_at(when, self._start_if_allowed)
 
-    def _start_if_right(self) -> None:
+    def _start_if_allowed(self) -> None:
         self._timer = None
         if not self._tilt.beat() or not self._master.flags & O_DOWN or self._master.failover_state != NO_FAILOVER:
             return
         now = self._env.now()
-        until = self._held_until(now)
+        until = self._blocked_until(now)
         if until > now:
-            self._start_at(until + self._turn())
+            self._start_at(until + self._start_delay())
         elif self._reachable() < self.votes_needed():
-            self._start_at(now + 2 * RECONSIDER)
+            self._start_at(now + 2 * RECHECK_INTERVAL)
         else:
             self.start()
 
-    def _held_until(self, now: int) -> int:
+    def _blocked_until(self, now: int) -> int:
         """Until when somebody else's failover is to be left alone, as far as we know now; it may be longer when that time has come."""
         for sentinel in self._master.sentinels.values():
             if sentinel.leading_epoch > self._master.config_epoch and sentinel.link.usable:
-                return now + RECONSIDER
-        return self._promised_until(now)
+                return now + RECHECK_INTERVAL
+        return self._vote_binds_until(now)
 
-    def _promised_until(self, now: int) -> int:
+    def _vote_binds_until(self, now: int) -> int:
         """Until when our last vote keeps us from standing, and from voting for another one."""
         master = self._master
         if master.leader in ("", self._config.my_id) or not master.voted_at:
             return 0
         chosen = master.sentinels.get(master.leader)
         if chosen is None or not chosen.link.usable or chosen.flags & S_DOWN:
-            return master.voted_at + GRACE
+            return master.voted_at + VOTE_GRACE
         if chosen.leading_epoch >= master.leader_epoch:
-            return now + RECONSIDER
-        if chosen.link.ours:
-            return master.voted_at + GRACE
+            return now + RECHECK_INTERVAL
+        if chosen.link.is_quorate:
+            return master.voted_at + VOTE_GRACE
         return master.voted_at + self._parameters.election_timeout * MILLISECOND
 
     def _reachable(self) -> int:
@@ -176,47 +178,47 @@ class Election:
         master = self._master
         self._state.enter(WAIT_START)
         master.flags |= FAILOVER_IN_PROGRESS | (FORCE_FAILOVER if forced else 0)
-        master.asking_votes = False
+        master.requesting_votes = False
         master.failover_start_at = self._env.now()
-        self._stand(1)
-        self._events.about(WARNING, "+try-failover", master)
+        self._raise_epoch(1)
+        self._events.emit_for(WARNING, "+try-failover", master)
         self._vote(self._config.my_id, master.failover_epoch)
         epoch = master.failover_epoch
 
-        def durable(problem: str) -> None:
+        def durable(error: str) -> None:
             if master.failover_epoch != epoch or master.failover_state != WAIT_START:
                 return
-            if problem and not forced:
+            if error and not forced:
                 self._not_elected()
                 return
-            master.asking_votes = True
-            late = self._alone if forced else self._not_elected
-            self._state.step_at(self._env.now() + self._round(), late)
+            master.requesting_votes = True
+            late = self._leap_epoch if forced else self._not_elected
+            self._state.step_at(self._env.now() + self._vote_timeout(), late)
             self._listener.request_votes()
             self.count()
 
         self._persistence.when_durable(durable)
 
-    def _stand(self, step: int) -> None:
+    def _raise_epoch(self, step: int) -> None:
         config = self._config
         config.current_epoch += step
         self._master.failover_epoch = config.current_epoch
-        self._events.plain(WARNING, "+new-epoch", str(config.current_epoch), self._master)
+        self._events.emit(WARNING, "+new-epoch", str(config.current_epoch), self._master)
 
-    def _round(self) -> int:
+    def _vote_timeout(self) -> int:
         timeout = min(self._parameters.election_timeout, self._master.config.failover_timeout_ms)
-        return min(FORCED_ROUND if self._master.flags & FORCE_FAILOVER else ROUND, timeout * MILLISECOND)
+        return min(FORCED_VOTE_TIMEOUT if self._master.flags & FORCE_FAILOVER else VOTE_TIMEOUT, timeout * MILLISECOND)
 
     def count(self) -> None:
         """See whether the votes so far decide."""
         master = self._master
-        if master.failover_state != WAIT_START or not master.asking_votes:
+        if master.failover_state != WAIT_START or not master.requesting_votes:
             return
         epoch, forced = master.failover_epoch, master.flags & FORCE_FAILOVER
         accepted = (self._config.my_id, "") if forced else (self._config.my_id,)
         votes, still_open = 1, 0
         for sentinel in master.sentinels.values():
-            if sentinel.answered_epoch == epoch:
+            if sentinel.replied_epoch == epoch:
                 if forced and sentinel.leader not in accepted:
                     self._not_elected()  # another failover is under way
                     return
@@ -231,12 +233,12 @@ class Election:
 
     def _not_elected(self) -> None:
         self._master.lost_votes += 1
-        wait = self._env.random.randint(RETRY_LEAST, RETRY_MOST)
+        wait = self._env.random.randint(RETRY_MIN, RETRY_MAX)
         self._listener.not_elected(wait)
 
-    def _alone(self) -> None:
+    def _leap_epoch(self) -> None:
         """The failover was asked for, and there is no majority that could keep others off its epoch: take one that nobody will come to by counting."""
-        self._stand(self._env.random.randint(*LEAP))
+        self._raise_epoch(self._env.random.randint(*EPOCH_LEAP))
         self._vote(self._config.my_id, self._master.failover_epoch)
         self._persistence.when_durable(lambda _problem: self._lead_alone())
 
@@ -246,11 +248,11 @@ class Election:
 
     # ---- the voter
 
-    def request(self, epoch: int, runid: str, answer: Callable[[str, int], None]) -> None:
-        """Another sentinel wants our vote; ``answer`` gets the vote we last gave, and its epoch, once they are durable."""
+    def request(self, epoch: int, runid: str, reply: Callable[[str, int], None]) -> None:
+        """Another sentinel wants our vote; ``reply`` gets the vote we last gave, and its epoch, once they are durable."""
         master = self._master
         if not self._epochs.check(epoch, "vote request", runid):
-            answer("*", 0)
+            reply("*", 0)
             return
         if epoch > self._config.current_epoch:
             self._epochs.adopt(epoch, master)
@@ -258,36 +260,38 @@ class Election:
         if master.config.strict:
             candidate = master.sentinels.get(runid)
             free = (
-                free and candidate is not None and candidate.link.ours
+                free and candidate is not None and candidate.link.is_quorate
             )  # others may promote a replica that lacks writes
-        if free and self._settling():
+        if free and self._is_settling():
             # nobody gets this vote, and everybody may rely on that
             master.leader, master.leader_epoch, master.abstained_epoch = "", epoch, epoch
             self._persistence.changed(master)
-        elif free and not self._bound(runid):
+        elif free and not self._is_bound(runid):
             if master.failover_state == WAIT_START:
                 self._listener.withdrawn()
             self._vote(runid, epoch)
         leader, leader_epoch = master.leader, master.leader_epoch
         if not leader and leader_epoch == epoch != master.abstained_epoch:
             leader_epoch = 0  # we have forgotten who got this vote, and must not seem to have abstained
-        self._persistence.when_durable(
-            lambda problem: answer("*", 0) if problem else answer(leader or "*", leader_epoch)
-        )
+        self._persistence.when_durable(lambda error: reply("*", 0) if error else reply(leader or "*", leader_epoch))
 
-    def _bound(self, runid: str) -> bool:
+    def _is_bound(self, runid: str) -> bool:
         """Whether a vote for ``runid`` could start a second failover beside one that is under way."""
         master = self._master
         if master.failover_state != NO_FAILOVER:
             return master.failover_state != WAIT_START or bool(master.flags & FORCE_FAILOVER)
         now = self._env.now()
-        return master.leader != runid and self._promised_until(now) > now
+        return master.leader != runid and self._vote_binds_until(now) > now
 
-    def _settling(self) -> bool:
+    def _is_settling(self) -> bool:
         """Whether the master is new, and well as far as we can tell by now."""
         master = self._master
         now = self._env.now()
-        if master.failover_state != NO_FAILOVER or not master.switched_at or now - master.switched_at >= SETTLING:
+        if (
+            master.failover_state != NO_FAILOVER
+            or not master.switched_at
+            or now - master.switched_at >= SETTLING_PERIOD
+        ):
             return False
         since = master.link.ping_since
         return not master.flags & S_DOWN and (not since or now - since < master.down_after_ms * MILLISECOND // 2)
@@ -298,4 +302,4 @@ class Election:
         master.leader_epoch = epoch
         master.voted_at = self._env.now()
         self._persistence.changed(master)
-        self._events.plain(WARNING, "+vote-for-leader", f"{runid} {epoch}", master)
+        self._events.emit(WARNING, "+vote-for-leader", f"{runid} {epoch}", master)

@@ -16,14 +16,14 @@ log = getLogger(__name__)
 
 _PER_MILLISECOND = 1000
 """Five times the pace of the longest ``election.LEAP``, which comes after a wait of ``election.FORCED_ROUND``."""
-_LEAST = 1 << 32
+_BOUND_MIN = 1 << 32
 """Room for honest epochs on a host whose clock was never set."""
-_WARN_EVERY = 60_000 * MILLISECOND
+_WARNING_INTERVAL = 60_000 * MILLISECOND
 
 
 def highest_epoch(wall_ms: int) -> int:
     """The highest valid epoch at ``wall_ms``, milliseconds since 1970."""
-    return _LEAST + max(wall_ms, 0) * _PER_MILLISECOND
+    return _BOUND_MIN + max(wall_ms, 0) * _PER_MILLISECOND
 
 
 class Epochs:
@@ -40,7 +40,7 @@ class Epochs:
         if epoch <= highest:
             return True
         now = self._env.now()
-        if kind not in self._warned_at or now - self._warned_at[kind] >= _WARN_EVERY:
+        if kind not in self._warned_at or now - self._warned_at[kind] >= _WARNING_INTERVAL:
             self._warned_at[kind] = now
             log.warning(
                 "invalid epoch %d in the %s of %.100r, expected at most %d by this host's clock (see Epochs in docs/sentinel.md)",
@@ -55,4 +55,4 @@ class Epochs:
         """Adopt the newer epoch of another sentinel. It must have passed ``check``."""
         self._config.current_epoch = epoch
         self._persistence.changed()
-        self._events.plain(WARNING, "+new-epoch", str(epoch), master)
+        self._events.emit(WARNING, "+new-epoch", str(epoch), master)

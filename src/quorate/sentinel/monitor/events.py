@@ -40,11 +40,11 @@ class Events:
         self._publish = publish
         self._run_script = run_script
 
-    def about(self, level: int, event: str, instance: Instance, tail: str = "") -> None:
+    def emit_for(self, level: int, event: str, instance: Instance, tail: str = "") -> None:
         """An event whose text describes ``instance``, with ``tail`` after it."""
-        self.plain(level, event, self.describe(instance) + tail, master_of(instance))
+        self.emit(level, event, self.describe(instance) + tail, master_of(instance))
 
-    def plain(self, level: int, event: str, text: str, master: Master | None = None) -> None:
+    def emit(self, level: int, event: str, text: str, master: Master | None = None) -> None:
         """An event with a text of its own. ``master``: whose notification script is called."""
         self._publish(event, text, level)
         if level == WARNING and master is not None and master.config.notification_script:
@@ -64,7 +64,7 @@ class Events:
         text = (
             f"{master.name} {old.announced_host(self._config)} {old.port} {new.announced_host(self._config)} {new.port}"
         )
-        self.plain(WARNING, "+switch-master", text, master)
+        self.emit(WARNING, "+switch-master", text, master)
 
     def reconfigure_clients(self, master: Master, role: str, old: Endpoint, new: Endpoint) -> None:
         """Call the client-reconfig-script; ``role`` is ``leader`` or ``observer``."""

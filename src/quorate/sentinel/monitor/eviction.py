@@ -13,7 +13,7 @@ from quorate.sentinel.monitor.topology import Topology
 
 log = getLogger(__name__)
 
-EVERY = 1000 * MILLISECOND
+CHECK_INTERVAL = 1000 * MILLISECOND
 
 
 class Eviction:
@@ -25,13 +25,13 @@ class Eviction:
 
     def start(self) -> None:
         env = self._env
-        self._timer = env.call_at(env.now() + EVERY, self._look)
+        self._timer = env.call_at(env.now() + CHECK_INTERVAL, self._evict)
 
     def stop(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
 
-    def _look(self) -> None:
+    def _evict(self) -> None:
         if not self._tilt.active:
             for master in self._topology.masters.values():
                 config = master.config

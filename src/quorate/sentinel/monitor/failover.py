@@ -14,7 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.sentinel.config.debug_parameters import Parameters
+from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor import replicaof
 from quorate.sentinel.monitor.events import NOTICE, WARNING, Events
@@ -45,9 +45,9 @@ from quorate.sentinel.monitor.switchover import Switchover
 from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.monitor.topology import Topology
 
-FRESH_WITHIN = 200
+INFO_REFRESH_TIMEOUT = 200
 """Milliseconds that replicas have to tell their offsets before one is chosen."""
-POLL_FIRST, POLL_MOST = 10, 1000
+POLL_MIN, POLL_MAX = 10, 1000
 """Milliseconds between INFO while something is to be seen there."""
 ANNOUNCE_WITHIN = 50 * MILLISECOND
 RETRY_FIRST_MS = 1000
@@ -71,7 +71,7 @@ class Failover:
         state: FailoverState,
         env: Environment,
         config: SentinelConfig,
-        parameters: Parameters,
+        parameters: DebugParameters,
         events: Events,
         persistence: Persistence,
         resolver: HostResolver,
@@ -101,9 +101,9 @@ class Failover:
 
     def poll(self, replica: RedisReplica, action: Callable[[], None]) -> None:
         """Look at ``replica`` again soon, less often each time, with ``action`` after it."""
-        delay = min(POLL_FIRST << min(replica.polls, 10), POLL_MOST)
+        delay = min(POLL_MIN << min(replica.polls, 10), POLL_MAX)
         replica.polls += 1
-        self._heartbeat.ask_info_in(replica, delay)
+        self._heartbeat.request_info_in(replica, delay)
         self._state.step_at(self._env.now() + delay * MILLISECOND, action)
 
     # ---- select_slave
@@ -111,12 +111,12 @@ class Failover:
     def lead(self) -> None:
         """We won the election, or need none."""
         master = self._master
-        self._events.about(WARNING, "+elected-leader", master)
+        self._events.emit_for(WARNING, "+elected-leader", master)
         if self._simulated_failure.flags & CRASH_AFTER_ELECTION:
             self._simulated_failure.crash()
             return
         self._state.enter(SELECT_SLAVE)
-        self._events.about(WARNING, "+failover-state-select-slave", master)
+        self._events.emit_for(WARNING, "+failover-state-select-slave", master)
         if master.config.strict and not self._switchover.possible():
             self._strict.begin()
         else:
@@ -126,20 +126,20 @@ class Failover:
         """Ask all replicas for INFO, and go on when they have answered or had their time."""
         waiting = 0
 
-        def answered(_heard: bool) -> None:
+        def on_info(_received: bool) -> None:
             nonlocal waiting
             waiting -= 1
             if waiting == 0 and self._state.timer is timer:
                 self._state.cancel_step()
                 then()
 
-        self._state.step_at(self._env.now() + FRESH_WITHIN * MILLISECOND, then)
+        self._state.step_at(self._env.now() + INFO_REFRESH_TIMEOUT * MILLISECOND, then)
         timer = self._state.timer
         waiting = 1  # so that nothing ends before all are asked
         for replica in self._master.replicas.values():
-            if not replica.flags & S_DOWN and self._heartbeat.ask_info(replica, answered):
+            if not replica.flags & S_DOWN and self._heartbeat.request_info(replica, on_info):
                 waiting += 1
-        answered(True)
+        on_info(True)
 
     def _select(self) -> None:
         if self._master.config.strict and not self._switchover.possible():
@@ -153,14 +153,14 @@ class Failover:
             self.choose(best)
 
     def choose(self, replica: RedisReplica) -> None:
-        self._events.about(WARNING, "+selected-slave", replica)
+        self._events.emit_for(WARNING, "+selected-slave", replica)
         self._switchover.warn(replica)
         replica.flags |= PROMOTED
         replica.polls = 0
         self._master.promoted = replica
         self._master.promotion_ordered = False
         self._state.enter(SEND_SLAVEOF_NOONE)
-        self._events.about(NOTICE, "+failover-state-send-slaveof-noone", replica)
+        self._events.emit_for(NOTICE, "+failover-state-send-slaveof-noone", replica)
         if self._switchover.possible():
             self._switchover.begin()
         else:
@@ -173,21 +173,21 @@ class Failover:
         replica = master.promoted
         assert replica is not None
         link = replica.link
-        if master.handover and not link.unbroken_since(replica.info_at):
+        if master.handover and not link.connected_since(replica.info_at):
             self.abort("-failover-abort-slave-timeout")  # it may have lost the data that was compared
             return
         if not link.usable:
             if self._state.timed_out():
                 self.abort("-failover-abort-slave-timeout")
             else:
-                self._state.step_at(self._env.now() + POLL_FIRST * MILLISECOND, self.promote)
+                self._state.step_at(self._env.now() + POLL_MIN * MILLISECOND, self.promote)
             return
         link.hold()
         master.promotion_ordered = True
         replicaof.follow(self._config, replica, None)
-        self._heartbeat.ask_info(replica)
+        self._heartbeat.request_info(replica)
         if master.failover_state != WAIT_PROMOTION:
-            self._events.about(NOTICE, "+failover-state-wait-promotion", replica)
+            self._events.emit_for(NOTICE, "+failover-state-wait-promotion", replica)
             self._state.enter(WAIT_PROMOTION)
         self.poll(replica, self.await_promotion)
         link.flush()
@@ -205,11 +205,11 @@ class Failover:
         master.config_epoch = master.failover_epoch
         self._state.enter(RECONF_SLAVES)
         self._persistence.changed(master)
-        self._events.about(WARNING, "+promoted-slave", replica)
+        self._events.emit_for(WARNING, "+promoted-slave", replica)
         if self._simulated_failure.flags & CRASH_AFTER_PROMOTION:
             self._persistence.when_durable(lambda _problem: self._simulated_failure.crash())
             return
-        self._events.about(WARNING, "+failover-state-reconf-slaves", master)
+        self._events.emit_for(WARNING, "+failover-state-reconf-slaves", master)
         self._events.reconfigure_clients(master, "leader", master.address, replica.address)
         if master.handover:
             self._switchover.release(replica)
@@ -230,16 +230,16 @@ class Failover:
         if master.failover_state != RECONF_SLAVES:
             return
         now = self._env.now()
-        self._give_up_slow(now)
+        self._skip_slow_replicas(now)
         busy = sum([1 for replica in master.replicas.values() if replica.flags & (RECONF_SENT | RECONF_INPROG)])
         for replica in master.replicas.values():
             if busy >= master.config.parallel_syncs:
                 break
-            if not replica.flags & (RECONF | PROMOTED) and self._point(replica, "+slave-reconf-sent"):
+            if not replica.flags & (RECONF | PROMOTED) and self._reconfigure(replica, "+slave-reconf-sent"):
                 busy += 1
-        self._see_end(now)
+        self._detect_end(now)
 
-    def _point(self, replica: RedisReplica, event: str) -> bool:
+    def _reconfigure(self, replica: RedisReplica, event: str) -> bool:
         master = self._master
         if master.config.strict and not master.confirmed():
             return False  # the other sentinels might never hear of the writes that it would acknowledge
@@ -250,17 +250,17 @@ class Failover:
             replica.flags |= RECONF_SENT
             replica.reconf_sent_at = self._env.now()
             replica.polls = 0
-            self._events.about(NOTICE, event, replica)
-            self._heartbeat.ask_info(replica)
+            self._events.emit_for(NOTICE, event, replica)
+            self._heartbeat.request_info(replica)
         link.flush()
         return sent
 
-    def _give_up_slow(self, now: int) -> None:
+    def _skip_slow_replicas(self, now: int) -> None:
         """A replica that does not obey must not hold up the others; it is repaired later."""
-        patience = self._parameters.slave_reconf_timeout * MILLISECOND
+        timeout = self._parameters.slave_reconf_timeout * MILLISECOND
         for replica in self._master.replicas.values():
-            if replica.flags & RECONF_SENT and now - replica.reconf_sent_at > patience:
-                self._events.about(NOTICE, "-slave-reconf-sent-timeout", replica)
+            if replica.flags & RECONF_SENT and now - replica.reconf_sent_at > timeout:
+                self._events.emit_for(NOTICE, "-slave-reconf-sent-timeout", replica)
                 replica.flags = replica.flags & ~RECONF_SENT | RECONF_DONE
 
     def followed(self, replica: RedisReplica) -> None:
@@ -268,14 +268,14 @@ class Failover:
         master = replica.master
         if replica.flags & RECONF_SENT and replica.follows(master.current, self._resolver):
             replica.flags = replica.flags & ~RECONF_SENT | RECONF_INPROG
-            self._events.about(NOTICE, "+slave-reconf-inprog", replica)
+            self._events.emit_for(NOTICE, "+slave-reconf-inprog", replica)
         if replica.flags & RECONF_INPROG and replica.master_link_up:
             replica.flags = replica.flags & ~RECONF_INPROG | RECONF_DONE
-            self._events.about(NOTICE, "+slave-reconf-done", replica)
+            self._events.emit_for(NOTICE, "+slave-reconf-done", replica)
         if replica.flags & RECONF_DONE:
             self.proceed()
 
-    def _see_end(self, now: int) -> None:
+    def _detect_end(self, now: int) -> None:
         master = self._master
         left = [
             replica
@@ -285,21 +285,21 @@ class Failover:
         if not left:
             self.finish()
         elif self._state.timed_out():
-            self._events.about(WARNING, "+failover-end-for-timeout", master)
+            self._events.emit_for(WARNING, "+failover-end-for-timeout", master)
             for replica in left:
                 if not replica.flags & RECONF_SENT:
-                    self._point(replica, "+slave-reconf-sent-be")
+                    self._reconfigure(replica, "+slave-reconf-sent-be")
             self.finish()
         else:
             announce_at = master.failover_state_changed_at + ANNOUNCE_WITHIN
             if not master.switched and now >= announce_at:
                 self._announce()
-            delay = POLL_MOST
+            delay = POLL_MAX
             for replica in left:
                 if replica.flags & (RECONF_SENT | RECONF_INPROG):
-                    wait = min(POLL_FIRST << min(replica.polls, 10), POLL_MOST)
+                    wait = min(POLL_MIN << min(replica.polls, 10), POLL_MAX)
                     replica.polls += 1
-                    self._heartbeat.ask_info_in(replica, wait)
+                    self._heartbeat.request_info_in(replica, wait)
                     delay = min(delay, wait)
             when = now + delay * MILLISECOND
             self._state.step_at(when if master.switched else min(when, announce_at), self.proceed)
@@ -315,7 +315,7 @@ class Failover:
     def finish(self) -> None:
         """``update_config``: the promoted replica is the master from now on."""
         master = self._master
-        self._events.about(WARNING, "+failover-end", master)
+        self._events.emit_for(WARNING, "+failover-end", master)
         self._state.enter(UPDATE_CONFIG)
         if master.switched:
             self._state.clear()
@@ -336,7 +336,7 @@ class Failover:
         """Give up a failover before the promotion. ``retry_ms``: when to try again; longer after each attempt if not given."""
         master = self._master
         assert master.failover_state not in (NO_FAILOVER, RECONF_SLAVES, UPDATE_CONFIG)
-        self._events.about(WARNING, event, master)
+        self._events.emit_for(WARNING, event, master)
         self._switchover.cancel()
         self._state.clear()
         if retry_ms is None:

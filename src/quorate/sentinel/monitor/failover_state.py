@@ -57,7 +57,7 @@ class FailoverState:
         master = self._master
         self.enter(NO_FAILOVER)
         master.flags &= ~(FAILOVER_IN_PROGRESS | FORCE_FAILOVER)
-        master.asking_votes = master.switched = False
+        master.requesting_votes = master.switched = False
         master.handover = ""
         if master.promoted is not None:
             master.promoted.flags &= ~PROMOTED

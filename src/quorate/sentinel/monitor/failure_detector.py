@@ -18,7 +18,7 @@ The original looks ten times a second; here a timer fires at the moment in which
 from typing import Protocol
 
 from quorate.common.environment import MILLISECOND
-from quorate.sentinel.config.debug_parameters import Parameters
+from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.monitor.events import WARNING, Events
 from quorate.sentinel.monitor.instances import (
     MASTER_REBOOT,
@@ -47,7 +47,7 @@ class SdownListener(Protocol):
 
 
 class SdownDetector:
-    def __init__(self, parameters: Parameters, events: Events, tilt: Tilt, listener: SdownListener) -> None:
+    def __init__(self, parameters: DebugParameters, events: Events, tilt: Tilt, listener: SdownListener) -> None:
         self._parameters = parameters
         self._events = events
         self._tilt = tilt
@@ -55,42 +55,42 @@ class SdownDetector:
 
     def deadline(self, link: InstanceLink, now: int) -> int:
         """The next instant at which one of the rules may begin to hold; 0 if none is in sight."""
-        least = 0
+        earliest = 0
         for user in link.users:
             if user.flags & S_DOWN:
                 continue
-            for since, limit in self._reasons(user):
-                if since and (not least or since + limit < least):
-                    least = since + limit
+            for since, limit in self._sdown_conditions(user):
+                if since and (not earliest or since + limit < earliest):
+                    earliest = since + limit
         tilt = self._tilt
-        if least and tilt.active:
+        if earliest and tilt.active:
             # nothing is judged before that
-            least = max(least, tilt.at + self._parameters.tilt_period * MILLISECOND)
-        return least
+            earliest = max(earliest, tilt.at + self._parameters.tilt_period * MILLISECOND)
+        return earliest
 
-    def examine(self, link: InstanceLink, now: int) -> None:
+    def check(self, link: InstanceLink, now: int) -> None:
         """Judge everything that uses ``link``."""
         self._replace_silent(link, now)
         if self._tilt.active:
             return
         suspected = False
         for user in list(link.users):
-            down = any(since and now >= since + limit for since, limit in self._reasons(user))
+            down = any(since and now >= since + limit for since, limit in self._sdown_conditions(user))
             suspected |= down
             if down and not user.flags & S_DOWN:
                 user.flags |= S_DOWN
                 user.s_down_at = now
-                self._events.about(WARNING, "+sdown", user)
+                self._events.emit_for(WARNING, "+sdown", user)
                 if isinstance(user, Master):
                     self._listener.master_sdown(user)
             elif not down and user.flags & S_DOWN:
                 user.flags &= ~(S_DOWN | SCRIPT_KILL_SENT)
-                self._events.about(WARNING, "-sdown", user)
+                self._events.emit_for(WARNING, "-sdown", user)
             if isinstance(user, Master):
                 self._listener.master_checked(user)
         link.suspected = suspected
 
-    def _reasons(self, instance: Instance) -> list[tuple[int, int]]:
+    def _sdown_conditions(self, instance: Instance) -> list[tuple[int, int]]:
         """Since when each rule counts (0: it does not apply), and for how long it must."""
         limit = instance.down_after_ms * MILLISECOND
         reasons = [(instance.link.ping_since, limit)]
@@ -98,8 +98,8 @@ class SdownDetector:
             if instance.link.unresolved and not _replicas_lost(instance):
                 return []
             if instance.role_reported == SLAVE:
-                patience = 2 * self._parameters.info_period * MILLISECOND
-                reasons.append((instance.role_reported_at, limit + patience))
+                timeout = 2 * self._parameters.info_period * MILLISECOND
+                reasons.append((instance.role_reported_at, limit + timeout))
             if instance.flags & MASTER_REBOOT:
                 reasons.append((instance.reboot_at, instance.config.reboot_down_after_ms * MILLISECOND))
         return reasons
@@ -117,7 +117,7 @@ class SdownDetector:
             link.drop_commands()
         if (
             link.users[0].kind != SENTINEL
-            and now - link.heard_at > HELLOS_MISSED * parameters.publish_period * MILLISECOND
+            and now - link.last_message_at > HELLOS_MISSED * parameters.publish_period * MILLISECOND
             and link.subscription_age_ms() > parameters.min_link_reconnect_period
         ):
             link.drop_subscription()

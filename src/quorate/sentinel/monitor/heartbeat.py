@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.sentinel.config.debug_parameters import Parameters
+from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.events import DEBUG, Events
 from quorate.sentinel.monitor.failure_detector import SdownDetector
@@ -33,11 +33,11 @@ from quorate.sentinel.monitor.resolver import HostResolver
 from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.protocol.resp import Value
 
-RETRY_FIRST = 20 * MILLISECOND
-PING_LEAST = 25 * MILLISECOND
-INFO_OFTEN = 1000
+RECONNECT_DELAY_MIN = 20 * MILLISECOND
+PING_PERIOD_MIN = 25 * MILLISECOND
+INFO_PERIOD_FAST = 1000
 """Milliseconds between INFO of a replica whose master is in trouble, or that has lost it."""
-LATE = 10 * MILLISECOND
+TIMER_LAG_MAX = 10 * MILLISECOND
 """A timer that fires so late may have been held up together with the replies that it would miss."""
 
 
@@ -47,7 +47,7 @@ class HeartbeatListener(Protocol):
     def hello(self, payload: bytes) -> None:
         """Process a hello message."""
 
-    def info(self, instance: Instance, data: bytes, asked_at: int) -> None:
+    def info(self, instance: Instance, data: bytes, info_requested_at: int) -> None:
         """Process an INFO reply, given the time of its request."""
 
     def remove_if_duplicate(self, instance: Instance) -> bool:
@@ -61,7 +61,7 @@ class Heartbeat:
         self,
         env: Environment,
         config: SentinelConfig,
-        parameters: Parameters,
+        parameters: DebugParameters,
         events: Events,
         resolver: HostResolver,
         tilt: Tilt,
@@ -88,7 +88,7 @@ class Heartbeat:
         link.retry_at = max(self._env.now() + delay, 1)
         self.arm(link)
 
-    def hurry(self, link: InstanceLink) -> None:
+    def refresh_now(self, link: InstanceLink) -> None:
         """Connect and ask for INFO at once, whatever was planned."""
         now = self._env.now()
         link.failures = 0
@@ -97,7 +97,7 @@ class Heartbeat:
             link.retry_at = now
         self.arm(link)
 
-    def sooner(self, link: InstanceLink) -> None:
+    def reschedule(self, link: InstanceLink) -> None:
         """A period has changed: nothing is due later than it says now."""
         now = self._env.now()
         link.ping_due = min(link.ping_due, now + self._ping_period(link))
@@ -115,27 +115,27 @@ class Heartbeat:
             link.hello_due = now
         self._send(link, now)
         if link.users[0].kind == SENTINEL:
-            link.send(lambda answer: self._recognise(link, answer), "INFO", "server")
+            link.send(lambda reply: self._detect_quorate(link, reply), "INFO", "server")
         self.arm(link)
 
-    def _recognise(self, link: InstanceLink, answer: Value) -> None:
-        if answer is not LOST:
-            link.ours = isinstance(answer, bytes) and b"\r\nquorate_version:" in answer
+    def _detect_quorate(self, link: InstanceLink, reply: Value) -> None:
+        if reply is not LOST:
+            link.is_quorate = isinstance(reply, bytes) and b"\r\nquorate_version:" in reply
 
     def lost(self, link: InstanceLink, reason: str) -> None:
         now = self._env.now()
         delay = 0
         if link.failures:
-            most = self._parameters.ping_period * MILLISECOND
-            delay = min(RETRY_FIRST << min(link.failures - 1, 10), most)
+            maximum = self._parameters.ping_period * MILLISECOND
+            delay = min(RECONNECT_DELAY_MIN << min(link.failures - 1, 10), maximum)
             delay = int(delay * (0.8 + 0.4 * self._env.random.random()))
         link.retry_at = now + delay
         if link.failures <= 1:
             event = "-pubsub-link-reconnection" if link.usable else "-cmd-link-reconnection"
-            self._events.about(DEBUG, event, link.users[0], f" #{reason}")
+            self._events.emit_for(DEBUG, event, link.users[0], f" #{reason}")
         self.arm(link)
 
-    def heard(self, link: InstanceLink, payload: bytes) -> None:
+    def hello_received(self, link: InstanceLink, payload: bytes) -> None:
         self._listener.hello(payload)
 
     def remove_if_duplicate(self, instance: Instance) -> bool:
@@ -177,89 +177,89 @@ class Heartbeat:
             link.open()
         if link.usable:
             self._send(link, now)
-        if now - link.timer_at > LATE and not link.reconsidered:
+        if now - link.timer_at > TIMER_LAG_MAX and not link.check_deferred:
             # read what has come meanwhile before judging
-            link.reconsidered = True
+            link.check_deferred = True
             link.timer_at = now + MILLISECOND
             link.timer = self._env.call_at(link.timer_at, lambda: self._fire(link))
             return
-        link.reconsidered = False
-        self._sdown.examine(link, now)
+        link.check_deferred = False
+        self._sdown.check(link, now)
         self.arm(link)
 
     # ---- what is sent
 
     def _send(self, link: InstanceLink, now: int) -> None:
         """Everything that is due, in one write."""
-        room = link.pending < PENDING_MAX * len(link.users)
+        has_capacity = link.pending < PENDING_MAX * len(link.users)
         link.hold()
         if now >= link.ping_due:
             link.ping_due = now + self._ping_period(link)
-            if room:
+            if has_capacity:
                 self._ping(link, now)
         if link.users[0].kind != SENTINEL and now >= link.info_due:
             link.info_due = now + self._info_period(link.users[0]) * MILLISECOND
-            if room:
-                self.ask_info(link.users[0])
+            if has_capacity:
+                self.request_info(link.users[0])
         if now >= link.hello_due:
             link.hello_due = now + self._parameters.publish_period * MILLISECOND
-            if room:
+            if has_capacity:
                 for user in link.users:
                     self._hellos.send(user)
         link.flush()
 
     def _ping_period(self, link: InstanceLink) -> int:
         shortest = min([user.down_after_ms for user in link.users]) * MILLISECOND // 4
-        return min(max(shortest, PING_LEAST), self._parameters.ping_period * MILLISECOND)
+        return min(max(shortest, PING_PERIOD_MIN), self._parameters.ping_period * MILLISECOND)
 
     def _info_period(self, instance: Instance) -> int:
         period = self._parameters.info_period
         if isinstance(instance, RedisReplica) and (
             instance.master.flags & (S_DOWN | O_DOWN | FAILOVER_IN_PROGRESS) or instance.master_link_down_ms
         ):
-            return min(period, INFO_OFTEN)
+            return min(period, INFO_PERIOD_FAST)
         if isinstance(instance, Master) and instance.config.strict:
-            return min(period, INFO_OFTEN)  # to know which replicas may acknowledge writes
+            return min(period, INFO_PERIOD_FAST)  # to know which replicas may acknowledge writes
         return period
 
     def _ping(self, link: InstanceLink, now: int) -> None:
-        if link.send(lambda answer: self._pong(link, answer), "PING") and not link.ping_since:
+        if link.send(lambda reply: self._pong(link, reply), "PING") and not link.ping_since:
             link.ping_since = now
 
-    def _pong(self, link: InstanceLink, answer: Value) -> None:
-        if answer is LOST or link.ended:
+    def _pong(self, link: InstanceLink, reply: Value) -> None:
+        if reply is LOST or link.ended:
             return
         now = self._env.now()
         link.last_pong_at = now
-        if not isinstance(answer, str):
+        if not isinstance(reply, str):
             return
         user = link.users[0]
-        if answer.startswith(("PONG", "LOADING", "MASTERDOWN")):
-            link.answered()
-            if user.flags & MASTER_REBOOT and answer.startswith("PONG"):
+        if reply.startswith(("PONG", "LOADING", "MASTERDOWN")):
+            link.ping_succeeded()
+            if user.flags & MASTER_REBOOT and reply.startswith("PONG"):
                 user.flags &= ~MASTER_REBOOT
             if link.suspected:
-                self._sdown.examine(link, now)
-        elif answer.startswith("BUSY") and user.flags & S_DOWN and not user.flags & SCRIPT_KILL_SENT:
+                self._sdown.check(link, now)
+        elif reply.startswith("BUSY") and user.flags & S_DOWN and not user.flags & SCRIPT_KILL_SENT:
             # a script runs for too long: end it, once
             link.send(None, "SCRIPT", "KILL")
             user.flags |= SCRIPT_KILL_SENT
 
-    def ask_info(self, instance: Instance, done: Callable[[bool], None] | None = None) -> bool:
+    def request_info(self, instance: Instance, done: Callable[[bool], None] | None = None) -> bool:
         """Send INFO now. ``done(True)`` once its answer was taken in, ``done(False)`` if there is none. False if it could not be sent."""
-        link, asked_at = instance.link, self._env.now()
+        link, info_requested_at = instance.link, self._env.now()
 
-        def answered(answer: Value) -> None:
-            heard = isinstance(answer, bytes) and not link.ended
-            if isinstance(answer, bytes) and heard:
+        def on_reply(reply: Value) -> None:
+            received = isinstance(reply, bytes) and not link.ended
+            if isinstance(reply, bytes) and received:
                 # after a switch the link belongs to another record of the same server
-                self._listener.info(link.users[0], answer, asked_at)
+                self._listener.info(link.users[0], reply, info_requested_at)
             if done is not None:
-                done(heard)
+                done(received)
 
-        return link.send(answered, "INFO")
+        return link.send(on_reply, "INFO")
 
-    def ask_info_in(self, instance: Instance, delay_ms: int) -> None:
+    def request_info_in(self, instance: Instance, delay_ms: int) -> None:
         """Send the next INFO in ``delay_ms`` already."""
         due = self._env.now() + delay_ms * MILLISECOND
         if due < instance.link.info_due:

@@ -18,7 +18,7 @@ from quorate.sentinel.monitor.links import CHANNEL, LOST
 from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.protocol.resp import ReplyError, Value
 
-AGAIN = 200 * MILLISECOND
+RETRY_DELAY = 200 * MILLISECOND
 """After a server refused one, for example because it still loads its data."""
 
 
@@ -31,9 +31,9 @@ class HelloPublisher:
     def send(self, instance: Instance) -> None:
         """Tell one instance where we are and who the master is, once that is on disk: after a restart we must not say anything older."""
         epochs = self._config.current_epoch, master_of(instance).config_epoch
-        self._persistence.when_durable(lambda _problem: self._say(instance, *epochs))
+        self._persistence.when_durable(lambda _problem: self._publish(instance, *epochs))
 
-    def _say(self, instance: Instance, current_epoch: int, config_epoch: int) -> None:
+    def _publish(self, instance: Instance, current_epoch: int, config_epoch: int) -> None:
         """The save covered these epochs. Newer ones may have come while it lasted."""
         config = self._config
         link = instance.link
@@ -46,17 +46,17 @@ class HelloPublisher:
         ip = config.announce_ip or link.local_address
         port = config.announce_port or (config.tls.port if config.tls.replication and config.tls.port else config.port)
         current = master.current
-        epoch = current_epoch if master.we_confirm else 0
+        epoch = current_epoch if master.confirmed_locally else 0
         text = (
             f"{ip},{port},{config.my_id},{epoch},"
             f"{master.name},{current.announced_host(self._config)},{current.port},{master.config_epoch}"
         )
 
-        def answered(answer: Value) -> None:
-            if isinstance(answer, ReplyError) and answer is not LOST:
-                link.hello_due = min(link.hello_due, self._env.now() + AGAIN)
+        def on_reply(reply: Value) -> None:
+            if isinstance(reply, ReplyError) and reply is not LOST:
+                link.hello_due = min(link.hello_due, self._env.now() + RETRY_DELAY)
 
-        link.send(answered, "PUBLISH", CHANNEL, text)
+        link.send(on_reply, "PUBLISH", CHANNEL, text)
 
     def send_all(self, master: Master) -> None:
         """The configuration has changed: tell all instances of this master at once, the sentinels first."""

@@ -46,7 +46,7 @@ class HelloHandler:
         self._hellos = hellos
         self._machines = machines
 
-    def heard(self, payload: bytes) -> None:
+    def process(self, payload: bytes) -> None:
         """Take in a hello; what is not a valid one is ignored."""
         seen = self._topology.hello_cache.get(payload)
         if seen is not None:
@@ -81,7 +81,7 @@ class HelloHandler:
             return
         sentinel.hello_at = self._env.now()
         if config_epoch > master.config_epoch:
-            self._newer(master, sentinel, master_host, master_port, config_epoch)
+            self._adopt_configuration(master, sentinel, master_host, master_port, config_epoch)
         if not confirms or not self._resolver.same(master.current, master_host, master_port):
             return
         sentinel.config_epoch = max(sentinel.config_epoch, config_epoch)  # hellos overtake one another
@@ -100,25 +100,25 @@ class HelloHandler:
         address = self._resolver.known(host, port)
         if known is not None:
             tail = f" ip {host} port {port} for {runid}"
-            self._events.about(NOTICE, "+sentinel-address-switch", master, tail)
+            self._events.emit_for(NOTICE, "+sentinel-address-switch", master, tail)
             others = self._topology.move_sentinel(runid, address) - 1
             if others > 0:
                 tail = f" {others} additional matching instances"
-                self._events.about(NOTICE, "+sentinel-address-update", known, tail)
+                self._events.emit_for(NOTICE, "+sentinel-address-update", known, tail)
             return known
         for other in list(master.sentinels.values()):
             if same(other.address, host, port):
                 # another process answers there now: the old one is gone, and must not count as a voter
-                self._events.about(NOTICE, "+sentinel-invalid-addr", other)
+                self._events.emit_for(NOTICE, "+sentinel-invalid-addr", other)
                 for record in self._topology.records(other.runid):
                     self._topology.remove_sentinel(record)
         sentinel = self._topology.add_sentinel(master, runid, address)
         if sentinel is not None:
-            self._events.about(NOTICE, "+sentinel", sentinel)
+            self._events.emit_for(NOTICE, "+sentinel", sentinel)
             self._persistence.changed(master)
         return sentinel
 
-    def _newer(self, master: Master, sentinel: Sentinel, host: str, port: int, epoch: int) -> None:
+    def _adopt_configuration(self, master: Master, sentinel: Sentinel, host: str, port: int, epoch: int) -> None:
         """A later failover than the last one we know of has made ``host`` the master, or confirmed it."""
         moved = not self._resolver.same(master.address, host, port)
         if moved and not is_address(host) and self._resolver.known(host, port).ip == host:
@@ -131,7 +131,7 @@ class HelloHandler:
             return
         old = master.address
         new = self._resolver.known(host, port)
-        self._events.about(WARNING, "+config-update-from", sentinel)
+        self._events.emit_for(WARNING, "+config-update-from", sentinel)
         self._events.switched(master, old, new)
         self._machines[master].switch(new)
         self._events.reconfigure_clients(master, "observer", old, new)

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from logging import getLogger
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.sentinel.config.debug_parameters import Parameters
+from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor import replicaof, replication_ids
 from quorate.sentinel.monitor.events import NOTICE, VERBOSE, Events
@@ -33,17 +33,17 @@ from quorate.sentinel.monitor.instances import (
 from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
 from quorate.sentinel.monitor.state_machine import MasterStateMachine
-from quorate.sentinel.monitor.strict import FENCED_MOST, NOWHERE, FenceGuard
+from quorate.sentinel.monitor.strict import FENCE_ADDRESS, FENCE_DURATION_MAX, FenceGuard
 from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.monitor.topology import Topology
-from quorate.sentinel.protocol.info_parser import Report
+from quorate.sentinel.protocol.info_parser import ParsedInfo
 from quorate.sentinel.protocol.resp import Value
 
 log = getLogger(__name__)
 
-LOADING_AGAIN = 200
+LOADING_INFO_PERIOD = 200
 """Milliseconds between INFO of a server that still loads its data."""
-SWITCHING = 1000 * MILLISECOND
+SWITCH_WINDOW = 1000 * MILLISECOND
 """A server that connects so long after the switch had no part in it."""
 CONVERT_AFTER = 4
 """Publish-periods for which a replica may claim to be a master."""
@@ -54,7 +54,7 @@ class InfoHandler:
         self,
         env: Environment,
         config: SentinelConfig,
-        parameters: Parameters,
+        parameters: DebugParameters,
         events: Events,
         persistence: Persistence,
         resolver: HostResolver,
@@ -76,59 +76,59 @@ class InfoHandler:
         self._fences = fences
         self._machines = machines
 
-    def received(self, instance: Instance, data: bytes, asked_at: int) -> None:
+    def received(self, instance: Instance, data: bytes, info_requested_at: int) -> None:
         """Take in the answer to INFO."""
         text = data.decode("utf-8", "surrogateescape")
-        report = Report(text)
+        info = ParsedInfo(text)
         now = self._env.now()
         instance.info = text
-        instance.info_at, instance.asked_at = now, asked_at
-        instance.version = report.version
-        replication_ids.note(instance, report)
-        self._identity(instance, report, now)
-        if report.fileless and not instance.link.warned_fileless and instance.master_config.strict:
-            instance.link.warned_fileless = True
+        instance.info_at, instance.info_requested_at = now, info_requested_at
+        instance.version = info.version
+        replication_ids.record_info(instance, info)
+        self._check_reboot(instance, info, now)
+        if info.no_config_file and not instance.link.warned_no_config_file and instance.master_config.strict:
+            instance.link.warned_no_config_file = True
             replicaof.warn_unsaved(instance, "it has no config file")
         if isinstance(instance, Master):
-            self._add_unknown(instance, report)
+            self._add_unknown(instance, info)
         elif isinstance(instance, RedisReplica):
-            _update(instance, report, now)
-            if instance.address == instance.master.former:
+            _update(instance, info, now)
+            if instance.address == instance.master.former_address:
                 # they followed the old master, and the failover did not know them
-                self._add_unknown(instance.master, report)
-        if report.role and report.role != instance.role_reported:
-            instance.role_reported = report.role
+                self._add_unknown(instance.master, info)
+        if info.role and info.role != instance.role_reported:
+            instance.role_reported = info.role
             instance.role_reported_at = now
-            if isinstance(instance, RedisReplica) and report.role == SLAVE:
+            if isinstance(instance, RedisReplica) and info.role == SLAVE:
                 instance.conf_changed_at = now
-            event = "+role-change" if report.role == instance.kind else "-role-change"
-            self._events.about(VERBOSE, event, instance, f" new reported role is {report.role}")
+            event = "+role-change" if info.role == instance.kind else "-role-change"
+            self._events.emit_for(VERBOSE, event, instance, f" new reported role is {info.role}")
         if not self._tilt.beat():
             return
-        if report.loading:
-            self._heartbeat.ask_info_in(instance, LOADING_AGAIN)  # it takes no orders yet
+        if info.loading:
+            self._heartbeat.request_info_in(instance, LOADING_INFO_PERIOD)  # it takes no orders yet
         elif isinstance(instance, RedisReplica):
-            if report.role == MASTER:
+            if info.role == MASTER:
                 self._claims_to_be_master(instance, now)
-            elif report.role == SLAVE:
+            elif info.role == SLAVE:
                 self._follows(instance, now)
 
-    def _identity(self, instance: Instance, report: Report, now: int) -> None:
-        if not report.runid or report.runid == instance.runid:
+    def _check_reboot(self, instance: Instance, info: ParsedInfo, now: int) -> None:
+        if not info.runid or info.runid == instance.runid:
             return
         if instance.runid:
-            self._events.about(NOTICE, "+reboot", instance)
+            self._events.emit_for(NOTICE, "+reboot", instance)
             if isinstance(instance, RedisReplica):
-                instance.in_step = False
+                instance.has_master_data = False
             if isinstance(instance, Master) and instance.config.reboot_down_after_ms:
                 instance.flags |= MASTER_REBOOT
                 instance.reboot_at = now
                 self._heartbeat.arm(instance.link)
-        instance.runid = report.runid
+        instance.runid = info.runid
 
-    def _add_unknown(self, master: Master, report: Report) -> None:
+    def _add_unknown(self, master: Master, info: ParsedInfo) -> None:
         topology = self._topology
-        for host, port in report.replicas:
+        for host, port in info.replicas:
             if topology.find_replica(master, host, port) is not None:
                 continue
             self._resolver.find(host, port, lambda address: self._add_replica(master, address))
@@ -143,7 +143,7 @@ class InfoHandler:
             return
         replica = self._topology.add_replica(master, address)
         if replica is not None:
-            self._events.about(NOTICE, "+slave", replica)
+            self._events.emit_for(NOTICE, "+slave", replica)
             self._persistence.changed(master)
 
     # ---- replicas
@@ -159,28 +159,28 @@ class InfoHandler:
             ):
                 self._machines[master].replica_promoted(replica)
             return
-        replica.in_step = False
-        if not self._sane(master, now):
+        replica.has_master_data = False
+        if not self._master_looks_sane(master, now):
             return
         wait = CONVERT_AFTER * self._parameters.publish_period * MILLISECOND
-        patient = now - replica.role_reported_at > wait and _up_for(replica, now) > wait
+        waited = now - replica.role_reported_at > wait and _up_for(replica, now) > wait
         current = not master.config.strict or self._fences.current(master)
-        if (patient and current) or (replica.is_former and self._confirmed(master, replica)):
+        if (waited and current) or (replica.is_former_master and self._confirmed(master, replica)):
             self._convert(replica)
-            self._heartbeat.ask_info_in(replica, 100)
-        elif replica.is_former:
-            self._heartbeat.ask_info_in(replica, 100)
+            self._heartbeat.request_info_in(replica, 100)
+        elif replica.is_former_master:
+            self._heartbeat.request_info_in(replica, 100)
 
     def _convert(self, replica: RedisReplica) -> None:
         """INFO goes out in one write with the order, because clients have written more since the last one."""
         last: list[Value] = []
 
-        def done(problem: str) -> None:
-            if problem:
+        def done(error: str) -> None:
+            if error:
                 return
-            self._events.about(NOTICE, "+convert-to-slave", replica)
+            self._events.emit_for(NOTICE, "+convert-to-slave", replica)
             if isinstance(last[0], bytes):
-                _tell_diverged(replica, Report(last[0].decode("utf-8", "surrogateescape")))
+                _log_divergence(replica, ParsedInfo(last[0].decode("utf-8", "surrogateescape")))
 
         replica.link.hold()
         replica.link.send(last.append, "INFO")
@@ -192,37 +192,37 @@ class InfoHandler:
         replica.has_followed = True
         following = replica.master_link_up and replica.follows(master.address, self._resolver)
         if following or (replica.replid and replica.replid == master.replid):
-            replica.in_step = True
+            replica.has_master_data = True
         if replica.flags & RECONF:
             self._machines[master].replica_reported(replica)
-        elif not replica.follows(master.address, self._resolver) and self._sane(master, now):
+        elif not replica.follows(master.address, self._resolver) and self._master_looks_sane(master, now):
             wait = master.config.failover_timeout_ms * MILLISECOND
-            patient = now - replica.conf_changed_at > wait and _up_for(replica, now) > wait
-            left_behind = self._came_late(master, replica, now) or self._forgotten(replica, now)
-            due = patient or (left_behind and self._confirmed(master, replica))
+            waited = now - replica.conf_changed_at > wait and _up_for(replica, now) > wait
+            left_behind = self._missed_failover(master, replica, now) or self._left_fenced(replica, now)
+            due = waited or (left_behind and self._confirmed(master, replica))
             if due and (not master.config.strict or self._fences.may_follow(replica)):
                 if replicaof.follow(self._config, replica, master.address):
                     replica.conf_changed_at = now
-                    self._events.about(NOTICE, "+fix-slave-config", replica)
+                    self._events.emit_for(NOTICE, "+fix-slave-config", replica)
             elif due or left_behind:
-                self._heartbeat.ask_info_in(replica, 200)
+                self._heartbeat.request_info_in(replica, 200)
 
-    def _came_late(self, master: Master, replica: RedisReplica, now: int) -> bool:
+    def _missed_failover(self, master: Master, replica: RedisReplica, now: int) -> bool:
         """Whether it follows the old master because it was away during the failover. Those that were there get their turn from the leader."""
         connected_at = now - replica.link.commands_age_ms() * MILLISECOND
-        away = connected_at > master.switched_at + SWITCHING
-        return away and master.former is not None and replica.follows(master.former, self._resolver)
+        away = connected_at > master.switched_at + SWITCH_WINDOW
+        return away and master.former_address is not None and replica.follows(master.former_address, self._resolver)
 
-    def _forgotten(self, replica: RedisReplica, now: int) -> bool:
+    def _left_fenced(self, replica: RedisReplica, now: int) -> bool:
         """Whether a leader in strict mode has fenced it, and ended before it could do more."""
-        return replica.follows(NOWHERE, self._resolver) and now - replica.conf_changed_at > FENCED_MOST
+        return replica.follows(FENCE_ADDRESS, self._resolver) and now - replica.conf_changed_at > FENCE_DURATION_MAX
 
     def _confirmed(self, master: Master, replica: RedisReplica) -> bool:
         """Whether a majority of the sentinels has named this master since ``replica`` was connected."""
         since = self._env.now() - replica.link.commands_age_ms() * MILLISECOND
         return master.failover_state != WAIT_PROMOTION and master.confirmed(since)
 
-    def _sane(self, master: Master, now: int) -> bool:
+    def _master_looks_sane(self, master: Master, now: int) -> bool:
         """Whether the master is well enough to give it replicas."""
         return (
             master.role_reported == MASTER
@@ -231,7 +231,7 @@ class InfoHandler:
         )
 
 
-def _tell_diverged(replica: RedisReplica, last: Report) -> None:
+def _log_divergence(replica: RedisReplica, last: ParsedInfo) -> None:
     """Say which part of the stream an old master had alone, and loses now."""
     master = replica.master
     if last.replid and last.replid == master.branched_from and last.offset >= master.branched_at > 0:
@@ -244,16 +244,16 @@ def _tell_diverged(replica: RedisReplica, last: Report) -> None:
         )
 
 
-def _update(replica: RedisReplica, report: Report, now: int) -> None:
-    replica.master_link_down_ms = report.link_down_ms
-    if report.role != SLAVE:
+def _update(replica: RedisReplica, info: ParsedInfo, now: int) -> None:
+    replica.master_link_down_ms = info.link_down_ms
+    if info.role != SLAVE:
         return
-    if (report.master_host, report.master_port) != (replica.master_host, replica.master_port):
-        replica.master_host, replica.master_port = report.master_host, report.master_port
+    if (info.master_host, info.master_port) != (replica.master_host, replica.master_port):
+        replica.master_host, replica.master_port = info.master_host, info.master_port
         replica.conf_changed_at = now
-    replica.master_link_up = report.link_up
-    replica.priority = report.priority
-    replica.announced = report.announced
+    replica.master_link_up = info.link_up
+    replica.priority = info.priority
+    replica.announced = info.announced
 
 
 def _up_for(instance: Instance, now: int) -> int:

@@ -58,13 +58,13 @@ class Instance:
 
     __slots__ = (
         "address",
-        "asked_at",
         "branched_at",
         "branched_from",
         "down_after_ms",
         "flags",
         "info",
         "info_at",
+        "info_requested_at",
         "is_sentinel",
         "kind",
         "link",
@@ -101,7 +101,7 @@ class Instance:
         """The last INFO, whole; SENTINEL INFO-CACHE shows it."""
         self.info_at = 0
         """When the last INFO came."""
-        self.asked_at = 0
+        self.info_requested_at = 0
         """When it was asked for. After a cut of the network that can be much earlier."""
         self.role_reported = MASTER if kind == MASTER else SLAVE
         """``master`` or ``slave``, by its last INFO."""
@@ -159,13 +159,12 @@ class RedisReplica(Instance):
     """One replica of ``master``."""
 
     __slots__ = (
+        "acknowledged_bound",
         "announced",
         "conf_changed_at",
-        "had_at_most",
         "has_followed",
+        "has_master_data",
         "history_at",
-        "in_step",
-        "led",
         "master",
         "master_host",
         "master_link_down_ms",
@@ -174,6 +173,7 @@ class RedisReplica(Instance):
         "polls",
         "priority",
         "reconf_sent_at",
+        "replid_as_master",
     )
 
     def __init__(self, master: "Master", address: Endpoint, link: "InstanceLink", now: int) -> None:
@@ -192,13 +192,13 @@ class RedisReplica(Instance):
         """slave-priority; 0 is never promoted."""
         self.conf_changed_at = now
         """Since when it reports this master."""
-        self.in_step = False
+        self.has_master_data = False
         """It has been seen with the master's data, and has not been a master by itself since."""
-        self.led = ""
+        self.replid_as_master = ""
         """The ``replid`` under which we last saw it as a master."""
         self.history_at = 0
         """When it first reported its present ``replid`` and ``runid``."""
-        self.had_at_most = ("", 0)
+        self.acknowledged_bound = ("", 0)
         """The master's ``replid`` and offset when first asked after that. Before, the replica had acknowledged nothing beyond."""
         self.reconf_sent_at = 0
         self.polls = 0
@@ -215,16 +215,15 @@ class RedisReplica(Instance):
         return resolver.same(address, self.master_host, self.master_port)
 
     @property
-    def is_former(self) -> bool:
+    def is_former_master(self) -> bool:
         """Whether it was the master before the last switch, and nobody has told it so far."""
-        return self.address == self.master.former and not self.has_followed
+        return self.address == self.master.former_address and not self.has_followed
 
 
 class Sentinel(Instance):
     """Another sentinel that watches ``master``."""
 
     __slots__ = (
-        "answered_epoch",
         "config_epoch",
         "hello_at",
         "leader",
@@ -232,6 +231,7 @@ class Sentinel(Instance):
         "leading_epoch",
         "master",
         "master_down_reply_at",
+        "replied_epoch",
     )
 
     def __init__(self, master: "Master", runid: str, address: Endpoint, link: "InstanceLink", now: int) -> None:
@@ -245,7 +245,7 @@ class Sentinel(Instance):
         self.leader_epoch = 0
         """The epoch of that vote."""
         self.master_down_reply_at = 0
-        self.answered_epoch = 0
+        self.replied_epoch = 0
         """The last epoch in which it answered our request for a vote."""
         self.leading_epoch = 0
         """The epoch of the failover that it says to lead or to stand for; 0 if it says of none. Only ours do."""
@@ -262,7 +262,6 @@ class Master(Instance):
 
     __slots__ = (
         "abstained_epoch",
-        "asking_votes",
         "attempts",
         "config",
         "config_epoch",
@@ -270,7 +269,7 @@ class Master(Instance):
         "failover_start_at",
         "failover_state",
         "failover_state_changed_at",
-        "former",
+        "former_address",
         "handover",
         "leader",
         "leader_epoch",
@@ -279,6 +278,7 @@ class Master(Instance):
         "promotion_ordered",
         "reboot_at",
         "replicas",
+        "requesting_votes",
         "retry_at",
         "saved_epoch",
         "sentinels",
@@ -311,7 +311,7 @@ class Master(Instance):
         self.failover_start_at = 0
         """When a failover was last started, by us or by the sentinel we voted for."""
         self.failover_state_changed_at = 0
-        self.asking_votes = False
+        self.requesting_votes = False
         """We stand for election in ``failover_epoch``, and our own vote is on disk."""
         self.voted_at = 0
         """When we gave our last vote; 0 once that failover has ended."""
@@ -331,7 +331,7 @@ class Master(Instance):
         """In a planned failover: by which command the old master gives up its role."""
         self.switched_at = 0
         """When this process last saw the master change its address."""
-        self.former: Endpoint | None = None
+        self.former_address: Endpoint | None = None
         """Where the master was before the last switch that this process saw."""
         self.reboot_at = 0
         """Since when it has the flag MASTER_REBOOT."""
@@ -348,7 +348,7 @@ class Master(Instance):
         return self.address
 
     @property
-    def we_confirm(self) -> bool:
+    def confirmed_locally(self) -> bool:
         """Whether this sentinel counts for the configuration's majority. In strict mode it must have saved the configuration."""
         return not self.config.strict or self.saved_epoch == self.config_epoch
 
@@ -356,7 +356,7 @@ class Master(Instance):
         """Whether a majority of the sentinels has this configuration, by hellos that came at ``since`` or later."""
         others = self.sentinels.values()
         agree = sum([1 for one in others if one.hello_at >= since and one.config_epoch == self.config_epoch])
-        return agree + int(self.we_confirm) > (len(others) + 1) // 2
+        return agree + int(self.confirmed_locally) > (len(others) + 1) // 2
 
 
 def age_ms(now: int, at: int) -> int:

@@ -13,10 +13,10 @@ from typing import Generic, Protocol, TypeVar
 from quorate.common.address import is_address
 from quorate.common.environment import MILLISECOND, Connection, Environment, Timer
 from quorate.errors import RemoteProtocolError
-from quorate.sentinel.config.debug_parameters import Parameters
+from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.config.model import MasterConfig, SentinelConfig
 from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
-from quorate.sentinel.protocol.resp import Replies, ReplyError, Value, command
+from quorate.sentinel.protocol.resp import ReplyError, ReplyParser, Value, command
 
 CHANNEL = "__sentinel__:hello"
 PENDING_MAX = 100
@@ -24,7 +24,7 @@ PENDING_MAX = 100
 UNSENT_MAX = 1 << 20
 """Bytes that the other side may leave unread before the connection is given up."""
 
-LASTING = 1000 * MILLISECOND
+STABLE_AFTER = 1000 * MILLISECOND
 """After a connection that ended sooner the next one waits."""
 
 LOOKUP_GRACE = 20 * MILLISECOND
@@ -60,7 +60,7 @@ class LinkOwner(Protocol[User]):
     def lost(self, link: "Link[User]", reason: str) -> None:
         """A connection ended or could not be made."""
 
-    def heard(self, link: "Link[User]", payload: bytes) -> None:
+    def hello_received(self, link: "Link[User]", payload: bytes) -> None:
         """A hello was published."""
 
     def watch(self, link: "Link[User]", delay: int = 0) -> None:
@@ -73,19 +73,19 @@ class LinkOwner(Protocol[User]):
         """Handle the first resolution of an instance's host name. Return True if the instance was removed."""
 
 
-class Channel(Generic[User]):
+class LinkConnection(Generic[User]):
     """One connection of a link. Requests are answered in order."""
 
-    __slots__ = ("_connection", "_held", "_link", "_out", "_replies", "_subscribing", "good", "opened_at", "waiting")
+    __slots__ = ("_connection", "_held", "_link", "_out", "_replies", "_subscribing", "healthy", "opened_at", "waiting")
 
     def __init__(self, link: "Link[User]", subscribing: bool) -> None:
         self._link = link
         self._subscribing = subscribing
         self._connection: Connection | None = None
-        self._replies = Replies()
+        self._replies = ReplyParser()
         self._out: list[bytes] = []
         self._held = False
-        self.good = False
+        self.healthy = False
         """It has answered as it should."""
         self.opened_at = 0
         """0 until it is established."""
@@ -125,7 +125,7 @@ class Channel(Generic[User]):
     def connected(self, connection: Connection) -> None:
         self._connection = connection
         self.opened_at = self._link.now()
-        if not self._link.established(self, self._subscribing):
+        if not self._link.authenticate(self, self._subscribing):
             connection.abort()
 
     def received(self, data: bytes) -> None:
@@ -166,18 +166,18 @@ class Link(Generic[User]):
         "_resolver",
         "_resolving",
         "_subscription",
+        "check_deferred",
         "ended",
         "failures",
-        "heard_at",
         "hello_due",
         "info_due",
+        "is_quorate",
+        "last_message_at",
         "last_ok_at",
         "last_pong_at",
         "muted",
-        "ours",
         "ping_due",
         "ping_since",
-        "reconsidered",
         "retry_at",
         "subscribed",
         "suspected",
@@ -185,14 +185,14 @@ class Link(Generic[User]):
         "timer_at",
         "unresolved",
         "users",
-        "warned_fileless",
+        "warned_no_config_file",
     )
 
     def __init__(
         self,
         env: Environment,
         config: SentinelConfig,
-        parameters: Parameters,
+        parameters: DebugParameters,
         resolver: HostResolver,
         owner: LinkOwner[User],
     ) -> None:
@@ -201,8 +201,8 @@ class Link(Generic[User]):
         self._parameters = parameters
         self._resolver = resolver
         self._owner = owner
-        self._commands: Channel[User] | None = None
-        self._subscription: Channel[User] | None = None
+        self._commands: LinkConnection[User] | None = None
+        self._subscription: LinkConnection[User] | None = None
         self._resolving: Endpoint | None = None
         """The address whose host name is being looked up."""
         self.unresolved = False
@@ -218,7 +218,7 @@ class Link(Generic[User]):
         """The last valid reply to PING (last-ok-ping-reply)."""
         self.last_pong_at = now
         """The last reply to PING of any kind (last-ping-reply)."""
-        self.heard_at = now
+        self.last_message_at = now
         """The last message of the subscription."""
         self.ping_due = self.info_due = self.hello_due = self.retry_at = 0
         """When to do that next."""
@@ -230,11 +230,11 @@ class Link(Generic[User]):
         """One of its records is subjectively down."""
         self.muted = False
         """No hellos are sent: writes are paused there."""
-        self.ours = False
+        self.is_quorate = False
         """The other end is a sentinel of this package, which says when it leads a failover."""
-        self.reconsidered = False
+        self.check_deferred = False
         """The timer fired late, and judges the second time."""
-        self.warned_fileless = False
+        self.warned_no_config_file = False
         """The log has said that this server has no config file."""
 
     # ---- what the replies show
@@ -261,7 +261,7 @@ class Link(Generic[User]):
         """Whether commands can be sent."""
         return self._commands is not None and self._commands.opened_at > 0
 
-    def unbroken_since(self, instant: int) -> bool:
+    def connected_since(self, instant: int) -> bool:
         """Whether commands can be sent, on the same connection as at ``instant``."""
         return self._commands is not None and 0 < self._commands.opened_at <= instant
 
@@ -294,12 +294,12 @@ class Link(Generic[User]):
                 return command(renamed.get(name.lower(), name), *arguments[1:])
         return command(*arguments)
 
-    def answered(self) -> None:
+    def ping_succeeded(self) -> None:
         """A PING got a valid reply."""
         self.last_ok_at = self.now()
         self.ping_since = 0
         if self._commands is not None:
-            self._commands.good = True
+            self._commands.healthy = True
 
     def hold(self) -> None:
         if self._commands is not None:
@@ -348,8 +348,8 @@ class Link(Generic[User]):
         self.retry_at = 0
         if not is_address(address.ip):
             self.failures += 1
-            problem = "cannot be looked up" if found is None else "is unknown"
-            self._owner.lost(self, f"the host name {address.host} {problem}")
+            error = "cannot be looked up" if found is None else "is unknown"
+            self._owner.lost(self, f"the host name {address.host} {error}")
             return
         if not found:
             # the last address may be outdated even if it accepts connections
@@ -364,13 +364,13 @@ class Link(Generic[User]):
         env = self._env
         timeout = min(max(self.users[0].down_after_ms, 1000), 5000)
         if self._commands is None:
-            self._commands = Channel(self, False)
+            self._commands = LinkConnection(self, False)
             env.connect(address.ip, address.port, self._commands, timeout)
         if self._subscription is None and not self.users[0].is_sentinel:
-            self._subscription = Channel(self, True)
+            self._subscription = LinkConnection(self, True)
             env.connect(address.ip, address.port, self._subscription, timeout)
 
-    def established(self, channel: Channel[User], subscribing: bool) -> bool:
+    def authenticate(self, channel: LinkConnection[User], subscribing: bool) -> bool:
         """Log in on a new connection; False if nobody wants it any more."""
         if self.ended or channel not in (self._commands, self._subscription):
             return False
@@ -401,26 +401,26 @@ class Link(Generic[User]):
             return ()
         return ("AUTH", user, password) if user else ("AUTH", password)
 
-    def _subscribed(self, answer: Value) -> None:
-        if isinstance(answer, ReplyError):
-            if answer is not LOST and self._subscription is not None:
+    def _subscribed(self, reply: Value) -> None:
+        if isinstance(reply, ReplyError):
+            if reply is not LOST and self._subscription is not None:
                 self._subscription.abort()
             return
         self.subscribed = True
         if self._subscription is not None:
-            self._subscription.good = True
-        self.heard_at = self.now()
+            self._subscription.healthy = True
+        self.last_message_at = self.now()
 
     def published(self, message: Value) -> None:
-        self.heard_at = self.now()
+        self.last_message_at = self.now()
         if isinstance(message, list) and len(message) == 3 and message[0] == b"message":
             payload = message[2]
             if isinstance(payload, bytes):
-                self._owner.heard(self, payload)
+                self._owner.hello_received(self, payload)
 
-    def closed(self, channel: Channel[User], reason: str) -> None:
+    def closed(self, channel: LinkConnection[User], reason: str) -> None:
         """Called once for each channel that is in use."""
-        lasted = channel.opened_at and self.now() - channel.opened_at >= LASTING
+        lasted = channel.opened_at and self.now() - channel.opened_at >= STABLE_AFTER
         if channel is self._commands:
             self._commands = None
             if not self.ping_since:
@@ -430,7 +430,7 @@ class Link(Generic[User]):
             self.subscribed = False
         else:
             return
-        self.failures = 0 if lasted else 1 if channel.good else self.failures + 1
+        self.failures = 0 if lasted else 1 if channel.healthy else self.failures + 1
         if not self.ended:
             self._owner.lost(self, reason)
 
@@ -447,7 +447,7 @@ class Link(Generic[User]):
         if self._subscription is not None:
             self._drop(self._subscription)
 
-    def _drop(self, channel: Channel[User]) -> None:
+    def _drop(self, channel: LinkConnection[User]) -> None:
         if channel.opened_at:
             channel.abort()
         else:

@@ -9,7 +9,7 @@ It reads and writes a ``sentinel.config.model.SentinelConfig``: settings, and th
 from collections.abc import Callable, Sequence
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.sentinel.config.debug_parameters import Parameters
+from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.config.model import MasterConfig, SentinelConfig
 from quorate.sentinel.monitor.epochs import Epochs
 from quorate.sentinel.monitor.events import WARNING, Events, Publish, RunScript
@@ -32,7 +32,7 @@ from quorate.sentinel.monitor.state_machine import MasterStateMachine, Services
 from quorate.sentinel.monitor.strict import FenceGuard
 from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.monitor.topology import Topology
-from quorate.sentinel.protocol.glob import Pattern
+from quorate.sentinel.protocol.glob import GlobPattern
 
 NOT_SAVED = "ERR Failed to save config file. Check server logs."
 STAGGER = MILLISECOND // 4
@@ -58,7 +58,7 @@ class Monitor:
         self.env = env
         self.config = config
         self.executable = executable
-        self.parameters = parameters = Parameters()
+        self.parameters = parameters = DebugParameters()
         self.simulated_failure = SimulatedFailure(crash)
         self.events = events = Events(config, publish, run_script)
         self.persistence = persistence = Persistence(env, save)
@@ -120,7 +120,7 @@ class Monitor:
     def _add_master(self, config: MasterConfig, address: Endpoint, delay: int = 0) -> None:
         master = self.topology.add_master(config, address, delay)
         self._machines[master] = MasterStateMachine(master, self._services)
-        self.events.about(WARNING, "+monitor", master, f" quorum {config.quorum}")
+        self.events.emit_for(WARNING, "+monitor", master, f" quorum {config.quorum}")
 
     def _remove_master(self, master: Master) -> None:
         self._machines.pop(master).reset()
@@ -128,19 +128,19 @@ class Monitor:
 
     # ---- SENTINEL MONITOR, REMOVE, RESET, SET, CONFIG
 
-    def monitor(self, name: str, host: str, port: int, quorum: int, answer: Callable[[str], None]) -> None:
+    def monitor(self, name: str, host: str, port: int, quorum: int, reply: Callable[[str], None]) -> None:
         """Watch one more master."""
         if quorum < 1:
-            answer("ERR Quorum must be 1 or greater.")
+            reply("ERR Quorum must be 1 or greater.")
             return
 
         def found(address: Endpoint | None) -> None:
             if address is None:
-                answer("ERR Invalid IP address or hostname specified")
+                reply("ERR Invalid IP address or hostname specified")
             elif not 0 <= port <= 65535:
-                answer("ERR Invalid port number.")
+                reply("ERR Invalid port number.")
             elif name in self.masters:
-                answer("ERR Duplicate master name.")
+                reply("ERR Duplicate master name.")
             else:
                 parameters = self.parameters
                 config = MasterConfig(name, host, port, quorum)
@@ -148,21 +148,21 @@ class Monitor:
                 config.failover_timeout_ms = parameters.default_failover_timeout
                 self.config.masters[name] = config
                 self._add_master(config, address)
-                self.flush_config(answer)
+                self.flush_config(reply)
 
         self._resolver.find(host, port, found)
 
-    def remove(self, name: str, answer: Callable[[str], None]) -> None:
+    def remove(self, name: str, reply: Callable[[str], None]) -> None:
         """Forget a master that is known."""
         master = self.masters[name]
-        self.events.about(WARNING, "-monitor", master)
+        self.events.emit_for(WARNING, "-monitor", master)
         self._remove_master(master)
         self.config.masters.pop(name, None)
-        self.flush_config(answer)
+        self.flush_config(reply)
 
     def reset(self, pattern: str) -> int:
         """Forget replicas, sentinels and failover of all masters whose name matches the glob; how many did."""
-        glob = Pattern(pattern.encode("utf-8", "surrogateescape"))
+        glob = GlobPattern(pattern.encode("utf-8", "surrogateescape"))
         found = [
             master for name, master in self.masters.items() if glob.matches(name.encode("utf-8", "surrogateescape"))
         ]
@@ -171,8 +171,8 @@ class Monitor:
             self.topology.reset(master)
         return len(found)
 
-    def flush_config(self, answer: Callable[[str], None]) -> None:
-        self.persistence.save(lambda problem: answer(NOT_SAVED if problem else ""))
+    def flush_config(self, reply: Callable[[str], None]) -> None:
+        self.persistence.save(lambda error: reply(NOT_SAVED if error else ""))
 
     # ---- questions
 
@@ -188,46 +188,46 @@ class Monitor:
 
     def debug_parameters(self) -> dict[str, int]:
         """SENTINEL DEBUG: the timers by their names in upper case, in the original's order."""
-        return self.parameters.shown()
+        return self.parameters.as_dict()
 
     # ---- orders
 
     def set_debug_parameters(self, arguments: Sequence[str]) -> str:
         """SENTINEL DEBUG with ``name value …``."""
-        problem = self.parameters.change(arguments)
+        error = self.parameters.change(arguments)
         for master in self.masters.values():
             for instance in (master, *master.replicas.values(), *master.sentinels.values()):
-                self.heartbeat.sooner(instance.link)
-        return problem
+                self.heartbeat.reschedule(instance.link)
+        return error
 
     def failover(self, master: Master, coordinated: bool = False) -> str:
         """SENTINEL FAILOVER. ``coordinated`` makes no difference: the old master always hands over in an orderly way if it can."""
         return self._machines[master].force_failover()
 
     def is_master_down(
-        self, ip: str, port: int, epoch: int, runid: str, answer: Callable[[int, str, int], None]
+        self, ip: str, port: int, epoch: int, runid: str, reply: Callable[[int, str, int], None]
     ) -> None:
         """SENTINEL IS-MASTER-DOWN-BY-ADDR: ``answer(down, leader or "*", leader epoch)``, after a vote is durable."""
         master = self.topology.master_at(ip, port)
         if master is None:
-            answer(0, "*", 0)
+            reply(0, "*", 0)
         else:
-            self._machines[master].is_master_down(epoch, runid, answer)
+            self._machines[master].is_master_down(epoch, runid, reply)
 
     def down_after_changed(self, master: Master) -> None:
         """It holds for the master's replicas and sentinels as well."""
         for instance in (master, *master.replicas.values(), *master.sentinels.values()):
             instance.down_after_ms = master.config.down_after_ms
-            self.heartbeat.sooner(instance.link)
+            self.heartbeat.reschedule(instance.link)
 
     # ---- Input from links (HeartbeatListener and SdownListener)
 
     def hello(self, payload: bytes) -> None:
         """A hello came by PUBLISH; what is not a hello is ignored."""
-        self._hello_handler.heard(payload)
+        self._hello_handler.process(payload)
 
-    def info(self, instance: Instance, data: bytes, asked_at: int) -> None:
-        self._info_handler.received(instance, data, asked_at)
+    def info(self, instance: Instance, data: bytes, info_requested_at: int) -> None:
+        self._info_handler.received(instance, data, info_requested_at)
 
     def remove_if_duplicate(self, instance: Instance) -> bool:
         return self.topology.remove_if_duplicate(instance)

@@ -14,7 +14,7 @@ from collections.abc import Sized
 from typing import Protocol
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
-from quorate.sentinel.config.debug_parameters import Parameters
+from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.epochs import Epochs
 from quorate.sentinel.monitor.events import WARNING, Events
@@ -24,12 +24,12 @@ from quorate.sentinel.monitor.resolver import Endpoint
 from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.protocol.resp import Value
 
-ASK_FIRST = 10
+QUERY_INTERVAL_MIN = 10
 """Milliseconds until the others are asked for the second time; doubles from there."""
-ASK_EAGER = 100
+QUERY_INTERVAL_EAGER = 100
 """While a failover may start any moment."""
 EAGER_FOR = 10_000
-STALE = 5
+REPLY_VALIDITY = 5
 """Ask-periods after which an answer counts no more."""
 
 
@@ -50,7 +50,7 @@ class OdownDetector:
         masters: Sized,
         env: Environment,
         config: SentinelConfig,
-        parameters: Parameters,
+        parameters: DebugParameters,
         events: Events,
         tilt: Tilt,
         epochs: Epochs,
@@ -70,12 +70,12 @@ class OdownDetector:
         self._interval_ms = 0
         self._timer: Timer | None = None
 
-    def suspect(self) -> None:
+    def start_querying(self) -> None:
         """The master has just become subjectively down."""
-        self._interval_ms = ASK_FIRST
-        self.ask()
+        self._interval_ms = QUERY_INTERVAL_MIN
+        self.query()
 
-    def agree(self) -> None:
+    def update(self) -> None:
         """Count the sentinels that take the master for down, and act on the outcome."""
         master = self._master
         if self._tilt.active:
@@ -88,16 +88,16 @@ class OdownDetector:
                 master.flags |= O_DOWN
                 master.o_down_at = self._env.now()
                 tail = f" #quorum {count}/{master.config.quorum}"
-                self._events.about(WARNING, "+odown", master, tail)
+                self._events.emit_for(WARNING, "+odown", master, tail)
                 for replica in master.replicas.values():
-                    self._heartbeat.ask_info(replica)  # the choice among them needs fresh offsets
+                    self._heartbeat.request_info(replica)  # the choice among them needs fresh offsets
             self._listener.objectively_down()
         elif master.flags & O_DOWN:
             master.flags &= ~O_DOWN
             master.lost_votes = 0
-            self._events.about(WARNING, "-odown", master)
+            self._events.emit_for(WARNING, "-odown", master)
 
-    def ask(self) -> None:
+    def query(self) -> None:
         """Ask all others now, and again as long as the master is down."""
         master = self._master
         self.stop()
@@ -107,16 +107,16 @@ class OdownDetector:
         now = env.now()
         parameters = self._parameters
         for sentinel in master.sentinels.values():
-            if now - sentinel.master_down_reply_at > STALE * parameters.ask_period * MILLISECOND:
+            if now - sentinel.master_down_reply_at > REPLY_VALIDITY * parameters.ask_period * MILLISECOND:
                 sentinel.flags &= ~MASTER_DOWN
                 sentinel.leader = ""
-            self._ask(sentinel)
+            self._query_one(sentinel)
         eager = now - master.s_down_at < EAGER_FOR * MILLISECOND
         # a thousand masters that are down at once may not cost more than a sentinel can do
-        longest = max(ASK_EAGER, len(self._masters)) if eager else parameters.ask_period
-        interval = min(max(self._interval_ms, ASK_FIRST), longest, parameters.ask_period)
+        longest = max(QUERY_INTERVAL_EAGER, len(self._masters)) if eager else parameters.ask_period
+        interval = min(max(self._interval_ms, QUERY_INTERVAL_MIN), longest, parameters.ask_period)
         self._interval_ms = min(interval * 2, parameters.ask_period)
-        self._timer = env.call_at(now + interval * MILLISECOND, self._again)
+        self._timer = env.call_at(now + interval * MILLISECOND, self._on_timer)
 
     def stop(self) -> None:
         """Cancel the next round of queries."""
@@ -124,25 +124,25 @@ class OdownDetector:
             self._timer.cancel()
             self._timer = None
 
-    def _again(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
         if self._tilt.beat():
-            self.agree()
-        self.ask()
+            self.update()
+        self.query()
 
-    def _ask(self, sentinel: Sentinel) -> None:
+    def _query_one(self, sentinel: Sentinel) -> None:
         """Without a vote for the epoch of our failover the question is a request for one."""
         master = self._master
         epoch = self._config.current_epoch
         candidate = "*"
-        if master.failover_state == WAIT_START and master.asking_votes:
+        if master.failover_state == WAIT_START and master.requesting_votes:
             epoch = master.failover_epoch
-            if sentinel.answered_epoch == epoch:
+            if sentinel.replied_epoch == epoch:
                 return
             candidate = self._config.my_id
         address = master.address
         sentinel.link.send(
-            lambda answer: self._answered(sentinel, address, epoch if candidate != "*" else 0, answer),
+            lambda reply: self._on_reply(sentinel, address, epoch if candidate != "*" else 0, reply),
             "SENTINEL",
             "is-master-down-by-addr",
             address.announced_host(self._config),
@@ -151,13 +151,13 @@ class OdownDetector:
             candidate,
         )
 
-    def _answered(self, sentinel: Sentinel, address: Endpoint, epoch: int, answer: Value) -> None:
+    def _on_reply(self, sentinel: Sentinel, address: Endpoint, epoch: int, reply: Value) -> None:
         master = self._master
         if master.address is not address or master.sentinels.get(sentinel.runid) is not sentinel:
             return
-        if not isinstance(answer, list) or len(answer) != 3:
+        if not isinstance(reply, list) or len(reply) != 3:
             return
-        down, leader, leader_epoch = answer
+        down, leader, leader_epoch = reply
         if not isinstance(down, int) or not isinstance(leader, bytes) or not isinstance(leader_epoch, int):
             return
         if not self._epochs.check(leader_epoch, "answer", str(sentinel.address)):
@@ -172,9 +172,9 @@ class OdownDetector:
             sentinel.leader = voted
             sentinel.leader_epoch = leader_epoch
         if epoch:
-            sentinel.answered_epoch = epoch
+            sentinel.replied_epoch = epoch
         else:
             sentinel.leading_epoch = leader_epoch if voted == sentinel.runid else 0
-        self.agree()
+        self.update()
         if epoch and epoch == master.failover_epoch:
             self._listener.vote_received()

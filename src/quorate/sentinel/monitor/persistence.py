@@ -49,9 +49,9 @@ class Persistence:
         self._changes += 1
         if master is not None:
             self._changed[master.name] = master
-        self._soon()
+        self._schedule_save()
 
-    def _soon(self) -> None:
+    def _schedule_save(self) -> None:
         if self._timer is None and not self._saving:
             env = self._env
             self._timer = env.call_at(env.now() + SAVE_DELAY, self._save)
@@ -85,16 +85,16 @@ class Persistence:
         covered = self._changes
         began = self._env.now()
 
-        def saved(problem: str) -> None:
+        def saved(error: str) -> None:
             self.save_time = self._env.now() - began
-            self._done(covered, problem)
+            self._done(covered, error)
 
         self._write(saved)
 
-    def _done(self, covered: int, problem: str) -> None:
+    def _done(self, covered: int, error: str) -> None:
         self._saving = False
-        if problem:
-            log.warning("the configuration could not be saved: %s", problem)
+        if error:
+            log.warning("the configuration could not be saved: %s", error)
         else:
             self._saved = covered
             for master, epoch in self._recorded.items():
@@ -106,26 +106,26 @@ class Persistence:
         if self._waiting:
             self._save()
         elif self._changes != covered:
-            self._soon()
+            self._schedule_save()
         for done in ready:
-            done(problem)
+            done(error)
 
 
 def record(master: Master) -> None:
     """Bring the configuration of ``master`` up to date."""
-    kept = master.config
+    config = master.config
     current = master.current
-    kept.host, kept.port = current.host, current.port
-    kept.config_epoch = master.config_epoch
-    kept.leader_epoch = master.leader_epoch
+    config.host, config.port = current.host, current.port
+    config.config_epoch = master.config_epoch
+    config.leader_epoch = master.leader_epoch
     # while a failover is being finished the promoted replica is the master, and the old master a replica
     switching = master.promoted is not None and master.failover_state in (RECONF_SLAVES, UPDATE_CONFIG)
-    kept.replicas = [
+    config.replicas = [
         model.Address(address.host, address.port)
         for replica in master.replicas.values()
         for address in (master.address if switching and replica is master.promoted else replica.address,)
     ]
-    kept.sentinels = [
+    config.sentinels = [
         model.KnownSentinel(sentinel.address.host, sentinel.address.port, sentinel.runid)
         for sentinel in master.sentinels.values()
     ]

@@ -11,11 +11,11 @@ Of the rest, those come last that have never been seen with the master's data, f
 """
 
 from quorate.common.environment import MILLISECOND
-from quorate.sentinel.config.debug_parameters import Parameters
+from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, Master, RedisReplica
 
 
-def candidates(master: Master, parameters: Parameters, now: int) -> list[RedisReplica]:
+def candidates(master: Master, parameters: DebugParameters, now: int) -> list[RedisReplica]:
     """The replicas that may be promoted, the best one first."""
     down = master.flags & S_DOWN
     separated_ms = 10 * master.down_after_ms + ((now - master.s_down_at) // MILLISECOND if down else 0)
@@ -35,4 +35,4 @@ def candidates(master: Master, parameters: Parameters, now: int) -> list[RedisRe
 
 
 def _preference(replica: RedisReplica) -> tuple[bool, int, int, bool, str]:
-    return not replica.in_step, replica.priority, -replica.offset, not replica.runid, replica.runid.lower()
+    return not replica.has_master_data, replica.priority, -replica.offset, not replica.runid, replica.runid.lower()

@@ -19,7 +19,7 @@ log = getLogger(__name__)
 
 KILL_CLIENTS = (("CLIENT", "KILL", "TYPE", "normal"), ("CLIENT", "KILL", "TYPE", "pubsub"))
 REWRITE = ("CONFIG", "REWRITE")
-NEVER_SAVES = (
+PERMANENT_REWRITE_ERRORS = (
     "without a config file",
     "permission denied",
     "operation not permitted",
@@ -31,23 +31,23 @@ NEVER_SAVES = (
 """Parts of the errors of CONFIG REWRITE that come from a server's setup. A later attempt would fail, too."""
 
 
-def warn_unsaved(instance: Instance, why: str) -> None:
+def warn_unsaved(instance: Instance, reason: str) -> None:
     log.warning(
         "%s cannot save its role (%s): if it restarts during or after a failover, %s can lose writes that WAIT acknowledged;"
         " strict mode needs a file that CONFIG REWRITE can write",
         instance.address,
-        why,
+        reason,
         instance.master_config.name,
     )
 
 
-def write_error(instance: Instance, answer: Value) -> str:
+def write_error(instance: Instance, reply: Value) -> str:
     """Take in the answer to CONFIG REWRITE in strict mode. Its error, unless the server is set up never to save."""
-    if not isinstance(answer, ReplyError):
+    if not isinstance(reply, ReplyError):
         return ""
-    if answer is not LOST:
-        warn_unsaved(instance, answer)
-    return "" if any(part in answer.lower() for part in NEVER_SAVES) else answer
+    if reply is not LOST:
+        warn_unsaved(instance, reply)
+    return "" if any(part in reply.lower() for part in PERMANENT_REWRITE_ERRORS) else reply
 
 
 def follow(
@@ -64,29 +64,29 @@ def follow(
     strict = instance.master_config.strict
     role = ("SLAVEOF", "NO", "ONE") if master is None else ("SLAVEOF", master.announced_host(config), str(master.port))
 
-    def alone(answer: Value) -> None:
-        if isinstance(answer, ReplyError):
-            log.warning("%s refuses %s: %s", instance.address, " ".join(role), answer)
+    def on_slaveof(reply: Value) -> None:
+        if isinstance(reply, ReplyError):
+            log.warning("%s refuses %s: %s", instance.address, " ".join(role), reply)
         if done is not None:
-            done(answer if isinstance(answer, ReplyError) else "")
+            done(reply if isinstance(reply, ReplyError) else "")
 
-    def rewritten(answer: Value) -> None:
-        problem = write_error(instance, answer)
-        if problem and unsaved is not None:
-            unsaved(problem)
+    def rewritten(reply: Value) -> None:
+        error = write_error(instance, reply)
+        if error and unsaved is not None:
+            unsaved(error)
 
-    def answered(answer: Value) -> None:
-        if isinstance(answer, ReplyError) and answer is not LOST:
-            log.warning("%s refuses a part of the transaction for %s: %s", instance.address, " ".join(role), answer)
-            if not instance.link.send(alone, *role) and done is not None:
+    def on_exec(reply: Value) -> None:
+        if isinstance(reply, ReplyError) and reply is not LOST:
+            log.warning("%s refuses a part of the transaction for %s: %s", instance.address, " ".join(role), reply)
+            if not instance.link.send(on_slaveof, *role) and done is not None:
                 done(LOST)
             if strict:
                 instance.link.send(rewritten, *REWRITE)
-        elif isinstance(answer, list) and len(answer) > 1:
+        elif isinstance(reply, list) and len(reply) > 1:
             if strict:
-                rewritten(answer[1])
-            alone(answer[0])
+                rewritten(reply[1])
+            on_slaveof(reply[0])
         elif done is not None:
             done(LOST)
 
-    return instance.link.send_all(answered, ("MULTI",), role, REWRITE, *KILL_CLIENTS, ("EXEC",))
+    return instance.link.send_all(on_exec, ("MULTI",), role, REWRITE, *KILL_CLIENTS, ("EXEC",))

@@ -7,52 +7,53 @@ The master may be out of reach. So whatever a replica has of the master's histor
 """
 
 from quorate.sentinel.monitor.instances import MASTER, SLAVE, Instance, Master, RedisReplica
-from quorate.sentinel.protocol.info_parser import Report
+from quorate.sentinel.protocol.info_parser import ParsedInfo
 
 EMPTY = 1
 """The offset that a server without any replicated data reports."""
 
 
-def note(server: Instance, report: Report) -> None:
+def record_info(server: Instance, info: ParsedInfo) -> None:
     """Keep what an INFO says of the server's history, before its run id is taken over."""
     if isinstance(server, Master):
-        server.restarted = report.role == SLAVE and report.offset <= EMPTY
+        server.restarted = info.role == SLAVE and info.offset <= EMPTY
         if server.restarted:
             return  # its replicas still have the history that it had
         for replica in server.replicas.values():
-            if 0 < replica.history_at < server.asked_at and replica.had_at_most[0] != report.replid:
-                replica.had_at_most = (report.replid, report.offset)
+            if 0 < replica.history_at < server.info_requested_at and replica.acknowledged_bound[0] != info.replid:
+                replica.acknowledged_bound = (info.replid, info.offset)
     elif isinstance(server, RedisReplica):
         # from a snapshot it comes back with its id, and an earlier offset
-        anew = server.runid not in ("", report.runid)
+        rebooted = server.runid not in ("", info.runid)
         # the bound stays if it has only gone over to the master's history
-        if anew or report.replid not in (server.replid, server.had_at_most[0]):
-            server.history_at, server.had_at_most = server.info_at, ("", 0)
-        replid, offset = server.had_at_most
-        server.restarted = anew or (server.restarted and (report.replid != replid or report.offset < offset))
-        if report.role == MASTER:
-            server.led = report.replid
-    server.replid, server.offset = report.replid, report.offset
-    server.branched_from = report.replid2 if report.branched_at > 0 else ""
-    server.branched_at = report.branched_at
+        if rebooted or info.replid not in (server.replid, server.acknowledged_bound[0]):
+            server.history_at, server.acknowledged_bound = server.info_at, ("", 0)
+        replid, offset = server.acknowledged_bound
+        server.restarted = rebooted or (server.restarted and (info.replid != replid or info.offset < offset))
+        if info.role == MASTER:
+            server.replid_as_master = info.replid
+    server.replid, server.offset = info.replid, info.offset
+    server.branched_from = info.replid2 if info.branched_at > 0 else ""
+    server.branched_at = info.branched_at
 
 
-def reach(server: Instance, replid: str) -> int:
+def offset_in(server: Instance, replid: str) -> int:
     """Up to which offset ``server`` has the history ``replid``; -1 if it is not known to have any of it."""
     if replid and server.replid == replid:
         return server.offset
     return server.branched_at - 1 if replid and server.branched_from == replid else -1
 
 
-def heirs(master: Master) -> list[RedisReplica]:
+def successors(master: Master) -> list[RedisReplica]:
     """The replicas that have the master's data, at least as it was promoted. The one with the most comes first; the priority decides among equals."""
     replid = _history(master)
     found = [
         replica
         for replica in master.replicas.values()
-        if max(reach(replica, replid), reach(replica, master.branched_from)) >= max(master.branched_at - 1, EMPTY + 1)
+        if max(offset_in(replica, replid), offset_in(replica, master.branched_from))
+        >= max(master.branched_at - 1, EMPTY + 1)
     ]
-    return sorted(found, key=lambda one: (-reach(one, replid), -one.offset, one.priority or 1 << 30, one.runid))
+    return sorted(found, key=lambda one: (-offset_in(one, replid), -one.offset, one.priority or 1 << 30, one.runid))
 
 
 def ahead_of(server: Instance, master: Master) -> RedisReplica | None:
@@ -67,23 +68,23 @@ def _history(master: Master) -> str:
 
 
 def _may_hold_more(replica: RedisReplica, server: Instance) -> bool:
-    master, has = replica.master, reach(server, replica.replid)
+    master, has = replica.master, offset_in(server, replica.replid)
     replid = _history(master)
-    if reach(replica, replid) > reach(server, replid):
+    if offset_in(replica, replid) > offset_in(server, replid):
         return True
     if replica.restarted:
         return _may_have_had_more(replica, server)
     if has >= replica.offset:
         return False
-    if reach(replica, replid) >= 0 or reach(replica, master.branched_from) >= 0:
-        if any(reach(other, replica.replid) > has for other in master.replicas.values() if other is not replica):
+    if offset_in(replica, replid) >= 0 or offset_in(replica, master.branched_from) >= 0:
+        if any(offset_in(other, replica.replid) > has for other in master.replicas.values() if other is not replica):
             return True
-        if replica.led == replica.replid:
+        if replica.replid_as_master == replica.replid:
             return False  # an old master, or one that a lost leader promoted: what it has alone was never acknowledged
     return _may_have_had_more(replica, server)
 
 
 def _may_have_had_more(replica: RedisReplica, server: Instance) -> bool:
     """Its own offset does not tell. But it has acknowledged nothing that the master lacked when that was asked next."""
-    replid, offset = replica.had_at_most
-    return not replid or offset > reach(server, replid)
+    replid, offset = replica.acknowledged_bound
+    return not replid or offset > offset_in(server, replid)

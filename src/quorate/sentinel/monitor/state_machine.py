@@ -16,7 +16,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from quorate.common.environment import Environment
-from quorate.sentinel.config.debug_parameters import Parameters
+from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.election import Election
 from quorate.sentinel.monitor.epochs import Epochs
@@ -42,7 +42,7 @@ class Services:
 
     env: Environment
     config: SentinelConfig
-    parameters: Parameters
+    parameters: DebugParameters
     events: Events
     persistence: Persistence
     resolver: HostResolver
@@ -88,11 +88,11 @@ class MasterStateMachine:
 
     def subjectively_down(self) -> None:
         """Start querying the other sentinels, because the master has entered SDOWN."""
-        self._odown.suspect()
+        self._odown.start_querying()
 
     def check_odown(self) -> None:
         """Update the ODOWN flag after an SDOWN check."""
-        self._odown.agree()
+        self._odown.update()
 
     def replica_promoted(self, replica: RedisReplica) -> None:
         """Continue the failover, because the selected replica reports the master role."""
@@ -128,7 +128,7 @@ class MasterStateMachine:
         down = int(bool(master.flags & S_DOWN) and not self._services.tilt.active)
         if runid != "*":
             self._election.request(epoch, runid, lambda leader, voted: reply(down, leader, voted))
-        elif master.failover_state != NO_FAILOVER and master.asking_votes:
+        elif master.failover_state != NO_FAILOVER and master.requesting_votes:
             reply(down, self._services.config.my_id, master.failover_epoch)
         else:
             reply(down, "*", 0)
@@ -144,7 +144,7 @@ class MasterStateMachine:
     def objectively_down(self) -> None:
         if self._master.switched:
             self._failover.finish()  # The new master failed before all replicas followed it.
-        self._election.consider()
+        self._election.schedule()
 
     def vote_received(self) -> None:
         self._election.count()
@@ -152,14 +152,14 @@ class MasterStateMachine:
     # ---- Transitions of the election (ElectionListener)
 
     def request_votes(self) -> None:
-        self._odown.ask()
+        self._odown.query()
 
     def elected(self) -> None:
         self._failover.lead()
 
     def not_elected(self, retry_ms: int) -> None:
         self._failover.abort(_NOT_ELECTED, retry_ms)
-        self._odown.agree()
+        self._odown.update()
 
     def withdrawn(self) -> None:
         self._failover.abort(_NOT_ELECTED, 0)

@@ -27,18 +27,18 @@ from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
 
 log = getLogger(__name__)
 
-NOWHERE = Endpoint("127.0.0.1", 1)
+FENCE_ADDRESS = Endpoint("127.0.0.1", 1)
 """Whom a fenced replica follows."""
-ANSWER_WITHIN = 1000 * MILLISECOND
-FENCED_MOST = 3000 * MILLISECOND
+FENCE_TIMEOUT = 1000 * MILLISECOND
+FENCE_DURATION_MAX = 3000 * MILLISECOND
 """A leader that has fenced a replica has promoted one by then, or has given up."""
-WARN_EVERY = 60_000 * MILLISECOND
+WARNING_INTERVAL = 60_000 * MILLISECOND
 
 
-class Fencing:
+class FencingAttempt:
     """One attempt to fence all replicas of a master."""
 
-    __slots__ = ("answered", "began", "epoch", "followed", "master", "unsaved", "waiting")
+    __slots__ = ("began", "epoch", "followed", "master", "replied", "unsaved", "waiting")
 
     def __init__(self, master: Master, now: int, waiting: int) -> None:
         self.master = master
@@ -48,13 +48,13 @@ class Fencing:
         """For so many replicas."""
         self.followed: list[RedisReplica] = []
         """Those that followed the master until this attempt."""
-        self.answered: list[RedisReplica] = []
+        self.replied: list[RedisReplica] = []
         """Those that have reported since their order."""
         self.unsaved: list[str] = []
         """The write error of each replica that has its fence in memory only."""
 
     @property
-    def under_way(self) -> bool:
+    def in_progress(self) -> bool:
         return self.master.failover_epoch == self.epoch and self.master.failover_state == SELECT_SLAVE
 
 
@@ -82,68 +82,70 @@ class StrictSelection:
     def begin(self) -> None:
         """Fence, compare and choose; the failover is in ``select_slave``."""
         reached = [one for one in self._master.replicas.values() if one.link.usable and not one.flags & S_DOWN]
-        fencing = Fencing(self._master, self._env.now(), len(reached))
+        fencing = FencingAttempt(self._master, self._env.now(), len(reached))
         missing = self._missing(reached)
         if missing or not reached:
-            self._refuse(fencing, missing or "it has no replica")
+            self._give_up(fencing, missing or "it has no replica")
             return
-        self._state.step_at(fencing.began + ANSWER_WITHIN, lambda: self._choose(fencing))
+        self._state.step_at(fencing.began + FENCE_TIMEOUT, lambda: self._choose(fencing))
         for replica in reached:
             self._fence(fencing, replica)
 
-    def _fence(self, fencing: Fencing, replica: RedisReplica) -> None:
+    def _fence(self, fencing: FencingAttempt, replica: RedisReplica) -> None:
 
-        def before(heard: bool) -> None:
-            if heard and replica.role_reported == SLAVE and replica.follows(fencing.master.address, self._resolver):
+        def before(received: bool) -> None:
+            if received and replica.role_reported == SLAVE and replica.follows(fencing.master.address, self._resolver):
                 fencing.followed.append(replica)
 
-        def ordered(problem: str) -> None:
-            after = partial(self._answered, fencing, replica)
-            if problem or not self._heartbeat.ask_info(replica, after):
+        def ordered(error: str) -> None:
+            after = partial(self._on_info, fencing, replica)
+            if error or not self._heartbeat.request_info(replica, after):
                 after(False)
 
-        def unsaved(problem: str) -> None:
-            fencing.unsaved.append(f"{replica.address} cannot save its fence ({problem})")
+        def unsaved(error: str) -> None:
+            fencing.unsaved.append(f"{replica.address} cannot save its fence ({error})")
 
         replica.link.hold()
-        self._heartbeat.ask_info(replica, before)
-        replicaof.follow(self._config, replica, NOWHERE, ordered, unsaved)
+        self._heartbeat.request_info(replica, before)
+        replicaof.follow(self._config, replica, FENCE_ADDRESS, ordered, unsaved)
         replica.link.flush()
 
-    def _answered(self, fencing: Fencing, replica: RedisReplica, heard: bool) -> None:
-        if heard:
-            fencing.answered.append(replica)
+    def _on_info(self, fencing: FencingAttempt, replica: RedisReplica, received: bool) -> None:
+        if received:
+            fencing.replied.append(replica)
         fencing.waiting -= 1
         if not fencing.waiting:
             self._choose(fencing)
 
-    def _holds(self, fencing: Fencing, replica: RedisReplica) -> bool:
+    def _is_fenced(self, fencing: FencingAttempt, replica: RedisReplica) -> bool:
         """Whether our fence is the replica's last order. Another sentinel's order would have closed our connection."""
-        unbroken = replica.link.unbroken_since(fencing.began)
-        return unbroken and replica in fencing.answered and replica.follows(NOWHERE, self._resolver)
+        unbroken = replica.link.connected_since(fencing.began)
+        return unbroken and replica in fencing.replied and replica.follows(FENCE_ADDRESS, self._resolver)
 
     def _missing(self, reached: list[RedisReplica]) -> str:
         """The replicas that are not among ``reached``. Each may hold acknowledged writes, or go back to the old master and acknowledge more."""
         absent = [replica for replica in self._master.replicas.values() if replica not in reached]
         return ", ".join([f"{replica.address} cannot be fenced" for replica in absent])
 
-    def _choose(self, fencing: Fencing) -> None:
+    def _choose(self, fencing: FencingAttempt) -> None:
         master = self._master
-        if not fencing.under_way:
+        if not fencing.in_progress:
             return
-        missing = self._missing([one for one in master.replicas.values() if self._holds(fencing, one)])
+        missing = self._missing([one for one in master.replicas.values() if self._is_fenced(fencing, one)])
         if missing or fencing.unsaved:
-            self._refuse(fencing, missing or ", ".join(fencing.unsaved))
+            self._give_up(fencing, missing or ", ".join(fencing.unsaved))
             return
-        heirs = replication_ids.heirs(master)
-        best = next((heir for heir in heirs if replication_ids.ahead_of(heir, master) is None), None)
+        successors = replication_ids.successors(master)
+        best = next(
+            (successor for successor in successors if replication_ids.ahead_of(successor, master) is None), None
+        )
         if best is not None:
             log.info("%s has the highest offset of %s, %d", best.address, master.name, best.offset)
             self._choose_replica(best)
             return
-        ahead = replication_ids.ahead_of(heirs[0], master) if heirs else None
-        why = "no replica has the master's data"
-        self._refuse(fencing, why if ahead is None else f"{ahead.address} may have acknowledged more than any has")
+        ahead = replication_ids.ahead_of(successors[0], master) if successors else None
+        reason = "no replica has the master's data"
+        self._give_up(fencing, reason if ahead is None else f"{ahead.address} may have acknowledged more than any has")
         self._reinstate()
 
     def _reinstate(self) -> None:
@@ -152,16 +154,16 @@ class StrictSelection:
         So it does if it has restarted: without the fence it would have come back as the master.
         """
         master = self._master
-        answers = self._env.now() - master.asked_at <= 2 * ANSWER_WITHIN
+        responsive = self._env.now() - master.info_requested_at <= 2 * FENCE_TIMEOUT
         complete = master.restarted or replication_ids.ahead_of(master, master) is None
-        if answers and master.role_reported == SLAVE and complete:
+        if responsive and master.role_reported == SLAVE and complete:
             log.warning("%s was left a replica: it becomes the master of %s again", master.address, master.name)
             replicaof.follow(self._config, master, None)
 
-    def _refuse(self, fencing: Fencing, why: str) -> None:
-        log.warning("no failover of %s, which could lose acknowledged writes: %s", self._master.name, why)
+    def _give_up(self, fencing: FencingAttempt, reason: str) -> None:
+        log.warning("no failover of %s, which could lose acknowledged writes: %s", self._master.name, reason)
         for replica in fencing.followed:
-            if self._holds(fencing, replica):
+            if self._is_fenced(fencing, replica):
                 replicaof.follow(self._config, replica, self._master.address)
         self._abort("-failover-abort-no-good-slave")
 
@@ -177,7 +179,7 @@ class FenceGuard:
 
     def current(self, master: Master) -> bool:
         """Whether a majority of the sentinels has lately named our master. A sentinel that is alone may have missed a failover."""
-        return master.failover_state == NO_FAILOVER and master.confirmed(self._env.now() - FENCED_MOST)
+        return master.failover_state == NO_FAILOVER and master.confirmed(self._env.now() - FENCE_DURATION_MAX)
 
     def may_follow(self, replica: RedisReplica) -> bool:
         """Whether ``replica`` may be given to our master. Its fence may belong to a later failover that we have not heard of.
@@ -187,19 +189,21 @@ class FenceGuard:
         """
         master, now = replica.master, self._env.now()
         # a leader's order would have closed our connection
-        if not self.current(master) or not replica.link.unbroken_since(now - FENCED_MOST):
+        if not self.current(master) or not replica.link.connected_since(now - FENCE_DURATION_MAX):
             return False
         if self._config.current_epoch == master.config_epoch:
             return True
         others = master.replicas.values()
-        doubtful = [other for other in others if other.role_reported != SLAVE or now - other.asked_at > ANSWER_WITHIN]
-        for other in doubtful:
-            self._heartbeat.ask_info_in(other, 0)
-        if doubtful and doubtful[0].flags & S_DOWN and now >= self._quiet_until:
-            self._quiet_until = now + WARN_EVERY
+        unconfirmed = [
+            other for other in others if other.role_reported != SLAVE or now - other.info_requested_at > FENCE_TIMEOUT
+        ]
+        for other in unconfirmed:
+            self._heartbeat.request_info_in(other, 0)
+        if unconfirmed and unconfirmed[0].flags & S_DOWN and now >= self._quiet_until:
+            self._quiet_until = now + WARNING_INTERVAL
             log.warning(
                 "%s does not get its master back while %s cannot be reached, which may have been promoted",
                 replica.address,
-                doubtful[0].address,
+                unconfirmed[0].address,
             )
-        return not doubtful
+        return not unconfirmed

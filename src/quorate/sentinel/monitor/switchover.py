@@ -35,8 +35,8 @@ from quorate.sentinel.monitor.instances import (
 from quorate.sentinel.monitor.links import LOST
 from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.resolver import HostResolver
-from quorate.sentinel.monitor.strict import NOWHERE
-from quorate.sentinel.protocol.rdb_versions import can_copy, drops_replicas
+from quorate.sentinel.monitor.strict import FENCE_ADDRESS
+from quorate.sentinel.protocol.rdb_versions import can_load_rdb, drops_replicas
 from quorate.sentinel.protocol.resp import ReplyError, Value
 
 log = getLogger(__name__)
@@ -44,11 +44,11 @@ log = getLogger(__name__)
 PAUSED, DEMOTED = "with its writes paused", "after it was made a replica"
 FENCED = "with its writes paused, and after it was made a replica"
 """How an old master hands over, in the words of the log."""
-PAUSE_MOST_MS = 5000
+PAUSE_MAX_MS = 5000
 """For so long writes may wait for a replica that lags; half of down-after-milliseconds if that is shorter, because a paused server does not answer hellos."""
-SPREAD = 5 * MILLISECOND
+HELLO_PROPAGATION = 5 * MILLISECOND
 """Until the old master's clients are closed: the other sentinels know the new master by then."""
-LOOK_EVERY = 2 * MILLISECOND
+POLL_INTERVAL = 2 * MILLISECOND
 RELEASE_TRIES = 200
 
 
@@ -94,22 +94,24 @@ class Switchover:
             and replica.follows(self._master.address, self._resolver)
         ]
         alike = [replica for replica in connected if replica.priority == connected[0].priority]
-        return min(alike, key=lambda replica: len(self._left_out(replica)), default=None)
+        return min(alike, key=lambda replica: len(self._incompatible(replica)), default=None)
 
-    def _left_out(self, chosen: RedisReplica) -> list[str]:
+    def _incompatible(self, chosen: RedisReplica) -> list[str]:
         others = (self._master, *[replica for replica in self._master.replicas.values() if replica is not chosen])
-        return [f"{other.address} ({other.version})" for other in others if not can_copy(other.version, chosen.version)]
+        return [
+            f"{other.address} ({other.version})" for other in others if not can_load_rdb(other.version, chosen.version)
+        ]
 
     def warn(self, replica: RedisReplica) -> None:
         """Say in the log who could not copy the data of the next master."""
-        left_out = self._left_out(replica)
-        if left_out:
+        incompatible = self._incompatible(replica)
+        if incompatible:
             log.warning(
                 "%s becomes the master of %s and has %s: %s cannot load its snapshots, and will lose all data if one is ever needed; upgrade soon",
                 replica.address,
                 self._master.name,
                 replica.version,
-                ", ".join(left_out),
+                ", ".join(incompatible),
             )
 
     def begin(self) -> None:
@@ -118,46 +120,46 @@ class Switchover:
         replica = master.promoted
         assert replica is not None
         self._state.enter(WAIT_PROMOTION)
-        self._events.about(NOTICE, "+failover-state-wait-promotion", replica)
+        self._events.emit_for(NOTICE, "+failover-state-wait-promotion", replica)
         epoch = master.failover_epoch
 
-        def answered(answer: Value) -> None:
+        def on_reply(reply: Value) -> None:
             if master.failover_epoch != epoch or master.failover_state != WAIT_PROMOTION:
                 return
-            if answer is LOST:
+            if reply is LOST:
                 self._abort("-failover-abort-slave-timeout")
-            elif isinstance(answer, ReplyError):
-                log.info("%s cannot pause its writes (%s): it becomes a replica first", master.address, answer)
+            elif isinstance(reply, ReplyError):
+                log.info("%s cannot pause its writes (%s): it becomes a replica first", master.address, reply)
                 self._demote(DEMOTED)
             else:
                 master.handover = PAUSED
-                self._heartbeat.ask_info(master, lambda _heard: self._catch_up())
+                self._heartbeat.request_info(master, lambda _received: self._catch_up())
 
         master.link.muted = True  # a hello would wait for the end of the pause, and all other commands behind it
-        master.link.send(answered, "CLIENT", "PAUSE", 2 * self._patience(), "WRITE")
+        master.link.send(on_reply, "CLIENT", "PAUSE", 2 * self._pause_limit_ms(), "WRITE")
 
-    def _patience(self) -> int:
-        return min(PAUSE_MOST_MS, self._master.down_after_ms // 2, self._master.config.failover_timeout_ms)
+    def _pause_limit_ms(self) -> int:
+        return min(PAUSE_MAX_MS, self._master.down_after_ms // 2, self._master.config.failover_timeout_ms)
 
-    def _late(self) -> bool:
-        return self._env.now() - self._master.failover_state_changed_at > self._patience() * MILLISECOND
+    def _timed_out(self) -> bool:
+        return self._env.now() - self._master.failover_state_changed_at > self._pause_limit_ms() * MILLISECOND
 
     def _demote(self, handover: str) -> None:
         master = self._master
         epoch, strict = master.failover_epoch, master.config.strict
 
-        def answered(answer: Value) -> None:
+        def on_reply(reply: Value) -> None:
             if master.failover_epoch != epoch or master.failover_state != WAIT_PROMOTION:
                 return
-            if isinstance(answer, ReplyError) and answer is not LOST:
+            if isinstance(reply, ReplyError) and reply is not LOST:
                 master.handover = PAUSED if handover == FENCED else ""
-                self._give_up(f"it refuses to become a replica ({answer})")
-            elif not strict and not self._heartbeat.ask_info(master, lambda _heard: self._catch_up()):
+                self._give_up(f"it refuses to become a replica ({reply})")
+            elif not strict and not self._heartbeat.request_info(master, lambda _received: self._catch_up()):
                 self._catch_up()
 
         master.handover = handover
         master.link.muted = handover == FENCED
-        if not master.link.send(answered, "SLAVEOF", NOWHERE.host, NOWHERE.port):
+        if not master.link.send(on_reply, "SLAVEOF", FENCE_ADDRESS.host, FENCE_ADDRESS.port):
             self._give_up("its connection is lost")
         elif strict:
             self._save_fence()
@@ -167,21 +169,21 @@ class Switchover:
         master = self._master
         epoch = master.failover_epoch
 
-        def answered(answer: Value) -> None:
+        def on_reply(reply: Value) -> None:
             if master.failover_epoch != epoch or master.failover_state != WAIT_PROMOTION:
                 return
-            if answer is LOST and not self._late():
-                self._state.step_at(self._env.now() + LOOK_EVERY, self._save_fence)
-            elif problem := replicaof.write_error(master, answer):
-                self._give_up(f"it cannot save its fence ({problem})")
+            if reply is LOST and not self._timed_out():
+                self._state.step_at(self._env.now() + POLL_INTERVAL, self._save_fence)
+            elif error := replicaof.write_error(master, reply):
+                self._give_up(f"it cannot save its fence ({error})")
             elif master.role_reported != SLAVE:
                 self._give_up("it did not become a replica")
             else:
                 self._catch_up()
 
-        self._heartbeat.ask_info(master)  # shows the role that the file gets
-        if not master.link.send(answered, *replicaof.REWRITE):
-            answered(LOST)
+        self._heartbeat.request_info(master)  # shows the role that the file gets
+        if not master.link.send(on_reply, *replicaof.REWRITE):
+            on_reply(LOST)
 
     def _catch_up(self) -> None:
         """The old master takes no more writes: promote the replica when it has everything."""
@@ -202,29 +204,29 @@ class Switchover:
                 self._demote(FENCED)
             else:
                 self._confirm(master.replid, master.offset)
-        elif self._late():
+        elif self._timed_out():
             self._give_up(f"{replica.address} lags too far behind" if final else "it did not become a replica")
         else:
-            self._heartbeat.ask_info(replica if final else master)
-            self._state.step_at(self._env.now() + LOOK_EVERY, self._catch_up)
+            self._heartbeat.request_info(replica if final else master)
+            self._state.step_at(self._env.now() + POLL_INTERVAL, self._catch_up)
 
     def _confirm(self, replid: str, offset: int) -> None:
         """Anybody can end a pause: make sure that nothing was written since."""
         master = self._master
 
-        def heard(heard: bool) -> None:
+        def on_info(received: bool) -> None:
             if master.failover_state != WAIT_PROMOTION:
                 return
-            if heard and (master.replid, master.offset) == (replid, offset):
+            if received and (master.replid, master.offset) == (replid, offset):
                 self._promote()
             else:
                 self._catch_up()
 
-        if not self._heartbeat.ask_info(master, heard):
+        if not self._heartbeat.request_info(master, on_info):
             self._give_up("its connection is lost")
 
-    def _give_up(self, why: str) -> None:
-        log.warning("%s stays the master of %s: %s", self._master.address, self._master.name, why)
+    def _give_up(self, reason: str) -> None:
+        log.warning("%s stays the master of %s: %s", self._master.address, self._master.name, reason)
         self._abort("-failover-abort-slave-timeout")
 
     def cancel(self) -> None:
@@ -232,13 +234,13 @@ class Switchover:
         master = self._master
         master.link.muted = False
         if master.handover in (DEMOTED, FENCED):
-            replicaof.follow(self._config, master, None, lambda _problem: self._look_at())
+            replicaof.follow(self._config, master, None, lambda _problem: self._refresh_master())
         if master.handover in (PAUSED, FENCED):
             master.link.send(None, "CLIENT", "UNPAUSE")
 
-    def _look_at(self) -> None:
+    def _refresh_master(self) -> None:
         """The next attempt must not start from the role and the offset that this one saw."""
-        self._heartbeat.ask_info(self._master)
+        self._heartbeat.request_info(self._master)
 
     def release(self, replica: RedisReplica) -> None:
         """The replica is a master: make the old one follow it, and send the clients there as soon as the other sentinels know."""
@@ -264,4 +266,4 @@ class Switchover:
                 self._close_clients(link, paused, tries - 1)
 
         env = self._env
-        env.call_at(env.now() + SPREAD, close)
+        env.call_at(env.now() + HELLO_PROPAGATION, close)

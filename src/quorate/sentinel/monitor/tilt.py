@@ -5,14 +5,14 @@ Every timer tells the time here before it does anything else; a clock of its own
 """
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
-from quorate.sentinel.config.debug_parameters import Parameters
+from quorate.sentinel.config.debug_parameters import DebugParameters
 from quorate.sentinel.monitor.events import WARNING, Events
 
-EVERY = 100 * MILLISECOND
+CHECK_INTERVAL = 100 * MILLISECOND
 
 
 class Tilt:
-    def __init__(self, env: Environment, parameters: Parameters, events: Events) -> None:
+    def __init__(self, env: Environment, parameters: DebugParameters, events: Events) -> None:
         self._env = env
         self._parameters = parameters
         self._events = events
@@ -26,16 +26,16 @@ class Tilt:
 
     def start(self) -> None:
         self._last = self._env.now()
-        self._again()
+        self._on_timer()
 
     def stop(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
 
-    def _again(self) -> None:
+    def _on_timer(self) -> None:
         self.beat()
         env = self._env
-        self._timer = env.call_at(env.now() + EVERY, self._again)
+        self._timer = env.call_at(env.now() + CHECK_INTERVAL, self._on_timer)
 
     def beat(self) -> bool:
         """Whether this sentinel may act now."""
@@ -45,9 +45,9 @@ class Tilt:
             self.active = True
             self.at = now
             self.total += 1
-            self._events.plain(WARNING, "+tilt", "#tilt mode entered")
+            self._events.emit(WARNING, "+tilt", "#tilt mode entered")
         elif self.active and now - self.at >= parameters.tilt_period * MILLISECOND:
             self.active = False
-            self._events.plain(WARNING, "-tilt", "#tilt mode exited")
+            self._events.emit(WARNING, "-tilt", "#tilt mode exited")
         self._last = now
         return not self.active

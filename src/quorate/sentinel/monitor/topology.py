@@ -49,9 +49,9 @@ class Topology:
         """The monitored masters by name, in the order in which they were added."""
         self.hello_cache: dict[bytes, Sentinel] = {}
         """The senders of hellos that changed nothing, by payload. Most hellos are exact repeats."""
-        self._peers: dict[str, InstanceLink] = {}
+        self._sentinel_links: dict[str, InstanceLink] = {}
         """The links to other sentinels by run id."""
-        self._places: dict[tuple[str, int], Master] = {}
+        self._masters_by_address: dict[tuple[str, int], Master] = {}
         """Masters by the address that they were last asked about with."""
 
     # ---- masters
@@ -74,20 +74,20 @@ class Topology:
     def master_at(self, host: str, port: int) -> Master | None:
         """The first master at an address. Where hundreds are down at once, others ask for each of them again and again."""
         same = self._resolver.same
-        found = self._places.get((host, port))
+        found = self._masters_by_address.get((host, port))
         if found is None or not same(found.address, host, port):
             found = next((master for master in self.masters.values() if same(master.address, host, port)), None)
             if found is None:
-                self._places.pop((host, port), None)
+                self._masters_by_address.pop((host, port), None)
             else:
-                self._places[host, port] = found
+                self._masters_by_address[host, port] = found
         return found
 
     def remove_master(self, master: Master) -> None:
         self.forget_all(master)
         self._release(master)
         del self.masters[master.name]
-        self._places.clear()
+        self._masters_by_address.clear()
 
     def forget_all(self, master: Master) -> None:
         """Stop everything that is under way for a master, and forget its replicas and sentinels."""
@@ -110,13 +110,13 @@ class Topology:
     def reset(self, master: Master) -> None:
         """SENTINEL RESET: as if the master had just been added."""
         self.forget_all(master)
-        self._clean(master)
+        self._reset_address_state(master)
         master.runid = ""
         master.link.drop()
         self._persistence.changed(master)
-        self._events.about(WARNING, "+reset-master", master)
+        self._events.emit_for(WARNING, "+reset-master", master)
 
-    def _clean(self, master: Master) -> None:
+    def _reset_address_state(self, master: Master) -> None:
         """What holds for one address only."""
         now = self._env.now()
         master.flags &= FAILOVER_IN_PROGRESS
@@ -138,11 +138,11 @@ class Topology:
         if len(master.replicas) >= REPLICAS_MAX:
             return None
         link = self._heartbeat.new_link()
-        replica = self._place(master, address, link)
+        replica = self._attach_replica(master, address, link)
         self._heartbeat.watch(link, delay)
         return replica
 
-    def _place(self, master: Master, address: Endpoint, link: InstanceLink) -> RedisReplica:
+    def _attach_replica(self, master: Master, address: Endpoint, link: InstanceLink) -> RedisReplica:
         replica = RedisReplica(master, address, link, self._env.now())
         host = address.announced_host(self._config)
         replica.name = f"[{host}]:{address.port}" if ":" in host else f"{host}:{address.port}"
@@ -196,27 +196,27 @@ class Topology:
             master.branched_from, master.branched_at = promoted.branched_from, promoted.branched_at
         master.link.users[:] = [master]
         master.address = address
-        master.former = old_address
+        master.former_address = old_address
         master.switched_at = now
         master.promoted = None
         if not finished:
             master.switched = True
-        self._clean(master)
+        self._reset_address_state(master)
         master.replicas = {replica.name: replica for replica in others}
         for replica in others:
             replica.flags &= 0 if finished else RECONF
             replica.s_down_at = 0
             replica.conf_changed_at = now
             replica.has_followed = False
-        former = self._place(master, old_address, old_link)
-        former.flags = 0 if finished else RECONF_DONE
-        former.in_step = False
-        former.led = old_replid
+        old_master = self._attach_replica(master, old_address, old_link)
+        old_master.flags = 0 if finished else RECONF_DONE
+        old_master.has_master_data = False
+        old_master.replid_as_master = old_replid
         for replica in master.replicas.values():
-            self._events.about(NOTICE, "+slave", replica)
+            self._events.emit_for(NOTICE, "+slave", replica)
         self._persistence.changed(master)
         for instance in (master, *master.replicas.values()):
-            self._heartbeat.hurry(instance.link)
+            self._heartbeat.refresh_now(instance.link)
 
     # ---- sentinels
 
@@ -224,10 +224,10 @@ class Topology:
         """Another sentinel of this master; it shares the link that other masters' records of it have."""
         if len(master.sentinels) >= SENTINELS_MAX:
             return None
-        link = self._peers.get(runid)
+        link = self._sentinel_links.get(runid)
         new = link is None or link.ended
         if link is None or link.ended:
-            link = self._peers[runid] = self._heartbeat.new_link()
+            link = self._sentinel_links[runid] = self._heartbeat.new_link()
         sentinel = Sentinel(master, runid, address, link, self._env.now())
         link.users.append(sentinel)
         master.sentinels[runid] = sentinel
@@ -256,9 +256,9 @@ class Topology:
                 moved += 1
         if moved:
             self.hello_cache.clear()
-            self._peers[runid].drop()
+            self._sentinel_links[runid].drop()
         return moved
 
     def peer_links(self) -> list[InstanceLink]:
         """To all other sentinels."""
-        return [link for link in self._peers.values() if not link.ended]
+        return [link for link in self._sentinel_links.values() if not link.ended]

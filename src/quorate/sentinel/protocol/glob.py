@@ -7,10 +7,10 @@ each at its first place.
 import re
 
 
-class Pattern:
+class GlobPattern:
     """A glob over bytes."""
 
-    __slots__ = ("_first", "_last", "_least", "_middle", "text")
+    __slots__ = ("_first", "_last", "_last_length", "_middle", "text")
 
     def __init__(self, text: bytes, ignore_case: bool = False) -> None:
         self.text = text
@@ -19,7 +19,7 @@ class Pattern:
         self._first = re.compile(pieces[0][0], flags)
         self._last = re.compile(pieces[-1][0] + rb"\Z", flags) if len(pieces) > 1 else None
         self._middle = [re.compile(expression, flags) for expression, _ in pieces[1:-1] if expression]
-        self._least = pieces[-1][1]
+        self._last_length = pieces[-1][1]
         """Bytes that the last piece matches."""
 
     def matches(self, text: bytes) -> bool:
@@ -34,7 +34,7 @@ class Pattern:
             if found is None:
                 return False
             at = found.end()
-        start = len(text) - self._least
+        start = len(text) - self._last_length
         return start >= at and self._last.match(text, start) is not None
 
 
@@ -53,7 +53,7 @@ def _pieces(text: bytes) -> list[tuple[bytes, int]]:
         if byte == b"?":
             byte = b"."
         elif byte == b"[":
-            byte, at = _set(text, at)
+            byte, at = _character_class(text, at)
         else:
             if byte == b"\\" and at < end:
                 byte = text[at : at + 1]
@@ -65,7 +65,7 @@ def _pieces(text: bytes) -> list[tuple[bytes, int]]:
     return pieces
 
 
-def _set(text: bytes, at: int) -> tuple[bytes, int]:
+def _character_class(text: bytes, at: int) -> tuple[bytes, int]:
     """The set that starts behind ``[`` as a regular expression, and where it ends. A set that is not closed goes to the end of the pattern."""
     negated = text[at : at + 1] == b"^"
     at += negated

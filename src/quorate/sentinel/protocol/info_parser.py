@@ -3,18 +3,18 @@
 ROLES = {"master": "master", "slave": "slave", "replica": "slave"}
 
 
-class Report:
+class ParsedInfo:
     """What one INFO says. A field that is missing has the value that the original assumes then."""
 
     __slots__ = (
         "announced",
         "branched_at",
-        "fileless",
         "link_down_ms",
         "link_up",
         "loading",
         "master_host",
         "master_port",
+        "no_config_file",
         "offset",
         "priority",
         "replicas",
@@ -41,21 +41,21 @@ class Report:
                 fields[name] = value
         get = fields.get
         self.runid = get("run_id", "")[:40]
-        self.fileless = get("config_file") == ""
+        self.no_config_file = get("config_file") == ""
         """It was started without a config file."""
         self.role = ROLES.get(get("role", ""), "")
         """``master``, ``slave``, or empty if it does not say."""
-        self.link_down_ms = max(number(get("master_link_down_since_seconds", "0")), 0) * 1000
+        self.link_down_ms = max(parse_number(get("master_link_down_since_seconds", "0")), 0) * 1000
         self.master_host = get("master_host", "")
-        self.master_port = number(get("master_port", "0"))
+        self.master_port = parse_number(get("master_port", "0"))
         self.link_up = get("master_link_status", "") == "up"
-        self.priority = number(get("slave_priority", "100"))
-        self.offset = number(get("slave_repl_offset" if self.role == "slave" else "master_repl_offset", "0"))
+        self.priority = parse_number(get("slave_priority", "100"))
+        self.offset = parse_number(get("slave_repl_offset" if self.role == "slave" else "master_repl_offset", "0"))
         """How far its data is in the stream of writes."""
         self.replid = get("master_replid", "")
         """The history of writes that the offset counts in."""
         self.replid2 = get("master_replid2", "")
-        self.branched_at = number(get("second_repl_offset", "-1"))
+        self.branched_at = parse_number(get("second_repl_offset", "-1"))
         """Where this history went on from ``replid2``: the first offset that is its own."""
         self.announced = get("replica_announced", "1") != "0"
         self.loading = get("loading", "0") != "0"
@@ -63,7 +63,7 @@ class Report:
         self.version = f"{name} {get(f'{name}_version', '')}".strip()
 
 
-def number(text: str) -> int:
+def parse_number(text: str) -> int:
     """A decimal number; 0 for anything else."""
     digits = text[1:] if text[:1] == "-" else text
     return int(text) if digits.isascii() and digits.isdigit() and len(digits) < 20 else 0
@@ -76,4 +76,4 @@ def _replica(value: str) -> tuple[str, int] | None:
     host, port = named.get("ip", ""), named.get("port", "")
     if not host and len(parts) >= 2 and "=" not in value:
         host, port = parts[0], parts[1]
-    return (host, number(port)) if host and 0 < number(port) <= 65535 else None
+    return (host, parse_number(port)) if host and 0 < parse_number(port) <= 65535 else None

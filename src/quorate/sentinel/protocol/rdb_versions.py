@@ -4,14 +4,14 @@ A replica that cannot read its master's snapshot has dropped its own data before
 follow it. Figures: the format that each version writes, found by running them (Redis 6.2 to 8.2, Valkey 8.1 and 9.1) and from the notes of later ones.
 """
 
-from quorate.sentinel.protocol.info_parser import number
+from quorate.sentinel.protocol.info_parser import parse_number
 
 _REDIS = (((8, 8), 14), ((8, 6), 13), ((7, 4), 12), ((7, 2), 11), ((7, 0), 10), ((5, 0), 9))
 """Snapshot format by the first version that writes it; a server reads all formats up to its own."""
 _VALKEY = 11
 
 
-def can_copy(replica: str, master: str) -> bool:
+def can_load_rdb(replica: str, master: str) -> bool:
     """Whether ``replica`` can load what ``master`` sends; both as in ``Instance.version``. True if one is not known."""
     reads, writes = _format(replica), _format(master)
     return not reads or not writes or reads >= writes
@@ -25,7 +25,7 @@ def drops_replicas(version: str) -> bool:
 def _release(version: str) -> tuple[int, int]:
     """Major and minor number; zeros if they are unreadable."""
     parts = version.partition(" ")[2].split(".")[:2]
-    if len(parts) < 2 or any(str(number(part)) != part for part in parts):
+    if len(parts) < 2 or any(str(parse_number(part)) != part for part in parts):
         return 0, 0
     return int(parts[0]), int(parts[1])
 

@@ -3,7 +3,7 @@
 The texts of errors are those that Redis sends before it closes the connection.
 """
 
-from quorate.sentinel.protocol.resp import INLINE_MAX, ProtocolError, integer
+from quorate.sentinel.protocol.resp import INLINE_MAX, ProtocolError, parse_integer
 from quorate.sentinel.protocol.split_args import words
 
 BYTES_MAX = 256 * 1024
@@ -21,7 +21,7 @@ def _words(line: bytes) -> list[bytes]:
     return [word.encode("utf-8", "surrogateescape") for word in found]
 
 
-class Requests:
+class RequestParser:
     """The requests of one connection."""
 
     __slots__ = ("_arguments", "_at", "_buffer", "_left", "_size", "trusted")
@@ -39,7 +39,7 @@ class Requests:
         """Bytes of its arguments so far."""
 
     @property
-    def held(self) -> int:
+    def buffered_bytes(self) -> int:
         """Bytes kept that were not taken."""
         return len(self._buffer) - self._at + self._size
 
@@ -101,7 +101,7 @@ class Requests:
         end = self._line(at, "mbulk")
         if end < 0:
             return -1
-        count = integer(bytes(self._buffer[at + 1 : end]))
+        count = parse_integer(bytes(self._buffer[at + 1 : end]))
         if count is None or count > ARGUMENTS_MAX:
             raise ProtocolError("invalid multibulk length")
         if count > UNAUTHENTICATED_ARGUMENTS and not self.trusted:
@@ -116,7 +116,7 @@ class Requests:
         buffer = self._buffer
         if buffer[at] != 0x24:  # $
             raise ProtocolError(f"expected '$', got '{chr(buffer[at])}'")
-        length = integer(bytes(buffer[at + 1 : end]))
+        length = parse_integer(bytes(buffer[at + 1 : end]))
         if length is None or length < 0 or self._size + length > BYTES_MAX:
             raise ProtocolError("invalid bulk length")
         if length > UNAUTHENTICATED_BULK and not self.trusted:

@@ -61,7 +61,7 @@ class Verbatim(bytes):
     __slots__ = ()
 
 
-class Members(list["Value"]):
+class RespSet(list["Value"]):
     """A set; a list here, because its order is kept on the wire."""
 
     __slots__ = ()
@@ -128,7 +128,7 @@ def _encode(value: Value, protocol: int, pieces: list[bytes]) -> None:
     elif isinstance(value, list):
         mark = b"*"
         if protocol > 2:
-            mark = b">" if isinstance(value, Push) else b"~" if isinstance(value, Members) else b"*"
+            mark = b">" if isinstance(value, Push) else b"~" if isinstance(value, RespSet) else b"*"
         pieces.append(b"%b%d\r\n" % (mark, len(value)))
         for item in value:
             _encode(item, protocol, pieces)
@@ -147,7 +147,7 @@ def _encode(value: Value, protocol: int, pieces: list[bytes]) -> None:
 # ---- reading
 
 
-def integer(text: bytes) -> int | None:
+def parse_integer(text: bytes) -> int | None:
     """A decimal number of 64 bits as Redis reads it: no plus sign, no spaces, no zeros in front."""
     digits = text[1:] if text[:1] == b"-" else text
     if not digits.isdigit() or (digits[:1] == b"0" and text != b"0") or len(digits) > 19:
@@ -156,7 +156,7 @@ def integer(text: bytes) -> int | None:
     return number if -(1 << 63) <= number < 1 << 63 else None
 
 
-class _Open:
+class _OpenAggregate:
     """An array, map, set or push of which values are still to come."""
 
     __slots__ = ("items", "kind", "left")
@@ -171,7 +171,7 @@ _AGGREGATES = frozenset(b"*%~>|")
 _BULKS = frozenset(b"$=!")
 
 
-class Replies:
+class ReplyParser:
     """Reads what a server sends."""
 
     __slots__ = ("_buffer", "_count", "_max", "_open", "_size")
@@ -179,7 +179,7 @@ class Replies:
     def __init__(self, bytes_max: int = REPLY_BYTES_MAX) -> None:
         self._max = bytes_max
         self._buffer = bytearray()
-        self._open: list[_Open] = []
+        self._open: list[_OpenAggregate] = []
         """The outermost one first."""
         self._size = 0
         """Bytes of the unfinished reply that are no longer in the buffer."""
@@ -216,30 +216,30 @@ class Replies:
                 if length > 0 or kind == 0x7C:
                     if len(self._open) >= DEPTH_MAX:
                         raise ProtocolError(f"a reply has more than {DEPTH_MAX} levels")
-                    self._open.append(_Open(kind, length * 2 if kind in b"%|" else length))
-                    self._passed(following - at)
+                    self._open.append(_OpenAggregate(kind, length * 2 if kind in b"%|" else length))
+                    self._account(following - at)
                     at = following
                     continue
                 value = NULL_ARRAY if length < 0 else _aggregate(kind, [])
             else:
                 value = _scalar(kind, line)
-            self._passed(following - at)
+            self._account(following - at)
             at = following
             if self._add(value, replies):
                 self._size = self._count = 0
         del buffer[:at]
         return replies
 
-    def _passed(self, size: int) -> None:
+    def _account(self, size: int) -> None:
         self._size += size
         self._count += 1
         if self._size > self._max or self._count > ITEMS_MAX:
             raise ProtocolError(f"a reply has more than {self._max} bytes or {ITEMS_MAX} values")
 
-    def _length(self, kind: int, line: bytes, most: int) -> int:
-        length = integer(line)
-        if length is None or not -1 <= length <= most:
-            raise ProtocolError(f"invalid length {line[:32]!r} after {chr(kind)!r} in a reply, expected 0 to {most}")
+    def _length(self, kind: int, line: bytes, maximum: int) -> int:
+        length = parse_integer(line)
+        if length is None or not -1 <= length <= maximum:
+            raise ProtocolError(f"invalid length {line[:32]!r} after {chr(kind)!r} in a reply, expected 0 to {maximum}")
         return length
 
     def _add(self, value: Value, replies: list[Value]) -> bool:
@@ -272,7 +272,7 @@ def _aggregate(kind: int, items: list[Value]) -> Value:
     if kind == 0x3E:  # >
         return Push(items)
     if kind == 0x7E:  # ~
-        return Members(items)
+        return RespSet(items)
     try:
         return dict(zip(items[::2], items[1::2], strict=True))
     except TypeError:
@@ -285,7 +285,7 @@ def _scalar(kind: int, line: bytes) -> Value:
     if kind == 0x2D:  # -
         return ReplyError(line.decode("utf-8", "surrogateescape"))
     if kind == 0x3A:  # :
-        number = integer(line)
+        number = parse_integer(line)
         if number is not None:
             return number
     elif kind == 0x5F and not line:  # _

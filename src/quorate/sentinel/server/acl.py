@@ -10,8 +10,8 @@ import copy
 from collections.abc import Callable
 from hashlib import sha256
 
-from quorate.sentinel.protocol.glob import Pattern
-from quorate.sentinel.protocol.resp import Members, Value
+from quorate.sentinel.protocol.glob import GlobPattern
+from quorate.sentinel.protocol.resp import RespSet, Value
 from quorate.sentinel.server.command_table import ALL, CATEGORIES, COMMANDS, Command
 
 DEFAULT = "default"
@@ -52,7 +52,7 @@ class Selector:
         """The rules for commands, without those that later ones made void."""
         self.keys: dict[str, str] = {}
         """Access by pattern: ``RW``, ``R`` or ``W``."""
-        self.channels: dict[str, Pattern] = {}
+        self.channels: dict[str, GlobPattern] = {}
         if all_channels:
             self.apply("allchannels")
 
@@ -67,12 +67,12 @@ class Selector:
 
     # ---- questions
 
-    def runs(self, command: Command, first: bytes) -> bool:
+    def allows(self, command: Command, first: bytes) -> bool:
         return command.name in self.allowed or first.decode("utf-8", "replace").lower() in self.first_arguments.get(
             command.name, ()
         )
 
-    def refused_channel(self, channels: list[bytes], literally: bool) -> bytes | None:
+    def denied_channel(self, channels: list[bytes], literally: bool) -> bytes | None:
         """The first channel that is not allowed. ``literally``: they are patterns, which must be among the rules as they are."""
         if "*" in self.channels:
             return None
@@ -113,7 +113,7 @@ class Selector:
         elif word == "resetchannels":
             self.channels = {}
         elif word in ("allchannels", "&*"):
-            self.channels = {"*": Pattern(b"*")}
+            self.channels = {"*": GlobPattern(b"*")}
         elif rule[:1] in ("~", "%"):
             self._key(rule)
         elif rule[:1] == "&":
@@ -142,7 +142,7 @@ class Selector:
             raise RuleError(_FULL.format("allchannels", "resetchannels", "channels"))
         if _SPACES & set(channel):
             raise RuleError(_SYNTAX)
-        self.channels[channel] = Pattern(_bytes(channel))
+        self.channels[channel] = GlobPattern(_bytes(channel))
 
     def _category(self, rule: str) -> None:
         category = rule[2:]
@@ -150,8 +150,8 @@ class Selector:
             raise RuleError(_UNKNOWN)
         members = [name for name, command in ALL.items() if category in command.categories]
         for name in members:
-            self._switch(name, rule[0] == "+")
-        self._note(rule, lambda known: known == category, "@")
+            self._set_allowed(name, rule[0] == "+")
+        self._record_rule(rule, lambda known: known == category, "@")
 
     def _command(self, rule: str) -> None:
         name, bar, rest = rule[1:].partition("|")
@@ -160,13 +160,13 @@ class Selector:
             raise RuleError(_UNKNOWN)
         if not bar:
             for one in (command, *command.subcommands.values()):
-                self._switch(one.name, rule[0] == "+")
-            self._note(rule, lambda known: known.partition("|")[0] == name)
+                self._set_allowed(one.name, rule[0] == "+")
+            self._record_rule(rule, lambda known: known.partition("|")[0] == name)
         elif not rest:
             raise RuleError(_SYNTAX)
         elif rule[1:] in ALL:
-            self._switch(rule[1:], rule[0] == "+")
-            self._note(rule, lambda known: known == rule[1:])
+            self._set_allowed(rule[1:], rule[0] == "+")
+            self._record_rule(rule, lambda known: known == rule[1:])
         elif f"{name}|{rest.partition('|')[0]}" in ALL:
             raise RuleError("Allowing first-arg of a subcommand is not supported")
         elif rule[0] == "-" or command.subcommands:
@@ -175,21 +175,21 @@ class Selector:
             words = self.first_arguments.setdefault(name, [])
             if rest not in words:
                 words.append(rest)
-            self._note(rule, lambda known: known == rule[1:])
+            self._record_rule(rule, lambda known: known == rule[1:])
 
-    def _switch(self, name: str, on: bool) -> None:
+    def _set_allowed(self, name: str, on: bool) -> None:
         self.first_arguments.pop(name, None)
         if on:
             self.allowed.add(name)
         else:
             self.allowed.discard(name)
 
-    def _note(self, rule: str, void: Callable[[str], bool], kind: str = "") -> None:
+    def _record_rule(self, rule: str, superseded: Callable[[str], bool], kind: str = "") -> None:
         """Keep ``rule``, and drop the earlier ones about the same."""
         kept = [
             known
             for known in self.commands[1:]
-            if known.startswith("@", 1) != bool(kind) or not void(known[1 + len(kind) :])
+            if known.startswith("@", 1) != bool(kind) or not superseded(known[1 + len(kind) :])
         ]
         self.commands = [self.commands[0], *kept, rule]
 
@@ -224,25 +224,25 @@ class User:
 
     # ---- questions
 
-    def refuses(self, command: Command, arguments: list[bytes]) -> tuple[str, str] | None:
+    def denial(self, command: Command, arguments: list[bytes]) -> tuple[str, str] | None:
         """Why a command may not be run: ``command`` and its name, or ``channel`` and the channel."""
         first = arguments[0] if arguments else b""
         reason: tuple[str, str] = "command", command.name
         for selector in self.selectors:
-            if not selector.runs(command, first):
+            if not selector.allows(command, first):
                 continue
             channels = arguments if "subscribe" in command.name else arguments[:1]
             if "pubsub" not in command.flags or "unsubscribe" in command.name:
                 return None
-            refused = selector.refused_channel(channels, command.name == "psubscribe")
-            if refused is None:
+            denied = selector.denied_channel(channels, command.name == "psubscribe")
+            if denied is None:
                 return None
-            reason = "channel", refused.decode("utf-8", "surrogateescape")
+            reason = "channel", denied.decode("utf-8", "surrogateescape")
         return reason
 
-    def may_hear(self, channels: list[bytes], patterns: list[bytes]) -> bool:
+    def may_subscribe(self, channels: list[bytes], patterns: list[bytes]) -> bool:
         return any(
-            selector.refused_channel(channels, False) is None and selector.refused_channel(patterns, True) is None
+            selector.denied_channel(channels, False) is None and selector.denied_channel(patterns, True) is None
             for selector in self.selectors
         )
 
@@ -264,11 +264,11 @@ class User:
     def __str__(self) -> str:
         return f"user {self.name} {' '.join(self.rules())}"
 
-    def described(self) -> dict[Value, Value]:
+    def describe(self) -> dict[Value, Value]:
         """As ACL GETUSER has it."""
         main, *others = self.selectors
         return {
-            b"flags": Members(flag.encode() for flag in self.flags()),
+            b"flags": RespSet(flag.encode() for flag in self.flags()),
             b"passwords": [one.encode() for one in self.passwords],
             **_described(main),
             b"selectors": [_described(other) for other in others],

@@ -6,7 +6,7 @@ they are not ``listed``, because clients and tests count. Complexities and one-l
 
 import re
 
-from quorate.sentinel.protocol.resp import Members, ReplyError, Value
+from quorate.sentinel.protocol.resp import ReplyError, RespSet, Value
 
 _CATEGORY_NAMES = (
     "keyspace read write set sortedset list hash string bitmap hyperloglog geo stream pubsub admin fast slow blocking dangerous"
@@ -147,16 +147,16 @@ class Argument:
         self.inner = inner
 
     def docs(self) -> Value:
-        described: dict[Value, Value] = {b"name": self.name.encode(), b"type": self.kind.encode()}
+        docs: dict[Value, Value] = {b"name": self.name.encode(), b"type": self.kind.encode()}
         if self.token:
-            described[b"token"] = self.token.encode()
+            docs[b"token"] = self.token.encode()
         if self.since:
-            described[b"since"] = self.since.encode()
+            docs[b"since"] = self.since.encode()
         if self.flags:
-            described[b"flags"] = Members(self.flags)
+            docs[b"flags"] = RespSet(self.flags)
         if self.inner:
-            described[b"arguments"] = [argument.docs() for argument in self.inner]
-        return described
+            docs[b"arguments"] = [argument.docs() for argument in self.inner]
+        return docs
 
     def usage(self) -> str:
         """As HELP has it."""
@@ -236,31 +236,29 @@ class Command:
         return [
             self.name.encode(),
             self.arity,
-            Members(self.flags),
+            RespSet(self.flags),
             0,
             0,
             0,
-            Members("@" + category for category in self.categories),
-            Members(tip.encode() for tip in self.tips),
-            Members(),
-            [one.info() for one in self.subcommands.values() if one.listed] or Members(),
+            RespSet("@" + category for category in self.categories),
+            RespSet(tip.encode() for tip in self.tips),
+            RespSet(),
+            [one.info() for one in self.subcommands.values() if one.listed] or RespSet(),
         ]
 
     def docs(self) -> dict[Value, Value]:
-        described: dict[Value, Value] = {
+        docs: dict[Value, Value] = {
             b"summary": self.summary.encode(),
             b"since": self.since.encode(),
             b"group": self.group.encode(),
         }
         if self.complexity:
-            described[b"complexity"] = self.complexity.encode()
+            docs[b"complexity"] = self.complexity.encode()
         if self.arguments:
-            described[b"arguments"] = [argument.docs() for argument in self.arguments]
+            docs[b"arguments"] = [argument.docs() for argument in self.arguments]
         if self.subcommands:
-            described[b"subcommands"] = {
-                one.name.encode(): one.docs() for one in self.subcommands.values() if one.listed
-            }
-        return described
+            docs[b"subcommands"] = {one.name.encode(): one.docs() for one in self.subcommands.values() if one.listed}
+        return docs
 
     def help(self) -> list[Value]:
         """The answer to HELP: a line for each subcommand's form, an indented one for what it does."""

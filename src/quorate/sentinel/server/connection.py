@@ -14,12 +14,19 @@ from quorate.common.internal_errors import Watchdog
 from quorate.net.time_slicing import TimeSlicer
 from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.monitor.monitor import Monitor
-from quorate.sentinel.protocol.requests import Requests
+from quorate.sentinel.protocol.requests import RequestParser
 from quorate.sentinel.protocol.resp import ProtocolError, ReplyError, Value, encode
 from quorate.sentinel.server.acl import DEFAULT
-from quorate.sentinel.server.process import Process, Traffic
+from quorate.sentinel.server.process import ServerProcess, ServerStats
 from quorate.sentinel.server.pubsub import Channels
-from quorate.sentinel.server.responses import INTERNAL_ERROR, REPLIES_ON, REPLIES_SKIP, Answer, Later, Several
+from quorate.sentinel.server.responses import (
+    INTERNAL_ERROR,
+    REPLIES_ON,
+    REPLIES_SKIP,
+    CommandResult,
+    DeferredReply,
+    MultipleReplies,
+)
 from quorate.sentinel.server.users import Users
 
 log = getLogger(__name__)
@@ -56,7 +63,6 @@ class Client:
 
     __slots__ = (
         "_busy",
-        "_called",
         "_connection",
         "_ending",
         "_incomplete_since",
@@ -64,6 +70,7 @@ class Client:
         "_out_bytes",
         "_reading",
         "_requests",
+        "_scheduled",
         "_slow",
         "_timer",
         "_unread_since",
@@ -71,35 +78,35 @@ class Client:
         "address",
         "authenticated",
         "channels",
-        "clients",
         "connected_at",
-        "heard_at",
         "id",
-        "kept",
         "last_command",
+        "last_request_at",
         "library",
         "local",
         "name",
+        "no_evict",
         "patterns",
         "protocol",
         "replies",
         "request",
+        "server",
         "tracking",
         "username",
     )
 
-    def __init__(self, clients: "Clients") -> None:
-        self.clients = clients
+    def __init__(self, server: "SentinelServer") -> None:
+        self.server = server
         self._connection: Connection | None = None
-        self._requests = Requests()
+        self._requests = RequestParser()
         self._out: list[bytes] = []
         self._out_bytes = 0
         self._busy = False
         """Requests are being run; what they give is written at the end."""
-        self._called = False
+        self._scheduled = False
         """More requests are there, and will be run in the next turn."""
         self._reading = True
-        self._waiting: Later | None = None
+        self._waiting: DeferredReply | None = None
         """The answer to the last request, while it is still to come."""
         self._slow = False
         """The client does not take what it is sent."""
@@ -112,9 +119,9 @@ class Client:
         self.id = 0
         self.address = ("", 0)
         self.local = ("", 0)
-        self.connected_at = self.heard_at = clients.env.now()
+        self.connected_at = self.last_request_at = server.env.now()
         self.protocol = 2
-        self.authenticated = clients.users.open
+        self.authenticated = server.users.open
         """Logged in, or came when that was not needed."""
         self.username = DEFAULT
         self.name = b""
@@ -124,7 +131,7 @@ class Client:
         self.request: list[bytes] = []
         """The words of the request that is being run, as the client wrote them."""
         self.replies = REPLIES_ON
-        self.kept = False
+        self.no_evict = False
         """CLIENT NO-EVICT; a sentinel evicts nobody."""
         self.tracking: Tracking | None = None
         self.channels: dict[bytes, None] = {}
@@ -136,25 +143,25 @@ class Client:
         self._connection = connection
         self.address = connection.peer
         self.local = connection.local
-        refusal = self.clients.admit(self)
-        if refusal:
-            log.warning("refused a client from %s:%d: %s", *self.address, refusal)
-            connection.write(encode(ReplyError(refusal)))
+        rejection = self.server.admit(self)
+        if rejection:
+            log.warning("refused a client from %s:%d: %s", *self.address, rejection)
+            connection.write(encode(ReplyError(rejection)))
             self.close()
-        elif self.clients.config.timeout_s:
-            self._watch()
+        elif self.server.config.timeout_s:
+            self._check_timeouts()
 
     def received(self, data: bytes) -> None:
-        traffic = self.clients.traffic
-        traffic.reads += 1
-        traffic.input += len(data)
-        self.heard_at = self.clients.env.now()
+        stats = self.server.stats
+        stats.reads += 1
+        stats.input += len(data)
+        self.last_request_at = self.server.env.now()
         self._requests.add(data)
-        if not self._called:
-            if self.clients.arrivals.full():
-                self._wait()
+        if not self._scheduled:
+            if self.server.slicer.full():
+                self._yield_turn()
             else:
-                self.go_on()
+                self.process_requests()
 
     def writing_paused(self) -> None:
         self._slow = True
@@ -162,7 +169,7 @@ class Client:
 
     def writing_resumed(self) -> None:
         self._slow = False
-        self.clients.env.call_soon(self.go_on)
+        self.server.env.call_soon(self.process_requests)
 
     def closed(self, reason: str) -> None:
         log.debug("client %d, %s:%d: %s", self.id, *self.address, reason)
@@ -172,10 +179,10 @@ class Client:
         if self._timer is not None:
             self._timer.cancel()
         for channel in self.channels:
-            self.clients.channels.unsubscribe(self, channel)
+            self.server.channels.unsubscribe(self, channel)
         for pattern in self.patterns:
-            self.clients.channels.unsubscribe_pattern(self, pattern)
-        self.clients.left(self)
+            self.server.channels.unsubscribe_pattern(self, pattern)
+        self.server.remove(self)
 
     def close(self) -> None:
         """Send what is queued and hang up; no more requests are run."""
@@ -194,7 +201,7 @@ class Client:
     @property
     def unread(self) -> int:
         """Bytes received of requests that have not been run."""
-        return self._requests.held
+        return self._requests.buffered_bytes
 
     @property
     def unsent(self) -> int:
@@ -214,41 +221,41 @@ class Client:
             self._reading = reading
             (self._connection.resume_reading if reading else self._connection.pause_reading)()
 
-    def _wait(self) -> None:
+    def _yield_turn(self) -> None:
         """Go on in one of the next turns of the loop."""
-        self._called = True
+        self._scheduled = True
         self._read(False)
-        self.clients.arrivals.wait(self._turn)
+        self.server.slicer.wait(self._resume)
 
-    def _turn(self) -> None:
-        self._called = False
-        self.go_on()
+    def _resume(self) -> None:
+        self._scheduled = False
+        self.process_requests()
 
-    def go_on(self) -> None:
+    def process_requests(self) -> None:
         """Run the requests that are there, as far as nothing is in the way."""
         if self._busy:
             return
-        clients = self.clients
+        server = self.server
         first = True
         self._busy = True
         try:
-            while not (self._ending or self._waiting or self._slow or clients.paused):
-                if not first and (self._out_bytes >= TURN_BYTES or clients.arrivals.full()):
-                    if not self._called:
-                        self._wait()
+            while not (self._ending or self._waiting or self._slow or server.paused):
+                if not first and (self._out_bytes >= TURN_BYTES or server.slicer.full()):
+                    if not self._scheduled:
+                        self._yield_turn()
                     break
                 first = False
-                self._requests.trusted = self.authenticated or clients.users.open
+                self._requests.trusted = self.authenticated or server.users.open
                 request = self._requests.take()
                 if request is None:
                     break
                 self._incomplete_since = 0
                 self.request = request
                 try:
-                    self._answer(clients.dispatch(self, request))
+                    self._reply(server.dispatch(self, request))
                 except Exception:
                     log.exception("command %s of client %d failed", self.last_command, self.id)
-                    self._answer(INTERNAL_ERROR)
+                    self._reply(INTERNAL_ERROR)
                 self.request = []
         except ProtocolError as error:
             log.warning("client %d, %s:%d, broke the protocol: %s", self.id, *self.address, error)
@@ -260,38 +267,38 @@ class Client:
         if self._ending:
             self.close()
             return
-        self._read(not (self._called or self._waiting or self._slow or clients.paused))
+        self._read(not (self._scheduled or self._waiting or self._slow or server.paused))
         self._note_incomplete()
 
-    def _answer(self, answer: Answer) -> None:
-        if isinstance(answer, Later):
-            if not answer.done:
-                self._waiting = answer
-                answer.then(partial(self._late, answer))
+    def _reply(self, result: CommandResult) -> None:
+        if isinstance(result, DeferredReply):
+            if not result.done:
+                self._waiting = result
+                result.then(partial(self._deferred_reply, result))
                 return
-            answer = answer.value
-        if isinstance(answer, Several):
-            for value in answer:
+            result = result.value
+        if isinstance(result, MultipleReplies):
+            for value in result:
                 self._send(encode(value, self.protocol))
             return
-        if isinstance(answer, ReplyError):
-            self.clients.traffic.errors += 1
+        if isinstance(result, ReplyError):
+            self.server.stats.errors += 1
         if self.replies == REPLIES_ON:
-            self._send(encode(answer, self.protocol))
+            self._send(encode(result, self.protocol))
         elif self.replies == REPLIES_SKIP:
             self.replies = REPLIES_ON
 
     def failure(self) -> Callable[[], None] | None:
         """A function that fails the command under way, if there is one, unless it has its answer by then."""
-        return None if self._waiting is None else partial(self._late, self._waiting, INTERNAL_ERROR)
+        return None if self._waiting is None else partial(self._deferred_reply, self._waiting, INTERNAL_ERROR)
 
-    def _late(self, later: Later, value: Value) -> None:
-        if later is not self._waiting:
+    def _deferred_reply(self, deferred: DeferredReply, value: Value) -> None:
+        if deferred is not self._waiting:
             return
         self._waiting = None
         if self._connection is not None:
-            self._answer(value)
-            self.go_on()
+            self._reply(value)
+            self.process_requests()
 
     def _send(self, data: bytes) -> None:
         self._out.append(data)
@@ -299,9 +306,9 @@ class Client:
 
     def _flush(self) -> None:
         if self._out and self._connection is not None:
-            traffic = self.clients.traffic
-            traffic.writes += 1
-            traffic.output += self._out_bytes
+            stats = self.server.stats
+            stats.writes += 1
+            stats.output += self._out_bytes
             self._connection.write(self._out[0] if len(self._out) == 1 else b"".join(self._out))
         self._out.clear()
         self._out_bytes = 0
@@ -316,7 +323,7 @@ class Client:
             return
         self._flush()
         queued = self._connection.queued()
-        now = self.clients.env.now()
+        now = self.server.env.now()
         if queued <= UNREAD_LONG_MAX:
             self._unread_since = 0
         elif not self._unread_since:
@@ -328,21 +335,21 @@ class Client:
     # ---- time
 
     def _note_incomplete(self) -> None:
-        if not self._reading or not self._requests.held:
+        if not self._reading or not self._requests.buffered_bytes:
             self._incomplete_since = 0
         elif not self._incomplete_since:
-            self._incomplete_since = self.clients.env.now()
+            self._incomplete_since = self.server.env.now()
             if self._timer is None:
-                self._watch()
+                self._check_timeouts()
 
-    def _watch(self) -> None:
+    def _check_timeouts(self) -> None:
         """Hang up if the client is late; else look again when it would be."""
-        now = self.clients.env.now()
+        now = self.server.env.now()
         deadlines = [self._incomplete_since + REQUEST_TIME] if self._incomplete_since else []
-        idle = self.clients.config.timeout_s * SECOND
+        idle = self.server.config.timeout_s * SECOND
         if idle:
             # a subscriber may be silent for ever
-            last = now if self.channels or self.patterns or self._waiting else self.heard_at
+            last = now if self.channels or self.patterns or self._waiting else self.last_request_at
             deadlines.append(last + idle)
         self._timer = None
         if not deadlines or self._connection is None:
@@ -351,14 +358,14 @@ class Client:
             log.info("closing client %d, %s:%d: it was silent for too long", self.id, *self.address)
             self.kill()
         else:
-            self._timer = self.clients.env.call_at(min(deadlines), self._watch)
+            self._timer = self.server.env.call_at(min(deadlines), self._check_timeouts)
 
 
-Dispatch = Callable[[Client, list[bytes]], Answer]
+Dispatch = Callable[[Client, list[bytes]], CommandResult]
 """Runs one request of a client (``commands.dispatch.run``)."""
 
 
-class Clients:
+class SentinelServer:
     """The connections, and everything that their commands reach."""
 
     def __init__(
@@ -367,7 +374,7 @@ class Clients:
         config: SentinelConfig,
         monitor: Monitor,
         channels: Channels,
-        process: Process,
+        process: ServerProcess,
         dispatch: Dispatch,
     ) -> None:
         """``channels`` is where the monitor's events are published. Raises ConfigError if the rules of a user are wrong."""
@@ -378,8 +385,8 @@ class Clients:
         self.process = process
         self.dispatch = dispatch
         self.users = Users(config)
-        self.traffic = Traffic(env.now())
-        self.arrivals = TimeSlicer(env)
+        self.stats = ServerStats(env.now())
+        self.slicer = TimeSlicer(env)
         self._watchdog = Watchdog(env, lambda: filter(None, [client.failure() for client in self.connected.values()]))
         self.started = env.now()
         self.connected: dict[int, Client] = {}
@@ -402,12 +409,12 @@ class Clients:
     def admit(self, client: Client) -> str:
         """Count a new connection in; the error for the client if it has to go."""
         config = self.config
-        self.traffic.connections += 1
+        self.stats.connections += 1
         if len(self.connected) >= config.max_clients:
-            self.traffic.rejected += 1
+            self.stats.rejected += 1
             return "ERR max number of clients reached"
         if config.protected_mode and self.users.open and client.address[0] not in ("127.0.0.1", "::1"):
-            self.traffic.rejected += 1
+            self.stats.rejected += 1
             return (
                 "DENIED This sentinel runs in protected mode and has no password, so it takes connections from its own machine only. "
                 "Set a password (requirepass, or a rule for the user default), or protected-mode no, in its configuration file."
@@ -417,7 +424,7 @@ class Clients:
         self.connected[client.id] = client
         return ""
 
-    def left(self, client: Client) -> None:
+    def remove(self, client: Client) -> None:
         self.connected.pop(client.id, None)
 
     # ---- CLIENT PAUSE
@@ -440,7 +447,7 @@ class Clients:
             self._pause = None
         self._paused_until = 0
         for client in list(self.connected.values()):
-            self.env.call_soon(client.go_on)
+            self.env.call_soon(client.process_requests)
 
     # ---- users
 
@@ -448,5 +455,5 @@ class Clients:
         """Hang up on clients whose user is gone, or may no longer hear what they subscribed to."""
         for client in list(self.connected.values()):
             user = self.users.by_name.get(client.username)
-            if user is None or not user.may_hear(list(client.channels), list(client.patterns)):
+            if user is None or not user.may_subscribe(list(client.channels), list(client.patterns)):
                 client.kill()

@@ -8,14 +8,14 @@ from quorate.common.metrics import CONTENT_TYPE, Family, encode, labelled, proce
 from quorate.common.process_usage import ProcessUsage
 from quorate.net.http.message import Request, Response, method_not_allowed, not_found
 from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, Master
-from quorate.sentinel.server.connection import Clients
+from quorate.sentinel.server.connection import SentinelServer
 
 PATH = "/metrics"
 
 _Sample = tuple[dict[str, str], float]
 
 
-class Writes(Protocol):
+class WriteStats(Protocol):
     """How often the state was written, and how long that took."""
 
     writes: int
@@ -27,10 +27,10 @@ class Metrics:
     """A router for PATH."""
 
     def __init__(
-        self, clients: Clients, writes: Writes, events: Mapping[str, int], usage: Callable[[], ProcessUsage]
+        self, server: SentinelServer, writes: WriteStats, events: Mapping[str, int], usage: Callable[[], ProcessUsage]
     ) -> None:
         """``events``: how often each was published."""
-        self._clients = clients
+        self._server = server
         self._writes = writes
         self._events = events
         self._usage = usage
@@ -43,7 +43,7 @@ class Metrics:
         return Response(200, encode([*self.collect(), *process_families(self._usage())]), CONTENT_TYPE)
 
     def collect(self) -> Iterator[Family]:
-        masters = self._clients.monitor.masters.values()
+        masters = self._server.monitor.masters.values()
 
         def each(name: str, text: str, values: Iterable[float]) -> Family:
             labels = [{"master": master.name} for master in masters]
@@ -65,17 +65,17 @@ class Metrics:
             "sentinels_usable", "Sentinels that are not down, this one included", map(_usable_sentinels, masters)
         )
         yield each("config_epoch", "Epoch of the election that chose this master", (m.config_epoch for m in masters))
-        yield _one("current_epoch", "The highest epoch seen", "gauge", self._clients.config.current_epoch)
+        yield _one("current_epoch", "The highest epoch seen", "gauge", self._server.config.current_epoch)
         yield _one(
-            "tilt", "1 while it takes no decisions, for its clock jumped", "gauge", self._clients.monitor.tilt.active
+            "tilt", "1 while it takes no decisions, for its clock jumped", "gauge", self._server.monitor.tilt.active
         )
         events = [({"event": name}, float(count)) for name, count in self._events.items()]
         yield _family("events", "Events published", "counter", events)
         yield internal_errors.metric()
-        traffic = self._clients.traffic
-        yield _one("clients", "Clients connected", "gauge", len(self._clients.connected))
-        yield _one("connections", "Connections accepted", "counter", traffic.connections)
-        yield _one("commands", "Commands of clients", "counter", traffic.commands)
+        stats = self._server.stats
+        yield _one("server", "Clients connected", "gauge", len(self._server.connected))
+        yield _one("connections", "Connections accepted", "counter", stats.connections)
+        yield _one("commands", "Commands of clients", "counter", stats.commands)
         yield _one("state_writes", "Times that the configuration file was written", "counter", self._writes.writes)
         yield _one("state_write_failures", "Times that it could not be", "counter", self._writes.failures)
         yield _one("state_write_seconds", "Time that writing took", "counter", self._writes.seconds)

@@ -1,18 +1,18 @@
 """All clients of one sentinel, and what their commands work on.
 
-``accept`` is what ``Environment.listen`` gets: it makes the handler of one connection. ``node.sentinel`` derives from ``Process`` what the commands
+``accept`` is what ``Environment.listen`` gets: it makes the handler of one connection. ``node.sentinel`` derives from ``ServerProcess`` what the commands
 need of the process around them; as it is here it has nothing, which is enough for a simulation.
 """
 
 from collections.abc import Callable
 
 from quorate.common.environment import MILLISECOND
-from quorate.sentinel.server.scripts import Scripts
+from quorate.sentinel.server.scripts import ScriptQueue
 
 SECOND = 1000 * MILLISECOND
 
 
-class Process:
+class ServerProcess:
     """The process around a sentinel, as far as commands have to do with it."""
 
     run_id = "0" * 40
@@ -22,7 +22,7 @@ class Process:
     config_file = ""
     system = ""
     """Operating system and architecture."""
-    scripts: Scripts | None = None
+    scripts: ScriptQueue | None = None
 
     def cpu_seconds(self) -> tuple[float, float, float, float]:
         """Used so far: system and user time of the process, and of its ended children."""
@@ -44,7 +44,7 @@ class Process:
         done("there is no ACL file")
 
 
-class Traffic:
+class ServerStats:
     """What INFO counts."""
 
     __slots__ = (
@@ -75,7 +75,7 @@ class Traffic:
         """When rates were taken last, and the commands, input and output up to then."""
         self.rates = 0.0, 0.0, 0.0
 
-    def measured(self, now: int) -> tuple[float, float, float]:
+    def current_rates(self, now: int) -> tuple[float, float, float]:
         """Commands, and bytes in and out, for each second since this was asked last (a second ago or more)."""
         then, *before = self.since
         if now - then >= SECOND:

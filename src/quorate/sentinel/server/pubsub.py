@@ -6,7 +6,7 @@ patterns that match it gets the message once for each. Each message is encoded o
 
 from typing import Protocol
 
-from quorate.sentinel.protocol.glob import Pattern
+from quorate.sentinel.protocol.glob import GlobPattern
 from quorate.sentinel.protocol.resp import Push, Value, encode
 
 
@@ -27,7 +27,7 @@ class Channels:
 
     def __init__(self) -> None:
         self._channels: dict[bytes, dict[Subscriber, None]] = {}
-        self._patterns: dict[bytes, tuple[Pattern, dict[Subscriber, None]]] = {}
+        self._patterns: dict[bytes, tuple[GlobPattern, dict[Subscriber, None]]] = {}
 
     @property
     def channels(self) -> int:
@@ -48,7 +48,7 @@ class Channels:
 
     def subscribe_pattern(self, subscriber: Subscriber, pattern: bytes) -> None:
         if pattern not in self._patterns:
-            self._patterns[pattern] = Pattern(pattern), {}
+            self._patterns[pattern] = GlobPattern(pattern), {}
         self._patterns[pattern][1][subscriber] = None
 
     def unsubscribe_pattern(self, subscriber: Subscriber, pattern: bytes) -> None:
@@ -74,10 +74,10 @@ class Channels:
 
 def _deliver(subscribers: dict[Subscriber, None], message: list[Value]) -> int:
     encoded: dict[int, bytes] = {}
-    everybody = list(subscribers)  # a subscriber that is too slow is dropped while it is told
-    for subscriber in everybody:
+    recipients = list(subscribers)  # a subscriber that is too slow is dropped while it is told
+    for subscriber in recipients:
         data = encoded.get(subscriber.protocol)
         if data is None:
             data = encoded[subscriber.protocol] = encode(Push(message), subscriber.protocol)
         subscriber.deliver(data)
-    return len(everybody)
+    return len(recipients)

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from quorate.sentinel.protocol.resp import ReplyError, Value
 
 
-class Later:
+class DeferredReply:
     """The answer of a command that has to wait: call it once, with the value."""
 
     __slots__ = ("_then", "done", "value")
@@ -24,26 +24,26 @@ class Later:
 
     def outcome(self, error: str) -> None:
         """The answer is OK, unless there is an error."""
-        self(failure(error) if error else "OK")
+        self(error_reply(error) if error else "OK")
 
     def then(self, callback: Callable[[Value], None]) -> None:
         self._then = callback
 
 
-class Several(list[Value]):
+class MultipleReplies(list[Value]):
     """Answers that are sent one after the other, even to a client that wants none (CLIENT REPLY OFF); possibly none."""
 
 
-Answer = Value | Later | Several
+CommandResult = Value | DeferredReply | MultipleReplies
 
 
-def failure(text: str) -> ReplyError:
+def error_reply(text: str) -> ReplyError:
     """An error reply; ``ERR`` is put before a text that has no code of its own (a first word in capitals)."""
     code = text.partition(" ")[0]
     return ReplyError(text if code.isalpha() and code.isupper() and len(code) > 1 else "ERR " + text)
 
 
-def wrong_use(request: list[bytes]) -> ReplyError:
+def subcommand_error(request: list[bytes]) -> ReplyError:
     """A subcommand got more arguments than it has a use for."""
     container, subcommand = (word.decode("utf-8", "surrogateescape") for word in request[:2])
     return ReplyError(

@@ -8,29 +8,29 @@ from quorate.sentinel.config.model import SentinelConfig
 from quorate.sentinel.protocol.resp import Value
 from quorate.sentinel.server.acl import DEFAULT, RuleError, User, merge_selectors, password_hash
 
-GROUPING = 60_000 * MILLISECOND
+ACL_LOG_GROUPING = 60_000 * MILLISECOND
 """Refusals of the same kind within this time are one entry of the log."""
 
 
-class Refusal:
+class AclLogEntry:
     """One entry of ACL LOG."""
 
     __slots__ = ("client", "count", "created", "key")
 
-    def __init__(self, reason: str, thing: str, username: str, client: str, now: int) -> None:
-        self.key = reason, thing, username
+    def __init__(self, reason: str, target: str, username: str, client: str, now: int) -> None:
+        self.key = reason, target, username
         self.client = client
         """The client's line of CLIENT LIST."""
         self.created = now
         self.count = 1
 
-    def described(self, now: int) -> dict[Value, Value]:
-        reason, thing, username = self.key
+    def describe(self, now: int) -> dict[Value, Value]:
+        reason, target, username = self.key
         return {
             b"count": self.count,
             b"reason": reason.encode(),
             b"context": b"toplevel",
-            b"object": thing.encode("utf-8", "surrogateescape"),
+            b"object": target.encode("utf-8", "surrogateescape"),
             b"username": username.encode("utf-8", "surrogateescape"),
             b"age-seconds": (now - self.created) // MILLISECOND / 1000,
             b"client-info": self.client.encode("utf-8", "surrogateescape"),
@@ -43,7 +43,7 @@ class Users:
     def __init__(self, config: SentinelConfig) -> None:
         """Raises ConfigError if a rule of the configuration is wrong. An ACL file is loaded by ``load``, before the first client."""
         self._config = config
-        self.refusals: deque[Refusal] = deque()
+        self.acl_log: deque[AclLogEntry] = deque()
         """The newest first."""
         default = User(DEFAULT)
         for rule in ("on", "nopass", "allkeys", "allchannels", "allcommands"):
@@ -53,11 +53,11 @@ class Users:
         self.by_name = {DEFAULT: default}
         for name, rules in config.users.items():
             try:
-                self.by_name[name] = self._made(name, rules)
+                self.by_name[name] = self._build(name, rules)
             except RuleError as error:
                 raise ConfigError(f"user {name}: {error}") from None
 
-    def _made(self, name: str, rules: list[str]) -> User:
+    def _build(self, name: str, rules: list[str]) -> User:
         user = self._new(name)
         for rule in merge_selectors(rules):
             user.apply(rule)
@@ -97,15 +97,15 @@ class Users:
             except RuleError as error:
                 raise RuleError(f"Error in ACL SETUSER modifier '{rule}': {error}") from None
         self.by_name[name] = user
-        self._remember()
+        self._update_config()
         return user
 
     def remove(self, name: str) -> bool:
         removed = self.by_name.pop(name, None) is not None
-        self._remember()
+        self._update_config()
         return removed
 
-    def _remember(self) -> None:
+    def _update_config(self) -> None:
         """So that the configuration file has them when it is written next."""
         if not self._config.aclfile:
             self._config.users = {user.name: user.rules() for user in self.sorted()}
@@ -130,7 +130,7 @@ class Users:
                 errors += f"WARNING: Duplicate user '{words[1]}' found on line {number}. "
             else:
                 try:
-                    users[words[1]] = self._made(words[1], words[2:])
+                    users[words[1]] = self._build(words[1], words[2:])
                 except RuleError as error:
                     errors += f"{where}: {error}. "
         if errors:
@@ -140,13 +140,13 @@ class Users:
 
     # ---- the log
 
-    def refused(self, reason: str, thing: str, username: str, client: str, now: int) -> None:
-        entry = Refusal(reason, thing, username, client, now)
-        for known in self.refusals:
-            if known.key == entry.key and now - known.created <= GROUPING:
+    def log_denial(self, reason: str, target: str, username: str, client: str, now: int) -> None:
+        entry = AclLogEntry(reason, target, username, client, now)
+        for known in self.acl_log:
+            if known.key == entry.key and now - known.created <= ACL_LOG_GROUPING:
                 entry.count += known.count
-                self.refusals.remove(known)
+                self.acl_log.remove(known)
                 break
-        self.refusals.appendleft(entry)
-        while len(self.refusals) > self._config.acllog_max_len:
-            self.refusals.pop()
+        self.acl_log.appendleft(entry)
+        while len(self.acl_log) > self._config.acllog_max_len:
+            self.acl_log.pop()

@@ -17,7 +17,7 @@ from quorate.simulation.engine.network import Network, NetworkConditions
 from quorate.simulation.engine.result import InvariantError
 from quorate.simulation.engine.scheduler import RandomStream
 from quorate.simulation.engine.world import World
-from quorate.verification.checkers.log_agreement import BrokenPromise
+from quorate.verification.checkers.log_agreement import LogInvariantError
 
 
 class Incarnation(Protocol):
@@ -30,7 +30,7 @@ class Incarnation(Protocol):
         """In the process. Raises what recovery raises."""
 
 
-_CHECKER_ERRORS = InvariantError | BrokenPromise
+_CHECKER_ERRORS = InvariantError | LogInvariantError
 """What a judge raises in the midst of the production code."""
 AnyIncarnation = TypeVar("AnyIncarnation", bound=Incarnation)
 AnyDisks = TypeVar("AnyDisks", bound=Volumes)

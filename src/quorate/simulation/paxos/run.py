@@ -147,7 +147,7 @@ class Run(run.Run[World]):
         unknown = Counter(op.key for op in operations if op.outcome == "unknown" and op.name != "get")
         decidable = History(model="kv")
         decidable.operations = [op for op in operations if unknown[op.key] <= invariants.SEARCH_UNKNOWN_MAX]
-        report = table.judge(decidable)
+        report = table.check_history(decidable)
         if report.outcome == "violation":
             self.world.report_violation(f"history: {report.summary}")
             self.world.trace.note(self.world.scheduler.now, kinds.FAILURE, "", text=report.details)

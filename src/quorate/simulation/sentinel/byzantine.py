@@ -15,11 +15,11 @@ from quorate.simulation.engine.scheduler import RandomStream
 _JUMP: Final = 1 << 32
 """Elections that the liar pretends to know of, at most."""
 _INVALID: Final = (*ABSURD_64, 1 << 64, -1)
-_NOWHERE: Final = "10.0.1.98,6379"
+_UNUSED_ADDRESS: Final = "10.0.1.98,6379"
 """No server has this address."""
 
 
-def tell(stream: RandomStream, monitor: Monitor, master: Master) -> None:
+def send_invalid(stream: RandomStream, monitor: Monitor, master: Master) -> None:
     """Send one lie to another sentinel, whether or not the master is down."""
     if not master.sentinels:
         return
@@ -32,10 +32,10 @@ def tell(stream: RandomStream, monitor: Monitor, master: Master) -> None:
         )
         return
     config_epoch = stream.choice(_INVALID) if stream.chance(0.5) else 0
-    hello = f"{link.local_address},{config.port},{config.my_id},{epoch},{master.name},{_NOWHERE},{config_epoch}"
+    hello = f"{link.local_address},{config.port},{config.my_id},{epoch},{master.name},{_UNUSED_ADDRESS},{config_epoch}"
     link.send(None, "PUBLISH", CHANNEL, hello[: stream.between(0, hello.rindex(","))] if stream.chance(0.2) else hello)
 
 
-def vote(stream: RandomStream, my_id: str, leader: str, epoch: int) -> tuple[str, int]:
+def corrupt_vote(stream: RandomStream, my_id: str, leader: str, epoch: int) -> tuple[str, int]:
     """What the liar answers in place of its vote."""
     return (stream.choice((leader, my_id)), stream.choice(ABSURD_64)) if stream.chance(0.5) else (leader, epoch)

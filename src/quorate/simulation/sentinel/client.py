@@ -8,18 +8,18 @@ from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from quorate.common.environment import Connection, Timer
-from quorate.sentinel.protocol.resp import Replies, ReplyError, Value, command
+from quorate.sentinel.protocol.resp import ReplyError, ReplyParser, Value, command
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.machine import SimulatedEnvironment
 from quorate.simulation.engine.scheduler import MILLISECOND, RandomStream, Scheduler
 from quorate.simulation.engine.trace import Trace
-from quorate.simulation.sentinel.replication import Peer
+from quorate.simulation.sentinel.replication import RedisHandler
 
-_PATIENCE: Final = 2000 * MILLISECOND
+_REQUEST_TIMEOUT: Final = 2000 * MILLISECOND
 _CONNECT_MS: Final = 1000
 
 
-class Call(Peer):
+class RedisCall(RedisHandler):
     """A connection on which requests are sent at once; ``done`` is told their replies, or None if it broke or took longer than ``limit``."""
 
     def __init__(self, env: SimulatedEnvironment, address: tuple[str, int], limit: int) -> None:
@@ -28,7 +28,7 @@ class Call(Peer):
         self.address = address
         self._env = env
         self._limit = limit
-        self._replies = Replies()
+        self._replies = ReplyParser()
         self._unsent = b""
         self._awaited = 0
         self._got: list[Value] = []
@@ -36,7 +36,7 @@ class Call(Peer):
         self._timer: Timer | None = None
         env.connect(*address, self, _CONNECT_MS)
 
-    def ask(self, requests: list[bytes], done: Callable[[list[Value] | None], None]) -> None:
+    def request(self, requests: list[bytes], done: Callable[[list[Value] | None], None]) -> None:
         self._awaited, self._got, self._done = len(requests), [], done
         self._timer = self._env.call_at(self._env.now() + self._limit, self.close)
         self._unsent = b"".join(requests)
@@ -80,17 +80,17 @@ class WriterWorld(Protocol):
     trace: Trace
     sentinels: tuple[int, ...]
     master_name: str
-    misled: bool
+    manually_reconfigured: bool
 
     def address(self, sid: int) -> tuple[str, int]: ...
 
 
 class Writer:
     """``promised``: the keys of writes that so many replicas had, as WAIT said, but for those within ``strict``'s limits; ``acknowledged``: of all that the master answered with OK.
-    ``home``: the server of a resident, else 0."""
+    ``pinned_server``: the server of a resident, else 0."""
 
-    def __init__(self, world: WriterWorld, env: SimulatedEnvironment, number: int, home: int = 0) -> None:
-        self.home = home
+    def __init__(self, world: WriterWorld, env: SimulatedEnvironment, number: int, pinned_server: int = 0) -> None:
+        self.pinned_server = pinned_server
         self.promised: dict[bytes, None] = {}
         self.acknowledged: dict[bytes, None] = {}
         self.count = 0
@@ -99,7 +99,7 @@ class Writer:
         self._env = env
         self._number = number
         self._stream = RandomStream(world.seed, f"writer {number}")
-        self._master: Call | None = None
+        self._master: RedisCall | None = None
 
     def start(self) -> None:
         self._later(self._next)
@@ -116,42 +116,47 @@ class Writer:
             return
         if self._master is not None and not self._master.broken:
             self._write(self._master)
-        elif self.home:
-            self._master = Call(self._env, self._world.address(self.home), _PATIENCE)
+        elif self.pinned_server:
+            self._master = RedisCall(self._env, self._world.address(self.pinned_server), _REQUEST_TIMEOUT)
             self._write(self._master)
         else:
             sentinel = self._stream.choice(self._world.sentinels)
-            call = Call(self._env, self._world.address(sentinel), _PATIENCE)
-            call.ask(
+            call = RedisCall(self._env, self._world.address(sentinel), _REQUEST_TIMEOUT)
+            call.request(
                 [command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", self._world.master_name)],
                 lambda found: self._found(call, found),
             )
 
-    def _found(self, call: Call, found: list[Value] | None) -> None:
+    def _found(self, call: RedisCall, found: list[Value] | None) -> None:
         call.close()
         if found is None or not isinstance(found[0], list):
             self._later(self._next)
             return
         host, port = map(_text, found[0])
-        self._master = Call(self._env, (host, int(port)), _PATIENCE)
+        self._master = RedisCall(self._env, (host, int(port)), _REQUEST_TIMEOUT)
         self._write(self._master)
 
-    def _write(self, master: Call) -> None:
+    def _write(self, master: RedisCall) -> None:
         self.count += 1
         key = f"{self._number}:{self.count}".encode()
         wanted = 1 if self._stream.chance(0.7) else 0
         requests = [command("SET", key, "x" * self._stream.between(1, 20))]
         if wanted:
             requests.append(command("WAIT", wanted, self._world.options["wait"] // MILLISECOND))
-        master.ask(requests, lambda replies: self._written(master, key, wanted, replies))
+        master.request(requests, lambda replies: self._written(master, key, wanted, replies))
 
-    def _written(self, master: Call, key: bytes, wanted: int, replies: list[Value] | None) -> None:
+    def _written(self, master: RedisCall, key: bytes, wanted: int, replies: list[Value] | None) -> None:
         if replies is None or isinstance(replies[0], ReplyError):
             master.close()
         else:
             self.acknowledged[key] = None
             world = self._world
-            if wanted and isinstance(replies[1], int) and replies[1] >= wanted and not (self.home and world.misled):
+            if (
+                wanted
+                and isinstance(replies[1], int)
+                and replies[1] >= wanted
+                and not (self.pinned_server and world.manually_reconfigured)
+            ):
                 self.promised[key] = None
                 world.trace.note(
                     world.scheduler.now, kinds.CLIENT, self._env.machine.name, "", f"WAIT promises {key.decode()}"

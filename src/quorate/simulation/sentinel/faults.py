@@ -8,7 +8,7 @@ from quorate.simulation.engine import nemesis
 from quorate.simulation.engine.byzantine import FaultyPeer
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStream
 from quorate.simulation.sentinel import byzantine, redis
-from quorate.simulation.sentinel.client import Call
+from quorate.simulation.sentinel.client import RedisCall
 from quorate.simulation.sentinel.world import MASTER, World, address_of
 
 _CHANNEL = "__sentinel__:hello"
@@ -20,11 +20,11 @@ class Nemesis(nemesis.Nemesis):
         super().__init__(world)
         self._world = world
 
-    def _tell(self, sid: int, *words: str | int) -> None:
+    def _send(self, sid: int, *words: str | int) -> None:
         """Somebody sends a command, and does not care for the answer."""
         world = self._world
-        call = Call(world.operator, world.address(sid), SECOND)
-        call.ask([command(*words)], lambda replies: call.close())
+        call = RedisCall(world.operator, world.address(sid), SECOND)
+        call.request([command(*words)], lambda replies: call.close())
 
     def _replica(self, stream: RandomStream) -> int:
         return stream.choice([sid for sid in self._world.servers if sid != self._world.leader()])
@@ -36,7 +36,7 @@ class Nemesis(nemesis.Nemesis):
         """Not before it has heard of the others: until then it is a majority by itself, as the original is."""
         monitor = self._world.monitor(sentinel)
         if monitor is not None and len(monitor.masters[MASTER].sentinels) >= len(self._world.sentinels) - 1:
-            self._tell(sentinel, "SENTINEL", "FAILOVER", MASTER)
+            self._send(sentinel, "SENTINEL", "FAILOVER", MASTER)
 
     def _draw_lagging(self, stream: RandomStream) -> list[int]:
         duration, down = stream.log_uniform(50 * MILLISECOND, 5 * SECOND), self._downtime(stream)
@@ -89,7 +89,7 @@ class Nemesis(nemesis.Nemesis):
             others = [sid for sid in world.member_ids if sid not in side]
             world.scheduler.after(delay, self._replay, [0, "partition", side, others, 1, duration, 0])
 
-        world.ambushes[step] = cut_off
+        world.event_triggers[step] = cut_off
         if planned:
             self._switchover(planned)
         else:
@@ -103,8 +103,8 @@ class Nemesis(nemesis.Nemesis):
         monitors = [self._world.monitor(sid) for sid in self._world.sentinels]
         name = f"{address_of(replica)}:{redis.PORT}"
         if master != replica and all(monitor and name in monitor.masters[MASTER].replicas for monitor in monitors):
-            self._world.misled = True
-            self._tell(replica, "REPLICAOF", *((address_of(master), redis.PORT) if master else ("NO", "ONE")))
+            self._world.manually_reconfigured = True
+            self._send(replica, "REPLICAOF", *((address_of(master), redis.PORT) if master else ("NO", "ONE")))
 
     def _draw_resolver(self, stream: RandomStream) -> list[int] | None:
         if not self._world.options["hostnames"]:
@@ -129,7 +129,7 @@ class Nemesis(nemesis.Nemesis):
         monitor = world.monitor(faulty_peer.sid)
         if monitor is not None:
             env = world.incarnations[faulty_peer.sid].env
-            env.machine.enter(env, byzantine.tell, faulty_peer.stream, monitor, monitor.masters[MASTER])
+            env.machine.enter(env, byzantine.send_invalid, faulty_peer.stream, monitor, monitor.masters[MASTER])
         return world.time_unit // 4
 
     def _draw_stranger(self, stream: RandomStream) -> list[int]:
@@ -138,7 +138,7 @@ class Nemesis(nemesis.Nemesis):
     def _stranger(self, sid: int, kind: int, pretended: int) -> None:
         """Somebody who is no sentinel of this master says something to a server, or to a sentinel, in their language."""
         world = self._world
-        master, epoch = address_of(world.leader()), max(world.judge.addresses)
+        master, epoch = address_of(world.leader()), max(world.invariants.addresses)
         id_ = next(id_ for id_, of in world.ids.items() if of == pretended)
         words: tuple[Any, ...] = (
             ("PUBLISH", _CHANNEL, "nothing,of,this"),
@@ -147,4 +147,4 @@ class Nemesis(nemesis.Nemesis):
             ("SENTINEL", "IS-MASTER-DOWN-BY-ADDR", master, redis.PORT, epoch + 1, "5" * 40),
             ("SENTINEL", "IS-MASTER-DOWN-BY-ADDR", master, redis.PORT, "x" * 30, "*"),
         )[kind]
-        self._tell(sid, *words)
+        self._send(sid, *words)

@@ -9,7 +9,7 @@ from quorate.sentinel.monitor.monitor import Monitor
 from quorate.simulation.engine.byzantine import ABSURD_64
 
 
-class Told:
+class AnnouncedEpochs:
     """The highest that one sentinel has told anybody."""
 
     __slots__ = ("config", "current", "unsaved", "vote")
@@ -26,7 +26,7 @@ class CheckedSentinels(Protocol):
     sentinels: tuple[int, ...]
     master_name: str
     ids: dict[str, int]
-    named: dict[str, str]
+    addresses_by_name: dict[str, str]
 
     def address(self, sid: int) -> tuple[str, int]: ...
 
@@ -35,12 +35,12 @@ class CheckedSentinels(Protocol):
     def report_violation(self, text: str, /) -> None: ...
 
 
-class Judge:
+class SentinelInvariants:
     def __init__(self, world: CheckedSentinels) -> None:
-        self.told: dict[int, Told] = {sid: Told() for sid in world.sentinels}
+        self.announced: dict[int, AnnouncedEpochs] = {sid: AnnouncedEpochs() for sid in world.sentinels}
         self.addresses: dict[int, tuple[str, int]] = {}
         """Of the master, by the epoch of the configuration."""
-        self.heard_of: set[str] = set()
+        self.known_replicas: set[str] = set()
         """Replicas that a sentinel has known. One that connected after the master's last INFO is known to nobody when that dies, and then follows the old master, as with the original."""
         self._epochs: dict[Monitor, tuple[int, int]] = {}
         self._held: dict[int, int] = {}
@@ -50,17 +50,17 @@ class Judge:
         self._world = world
 
     def started(self, sid: int, config: SentinelConfig) -> None:
-        told, master = self.told[sid], config.masters[self._world.master_name]
+        announced, master = self.announced[sid], config.masters[self._world.master_name]
         for what, promised, kept in (
-            ("epoch", told.current, config.current_epoch),
-            ("configuration", told.config, master.config_epoch),
-            ("vote", told.vote, master.leader_epoch),
+            ("epoch", announced.current, config.current_epoch),
+            ("configuration", announced.config, master.config_epoch),
+            ("vote", announced.vote, master.leader_epoch),
         ):
             if promised > kept:
                 self._world.report_violation(
                     f"durability: sentinel {sid} told of {what} {promised}, but starts with {kept}"
                 )
-        told.unsaved = False
+        announced.unsaved = False
         # a leader that died before it saved or announced its failover has taken that configuration with it
         self._held[sid] = master.config_epoch
         newest = max(self._held.values())
@@ -78,11 +78,11 @@ class Judge:
                 self._world.report_violation(f"lies: sentinel {sid} believes in epoch {highest}")
             self._epochs[monitor] = epochs
             self._held[sid] = master.config_epoch
-            self.heard_of.update(self._world.replicas_of(master))
+            self.known_replicas.update(self._world.replicas_of(master))
             self._configured(sid, master.config_epoch, (master.current.ip, master.current.port))
 
     def _configured(self, sid: int, epoch: int, address: tuple[str, int]) -> None:
-        address = self._world.named.get(address[0], address[0]), address[1]
+        address = self._world.addresses_by_name.get(address[0], address[0]), address[1]
         before = self.addresses.setdefault(epoch, address)
         if before != address:
             self._world.report_violation(
@@ -102,16 +102,19 @@ class Judge:
                 self._world.report_violation(
                     f"vote: sentinel {sid} votes twice in epoch {epoch}, for {before[:8]} and {vote[:8]}"
                 )
-            self.told[sid].vote = max(self.told[sid].vote, epoch)
+            self.announced[sid].vote = max(self.announced[sid].vote, epoch)
 
     def hello(self, payload: bytes, source: str) -> None:
         """A server was asked to pass it on; by a stranger, if it comes from another machine."""
         words = payload.decode().split(",")
         sid = self._world.ids.get(words[2]) if len(words) == 8 else None
         if sid is not None and source == self._world.address(sid)[0]:
-            told = self.told[sid]
+            announced = self.announced[sid]
             config = int(words[7])
-            if not told.unsaved:
+            if not announced.unsaved:
                 # it may have been on its way for longer than a later one
-                told.current, told.config = max(told.current, int(words[3])), max(told.config, config)
+                announced.current, announced.config = (
+                    max(announced.current, int(words[3])),
+                    max(announced.config, config),
+                )
             self._configured(sid, config, (words[5], int(words[6])))

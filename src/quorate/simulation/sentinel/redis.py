@@ -9,11 +9,11 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorate.common.environment import Connection, Timer
-from quorate.sentinel.protocol.requests import Requests
+from quorate.sentinel.protocol.requests import RequestParser
 from quorate.sentinel.protocol.resp import NULL_ARRAY, ReplyError, Value, command, encode
 from quorate.simulation.engine.machine import SimulatedEnvironment
 from quorate.simulation.engine.scheduler import MILLISECOND, SECOND
-from quorate.simulation.sentinel.replication import History, Peer
+from quorate.simulation.sentinel.replication import RedisHandler, ReplicationBacklog
 
 PORT: Final = 6379
 _CONNECT_MS: Final = 5000
@@ -23,7 +23,7 @@ _WRITES: Final = frozenset((b"SET", b"PUBLISH"))
 _WHILE_LOADING: Final = frozenset((b"INFO", b"CLIENT", b"SUBSCRIBE", b"CONFIG", b"MULTI", b"EXEC"))
 
 
-class Disk:
+class RedisDisk:
     """What survives the process."""
 
     def __init__(self, master: tuple[str, int] | None) -> None:
@@ -31,17 +31,17 @@ class Disk:
         self.data: dict[bytes, bytes] = {}
 
 
-class Session(Peer):
+class RedisConnection(RedisHandler):
     """One connection to the server."""
 
-    def __init__(self, server: "Server") -> None:
+    def __init__(self, server: "RedisServer") -> None:
         super().__init__()
         self.channels: dict[bytes, None] = {}
         self.replica_port = 0
         self.online = False
         """A replica that gets the stream."""
         self.acknowledged = 0
-        self.heard_at = server.env.now()
+        self.last_request_at = server.env.now()
         self.written = 0
         """The stream's offset after its last write."""
         self.blocked: Callable[[], None] | None = None
@@ -49,9 +49,9 @@ class Session(Peer):
         self.transaction: list[list[bytes]] | None = None
         self.refused = False
         """A command of the transaction was not even queued."""
-        self._todo: deque[list[bytes]] = deque()
+        self._pending: deque[list[bytes]] = deque()
         self._server = server
-        self._requests = Requests()
+        self._requests = RequestParser()
 
     @property
     def kind(self) -> bytes:
@@ -62,15 +62,15 @@ class Session(Peer):
         self._server.sessions[self] = None
 
     def received(self, data: bytes) -> None:
-        self.heard_at = self._server.env.now()
-        self._todo += self._requests.feed(data)
-        self.go_on()
+        self.last_request_at = self._server.env.now()
+        self._pending += self._requests.feed(data)
+        self.process_requests()
 
-    def go_on(self) -> None:
-        while self._todo and self.connection is not None and self.blocked is None:
-            if self._server.holds(self, self._todo[0]):
+    def process_requests(self) -> None:
+        while self._pending and self.connection is not None and self.blocked is None:
+            if self._server.is_paused_for(self, self._pending[0]):
                 return
-            self.send(self._server.answer(self, self._todo.popleft()))
+            self.send(self._server.execute(self, self._pending.popleft()))
 
     def send(self, value: Value) -> None:
         if value != _NOTHING:
@@ -84,10 +84,10 @@ class Session(Peer):
         self.close()
 
 
-class MasterLink(Peer):
+class MasterLink(RedisHandler):
     """A replica's connection to its master. ``up`` once the stream flows; ``takeover``: the master is asked to become one first (FAILOVER)."""
 
-    def __init__(self, server: "Server", takeover: bool) -> None:
+    def __init__(self, server: "RedisServer", takeover: bool) -> None:
         super().__init__()
         self.up = self.was_up = self.over = False
         self._server = server
@@ -95,8 +95,8 @@ class MasterLink(Peer):
         self._buffer = b""
         self._snapshot = ("", 0)
         """Id and offset of the one that is awaited."""
-        self._stream = Requests()
-        self._heard_at = server.env.now()
+        self._stream = RequestParser()
+        self._last_data_at = server.env.now()
         assert server.master is not None
         server.env.connect(*server.master, self, _CONNECT_MS)
 
@@ -105,23 +105,23 @@ class MasterLink(Peer):
             connection.abort()
             return
         super().connected(connection)
-        history = self._server.history
-        known = (history.id, history.offset + 1) if self._server.resumable else ("?", -1)
+        backlog = self._server.backlog
+        known = (backlog.id, backlog.offset + 1) if self._server.resumable else ("?", -1)
         takeover = ("FAILOVER",) if self._takeover else ()
         self.write(command("REPLCONF", "listening-port", self._server.port) + command("PSYNC", *known, *takeover))
 
     def tick(self) -> None:
         """Every second."""
-        if self._server.env.now() - self._heard_at > self._server.options["link_timeout"] + SECOND:
+        if self._server.env.now() - self._last_data_at > self._server.options["link_timeout"] + SECOND:
             self.closed("timed out")
         elif self.up:
             self.acknowledge()
 
     def acknowledge(self) -> None:
-        self.write(command("REPLCONF", "ACK", self._server.history.offset))
+        self.write(command("REPLCONF", "ACK", self._server.backlog.offset))
 
     def received(self, data: bytes) -> None:
-        self._heard_at = self._server.env.now()
+        self._last_data_at = self._server.env.now()
         self._buffer += data
         while not self.over and not self.up:
             line, found, rest = self._buffer.partition(b"\r\n")
@@ -129,28 +129,28 @@ class MasterLink(Peer):
             if not found or len(rest) < size:
                 return
             self._buffer = rest[size:]
-            self._answered(line.decode().split(), rest[:size])
+            self._on_sync_reply(line.decode().split(), rest[:size])
         requests, self._buffer = self._stream.feed(self._buffer), b""
         for request in requests:
             if not self.over:
                 self._server.replicated(request)
 
-    def _answered(self, words: list[str], snapshot: bytes) -> None:
-        server, history = self._server, self._server.history
+    def _on_sync_reply(self, words: list[str], snapshot: bytes) -> None:
+        server, backlog = self._server, self._server.backlog
         if words[0] == "+FULLRESYNC":
             server.resumable = False
             self._snapshot = (words[1], int(words[2]))
             server.takeover_over(True)
         elif words[0] == "+CONTINUE":
-            if words[1] != history.id:
-                history.branch(words[1])
+            if words[1] != backlog.id:
+                backlog.branch(words[1])
                 server.drop_replicas()
             server.takeover_over(True)
             self._begin()
         elif words[0][0] == "$":
             server.drop_replicas()
             server.disk.data = {key.encode(): value.encode() for key, value in json.loads(snapshot).items()}
-            history.replace(*self._snapshot)
+            backlog.replace(*self._snapshot)
             self._begin()
         elif words[0] != "+OK":
             self.closed("refused")
@@ -170,13 +170,13 @@ class MasterLink(Peer):
         super().close()
 
 
-class Server:
+class RedisServer:
     """``published`` is told of every hello, and from where it came. ``options`` are those of the run."""
 
     def __init__(
         self,
         env: SimulatedEnvironment,
-        disk: Disk,
+        disk: RedisDisk,
         options: dict[str, Any],
         priority: int,
         published: Callable[[bytes, str], None],
@@ -185,12 +185,12 @@ class Server:
         self.port = PORT
         self.disk = disk
         self.options = options
-        self.history = History(env.random, options["backlog"])
+        self.backlog = ReplicationBacklog(env.random, options["backlog"])
         self.resumable = False
         """Whether its history is that of some master, so that it can go on from there."""
         self.master = disk.master
         self.link: MasterLink | None = None
-        self.sessions: dict[Session, None] = {}
+        self.sessions: dict[RedisConnection, None] = {}
         self.version = "7.0.15"
         self.denied: set[bytes] = set()
         """Commands that the access list forbids, such as ``CONFIG`` or ``CLIENT|PAUSE``."""
@@ -198,7 +198,7 @@ class Server:
         """The answer to CONFIG REWRITE, if that fails."""
         self.priority = priority
         self._published = published
-        self._run_id = self.history.id[::-1]
+        self._run_id = self.backlog.id[::-1]
         self._loaded_at = env.now() + options["loading"]
         self._link_down_at = 0
         self._paused_until = 0
@@ -210,7 +210,7 @@ class Server:
             disk.data = {}
 
     def begin(self) -> None:
-        self.env.listen(self.env.machine.address, self.port, lambda: Session(self))
+        self.env.listen(self.env.machine.address, self.port, lambda: RedisConnection(self))
         self._tick()
 
     def _tick(self) -> None:
@@ -227,7 +227,7 @@ class Server:
         else:
             self.link.tick()
         for session in [*self.sessions]:
-            if session.online and now - session.heard_at > self.options["link_timeout"]:
+            if session.online and now - session.last_request_at > self.options["link_timeout"]:
                 session.close()
         self.env.call_at(now + SECOND, self._tick)
 
@@ -254,18 +254,18 @@ class Server:
         if self._taking_over:
             self._taking_over = False
             if not accepted:
-                self._lead()
+                self._become_master()
             self._resume()
 
     # ---- roles
 
-    def _lead(self) -> None:
+    def _become_master(self) -> None:
         if self.master is not None:
             self._follow(None)
-            self.history.branch()
+            self.backlog.branch()
             self.drop_replicas()
 
-    def _obey(self, host: str, port: int) -> None:
+    def _become_replica(self, host: str, port: int) -> None:
         if self.master == (host, port):
             return
         if self.master is None:
@@ -293,27 +293,27 @@ class Server:
                     session.send([b"message", *request[1:]])
 
     def _feed(self, data: bytes) -> None:
-        self.history.feed(data)
+        self.backlog.feed(data)
         for session in self.sessions:
             if session.online:
                 session.write(data)
 
-    def _write(self, session: Session, *request: bytes) -> None:
+    def _write(self, session: RedisConnection, *request: bytes) -> None:
         self._apply([*request])
         self._feed(command(*request))
-        session.written = self.history.offset
+        session.written = self.backlog.offset
 
     def _acknowledged(self, offset: int) -> int:
         return sum(session.online and session.acknowledged >= offset for session in self.sessions)
 
     # ---- commands
 
-    def holds(self, session: Session, request: list[bytes]) -> bool:
+    def is_paused_for(self, session: RedisConnection, request: list[bytes]) -> bool:
         """Whether writes are paused, and this is one."""
         requests = session.transaction if request[0].upper() == b"EXEC" and session.transaction else [request]
         return self._paused_until > 0 and any(other[0].upper() in _WRITES for other in requests)
 
-    def answer(self, session: Session, request: list[bytes]) -> Value:
+    def execute(self, session: RedisConnection, request: list[bytes]) -> Value:
         name = request[0] = request[0].upper()
         if self.denied and self.denied & {name, b"|".join(request[:2]).upper()}:
             session.refused = session.transaction is not None
@@ -330,16 +330,16 @@ class Server:
         value: Value = method(session, *request[1:])
         return value
 
-    def _on_ping(self, session: Session) -> Value:
+    def _on_ping(self, session: RedisConnection) -> Value:
         return [b"pong", b""] if session.channels else "PONG"
 
-    def _on_set(self, session: Session, key: bytes, value: bytes) -> Value:
+    def _on_set(self, session: RedisConnection, key: bytes, value: bytes) -> Value:
         if self.master is not None:
             return ReplyError("READONLY You can't write against a read only replica.")
         self._write(session, b"SET", key, value)
         return "OK"
 
-    def _on_publish(self, session: Session, channel: bytes, text: bytes) -> Value:
+    def _on_publish(self, session: RedisConnection, channel: bytes, text: bytes) -> Value:
         if session.connection is not None:
             self._published(text, session.connection.peer[0])
         if self.master is None:
@@ -348,11 +348,11 @@ class Server:
             self._apply([b"PUBLISH", channel, text])
         return sum(channel in other.channels for other in self.sessions)
 
-    def _on_subscribe(self, session: Session, channel: bytes) -> Value:
+    def _on_subscribe(self, session: RedisConnection, channel: bytes) -> Value:
         session.channels[channel] = None
         return [b"subscribe", channel, len(session.channels)]
 
-    def _on_wait(self, session: Session, count: bytes, timeout_ms: bytes) -> Value:
+    def _on_wait(self, session: RedisConnection, count: bytes, timeout_ms: bytes) -> Value:
         if self.master is not None:
             return ReplyError("ERR WAIT cannot be used with replica instances.")
         offset, wanted = session.written, int(count)
@@ -363,37 +363,37 @@ class Server:
         def end() -> None:
             session.blocked = None
             session.send(self._acknowledged(offset))
-            session.go_on()
+            session.process_requests()
 
-        def look() -> None:
+        def check_acknowledgements() -> None:
             if self._acknowledged(offset) >= wanted:
                 timer.cancel()
                 end()
 
-        session.blocked = look
+        session.blocked = check_acknowledgements
         timer = self.env.call_at(self.env.now() + int(timeout_ms) * MILLISECOND, end)
         self._feed(command("REPLCONF", "GETACK", "*"))
         return _NOTHING
 
-    def _on_multi(self, session: Session) -> Value:
+    def _on_multi(self, session: RedisConnection) -> Value:
         session.transaction = []
         return "OK"
 
-    def _on_exec(self, session: Session) -> Value:
+    def _on_exec(self, session: RedisConnection) -> Value:
         requests, session.transaction = session.transaction, None
         if session.refused:
             session.refused = False
             return ReplyError("EXECABORT Transaction discarded because of previous errors.")
-        return NULL_ARRAY if requests is None else [self.answer(session, request) for request in requests]
+        return NULL_ARRAY if requests is None else [self.execute(session, request) for request in requests]
 
-    def _on_config(self, session: Session, what: bytes, *arguments: bytes) -> Value:
+    def _on_config(self, session: RedisConnection, what: bytes, *arguments: bytes) -> Value:
         if what.upper() == b"REWRITE":
             if self.rewrite_error:
                 return ReplyError(self.rewrite_error)
             self.disk.master = self.master
         return "OK"
 
-    def _on_client(self, session: Session, what: bytes, *arguments: bytes) -> Value:
+    def _on_client(self, session: RedisConnection, what: bytes, *arguments: bytes) -> Value:
         what = what.upper()
         if what == b"KILL":
             found = [other for other in self.sessions if other is not session and other.kind == arguments[1].lower()]
@@ -411,20 +411,20 @@ class Server:
         self._target = None
         self._paused_until = 0
         for session in self.sessions:
-            self.env.call_soon(session.go_on)
+            self.env.call_soon(session.process_requests)
 
-    def _on_replicaof(self, session: Session, host: bytes, port: bytes) -> Value:
+    def _on_replicaof(self, session: RedisConnection, host: bytes, port: bytes) -> Value:
         if self._target is not None:
             return ReplyError("ERR REPLICAOF not allowed while failing over.")
         if host.upper() == b"NO":
-            self._lead()
+            self._become_master()
         else:
-            self._obey(host.decode(), int(port))
+            self._become_replica(host.decode(), int(port))
         return "OK"
 
     _on_slaveof = _on_replicaof
 
-    def _on_replconf(self, session: Session, what: bytes, value: bytes) -> Value:
+    def _on_replconf(self, session: RedisConnection, what: bytes, value: bytes) -> Value:
         if what == b"listening-port":
             session.replica_port = int(value)
             return "OK"
@@ -435,33 +435,33 @@ class Server:
         self._hand_over()
         return _NOTHING
 
-    def _on_psync(self, session: Session, id_: bytes, after: bytes, *takeover: bytes) -> Value:
+    def _on_psync(self, session: RedisConnection, id_: bytes, after: bytes, *takeover: bytes) -> Value:
         if takeover:
-            if self.master is None or id_.decode() != self.history.id:
+            if self.master is None or id_.decode() != self.backlog.id:
                 return ReplyError("ERR PSYNC FAILOVER replid must match my replid.")
             port, session.replica_port = session.replica_port, 0
-            self._lead()
+            self._become_master()
             session.replica_port = port
         if self.master is not None and (self.link is None or not self.link.up):
             return ReplyError("NOMASTERLINK Can't SYNC while not connected with my master")
-        rest = self.history.since(id_.decode(), int(after) - 1)
+        rest = self.backlog.since(id_.decode(), int(after) - 1)
         if rest is None:
             self.env.call_at(self.env.now() + self.options["sync_delay"], lambda: self._send_all(session))
         else:
             session.online = True
-            session.write(b"+CONTINUE %b\r\n%b" % (self.history.id.encode(), rest))
+            session.write(b"+CONTINUE %b\r\n%b" % (self.backlog.id.encode(), rest))
         return _NOTHING
 
-    def _send_all(self, session: Session) -> None:
+    def _send_all(self, session: RedisConnection) -> None:
         data = json.dumps({key.decode(): value.decode() for key, value in self.disk.data.items()}).encode()
-        begin = b"+FULLRESYNC %b %d\r\n$%d\r\n" % (self.history.id.encode(), self.history.offset, len(data))
+        begin = b"+FULLRESYNC %b %d\r\n$%d\r\n" % (self.backlog.id.encode(), self.backlog.offset, len(data))
         session.online = True
-        session.heard_at = self.env.now()
+        session.last_request_at = self.env.now()
         session.write(begin + data)
 
     # ---- FAILOVER TO host port TIMEOUT ms, and FAILOVER ABORT
 
-    def _on_failover(self, session: Session, what: bytes, *words: bytes) -> Value:
+    def _on_failover(self, session: RedisConnection, what: bytes, *words: bytes) -> Value:
         if what.upper() == b"ABORT":
             self.takeover_over(False)
             self._resume()
@@ -475,28 +475,28 @@ class Server:
         self.env.call_soon(self._hand_over)
         return "OK"
 
-    def _is(self, session: Session, target: tuple[str, int]) -> bool:
+    def _is(self, session: RedisConnection, target: tuple[str, int]) -> bool:
         return session.connection is not None and (session.connection.peer[0], session.replica_port) == target
 
     def _hand_over(self) -> None:
         """Once the target has everything."""
-        target, offset = self._target, self.history.offset
+        target, offset = self._target, self.backlog.offset
         if target is None or self._taking_over:
             return
         if any(self._is(other, target) and other.acknowledged == offset for other in self.sessions):
             self._taking_over = True
-            self._obey(*target)
+            self._become_replica(*target)
 
     # ---- what it tells of itself
 
-    def _on_role(self, session: Session) -> Value:
+    def _on_role(self, session: RedisConnection) -> Value:
         if self.master is None:
-            return [b"master", self.history.offset, []]
+            return [b"master", self.backlog.offset, []]
         state = b"connected" if self.link is not None and self.link.up else b"connect"
-        return [b"slave", self.master[0].encode(), self.master[1], state, self.history.offset]
+        return [b"slave", self.master[0].encode(), self.master[1], state, self.backlog.offset]
 
-    def _on_info(self, session: Session, *sections: bytes) -> Value:
-        history, offset = self.history, self.history.offset
+    def _on_info(self, session: RedisConnection, *sections: bytes) -> Value:
+        backlog, offset = self.backlog, self.backlog.offset
         lines = [f"redis_version:{self.version}", f"run_id:{self._run_id}"]
         if self.master is None:
             lines.append("role:master")
@@ -516,6 +516,6 @@ class Server:
             port, acknowledged = other.replica_port, other.acknowledged
             lines.append(f"slave{number}:ip={ip},port={port},state=online,offset={acknowledged},lag=0")
         lines += [f"master_failover_state:{'no-failover' if self._target is None else 'failover-in-progress'}"]
-        lines += [f"master_replid:{history.id}", f"master_replid2:{history.id2}", f"master_repl_offset:{offset}"]
-        lines.append(f"second_repl_offset:{history.until2 + 1 if history.until2 >= 0 else -1}")
+        lines += [f"master_replid:{backlog.id}", f"master_replid2:{backlog.id2}", f"master_repl_offset:{offset}"]
+        lines.append(f"second_repl_offset:{backlog.until2 + 1 if backlog.until2 >= 0 else -1}")
         return "".join([f"{line}\r\n" for line in lines]).encode()

@@ -12,7 +12,7 @@ from quorate.common.environment import Connection
 NO_ID: Final = "0" * 40
 
 
-class Peer:
+class RedisHandler:
     """One end of a connection: the parts of a ``Handler`` that all have in common."""
 
     def __init__(self) -> None:
@@ -36,13 +36,13 @@ class Peer:
     def writing_resumed(self) -> None: ...
 
 
-class History:
+class ReplicationBacklog:
     """The stream so far. ``offset`` counts its bytes; up to ``until2`` it was also that of ``id2``."""
 
     def __init__(self, random: Random, backlog: int) -> None:
         self._random = random
-        self._most = backlog
-        self._kept = bytearray()
+        self._capacity = backlog
+        self._buffer = bytearray()
         self.replace(self._new_id(), 0)
 
     def _new_id(self) -> str:
@@ -50,13 +50,13 @@ class History:
 
     def replace(self, id_: str, offset: int) -> None:
         self.id, self.offset, self.id2, self.until2 = id_, offset, NO_ID, -1
-        self._kept.clear()
+        self._buffer.clear()
 
     def feed(self, data: bytes) -> None:
         self.offset += len(data)
-        self._kept += data
-        if len(self._kept) > 2 * self._most:
-            del self._kept[: -self._most]
+        self._buffer += data
+        if len(self._buffer) > 2 * self._capacity:
+            del self._buffer[: -self._capacity]
 
     def branch(self, id_: str = "") -> None:
         """From here on it is another master's."""
@@ -66,6 +66,6 @@ class History:
         """What a replica lacks that has the stream ``id_`` up to ``offset``; None if that cannot be told."""
         missing = self.offset - offset
         known = id_ == self.id or (id_ == self.id2 and offset <= self.until2)
-        if not known or not 0 <= missing <= min(len(self._kept), self._most):
+        if not known or not 0 <= missing <= min(len(self._buffer), self._capacity):
             return None
-        return bytes(self._kept[len(self._kept) - missing :])
+        return bytes(self._buffer[len(self._buffer) - missing :])

@@ -14,11 +14,11 @@ from quorate.simulation.sentinel.world import World
 
 EVENTS_MAX = 200_000
 """Of the first phase; a run that needs more is cut short, not failed."""
-_FIRST = 5 * SECOND
+_INITIAL_SYNC = 5 * SECOND
 """Until the replicas have their data; a replica that no sentinel ever saw connected to the master is nobody's."""
-_KNOWN = 3 * SECOND
+_DISCOVERY = 3 * SECOND
 """Strict sentinels ask the master for its replicas every second, and do not fail over without knowing them."""
-_QUIET = 5 * SECOND
+_QUIET_PERIOD = 5 * SECOND
 """After a failover, when there must be no second one."""
 
 
@@ -32,7 +32,7 @@ class Run(run.Run[World]):
         world = self.world
         for sid in world.servers:
             world.start(sid)
-        self.run_until(_FIRST)
+        self.run_until(_INITIAL_SYNC)
         for sid in world.sentinels:
             world.start(sid)
         world.start_writers()
@@ -40,23 +40,23 @@ class Run(run.Run[World]):
         self.run_until(self.options["duration"], EVENTS_MAX)
         self._phase("faults end, all are up")
         self.nemesis.stop(tuple(world.member_ids))
-        asking = [writer for writer in world.writers if not writer.home]
-        healed, before = world.scheduler.now, [len(writer.acknowledged) for writer in asking]
+        unpinned = [writer for writer in world.writers if not writer.pinned_server]
+        healed, before = world.scheduler.now, [len(writer.acknowledged) for writer in unpinned]
 
-        def unheard() -> str:
-            now = [len(writer.acknowledged) for writer in asking]
+        def stalled() -> str:
+            now = [len(writer.acknowledged) for writer in unpinned]
             return "" if all(map(int.__gt__, now, before)) else "some writer does not succeed"
 
-        self._until(lambda: world.astray() or unheard(), "the sentinels do not recover")
+        self._until(lambda: world.disagreement() or stalled(), "the sentinels do not recover")
         self.recovery = world.scheduler.now - healed
         if not world.failure and self.options["again"]:
-            self._once_more()
+            self._kill_master_again()
         self._phase("writers end")
         for writer in world.writers:
             writer.stop()
-        self._until(lambda: world.astray() or world.differing(), "the servers do not become equal")
+        self._until(lambda: world.disagreement() or world.data_mismatch(), "the servers do not become equal")
         if not world.failure:
-            self._judge()
+            self._check_writes()
         machines = [*world.machines.values(), *world.client_machines]
         return self.result(
             self.nemesis.schedule, sum(writer.count for writer in world.writers), [machine.name for machine in machines]
@@ -67,36 +67,39 @@ class Run(run.Run[World]):
 
     def _until(self, wrong: Callable[[], str], what: str) -> None:
         """``wrong`` says what is still not as it must be."""
-        self.wait_until(lambda: not wrong(), self.world.patience(), 20 * MILLISECOND, lambda: f"{what}: {wrong()}")
+        self.wait_until(
+            lambda: not wrong(), self.world.recovery_timeout(), 20 * MILLISECOND, lambda: f"{what}: {wrong()}"
+        )
 
-    def _once_more(self) -> None:
+    def _kill_master_again(self) -> None:
         """The master dies while all others are well, and known to be."""
         world = self.world
-        self.run_until(world.scheduler.now + _KNOWN)
-        self._until(world.astray, "the sentinels do not stay at one")
-        master, epochs = world.leader(), len(world.judge.addresses)
+        self.run_until(world.scheduler.now + _DISCOVERY)
+        self._until(world.disagreement, "the sentinels do not stay at one")
+        master, epochs = world.leader(), len(world.invariants.addresses)
         self._phase("the master dies")
         world.kill(master, powered=True)
         self._until(
-            lambda: "no other master" if world.leader() == master else world.astray(master), "there is no failover"
+            lambda: "no other master" if world.leader() == master else world.disagreement(master),
+            "there is no failover",
         )
-        self.run_until(world.scheduler.now + _QUIET)
-        if not world.failure and len(world.judge.addresses) != epochs + 1:
+        self.run_until(world.scheduler.now + _QUIET_PERIOD)
+        if not world.failure and len(world.invariants.addresses) != epochs + 1:
             world.report_violation(
-                f"double failover: {len(world.judge.addresses) - epochs} for one death: {world.judge.addresses}"
+                f"double failover: {len(world.invariants.addresses) - epochs} for one death: {world.invariants.addresses}"
             )
         world.start(master)
-        self._until(world.astray, "the old master does not become a replica")
+        self._until(world.disagreement, "the old master does not become a replica")
 
-    def _judge(self) -> None:
+    def _check_writes(self) -> None:
         """Nothing is lost that WAIT promised, nor, in a calm run, anything that was acknowledged."""
         world, options = self.world, self.options
-        data = world.kept[world.leader()].data
+        data = world.redis_disks[world.leader()].data
         for writer in world.writers:
             lost = [key.decode() for key in writer.promised if key not in data]
             if lost:
                 world.probe("lost what WAIT promised")
-                if options["strict"] and options["keeps_data"] and not world.overlooked:
+                if options["strict"] and options["keeps_data"] and not world.replica_unknown:
                     world.report_violation(f"loss: {len(lost)} writes that WAIT promised, the first is {lost[0]}")
             lost = [key.decode() for key in writer.acknowledged if key not in data]
             if lost:

@@ -10,8 +10,8 @@ from quorate.sentinel.commands import dispatch
 from quorate.sentinel.config.file import ConfigFile
 from quorate.sentinel.monitor.instances import Master
 from quorate.sentinel.monitor.monitor import Monitor
-from quorate.sentinel.server.connection import Clients
-from quorate.sentinel.server.process import Process
+from quorate.sentinel.server.connection import SentinelServer
+from quorate.sentinel.server.process import ServerProcess
 from quorate.sentinel.server.pubsub import Channels
 from quorate.simulation.engine import trace as kinds
 from quorate.simulation.engine.cluster import Cluster
@@ -23,7 +23,7 @@ from quorate.simulation.engine.scheduler import MILLISECOND, SECOND, RandomStrea
 from quorate.simulation.sentinel import byzantine, redis
 from quorate.simulation.sentinel.client import Writer
 from quorate.simulation.sentinel.dns import Dns
-from quorate.simulation.sentinel.invariants import Judge
+from quorate.simulation.sentinel.invariants import SentinelInvariants
 
 PORT: Final = 26379
 FIRST_SERVER: Final = 11
@@ -43,7 +43,7 @@ class _File(ConfigFile):
         return self._given
 
 
-class SentinelLife:
+class SentinelIncarnation:
     """``monitor`` is None until it has begun."""
 
     def __init__(self, world: "World", sid: int, env: SimulatedEnvironment) -> None:
@@ -53,11 +53,11 @@ class SentinelLife:
         self.monitor: Monitor | None = None
         self._channels = Channels()
         self._disk = disk = world.disks[sid].disks[0]
-        self._file = _File(disk.read(_FILE).decode() if disk.exists(_FILE) else world.first_file(sid))
+        self._file = _File(disk.read(_FILE).decode() if disk.exists(_FILE) else world.initial_config(sid))
 
     def begin(self) -> None:
         world, config = self.world, self._file.config
-        world.judge.started(self.sid, config)
+        world.invariants.started(self.sid, config)
         self.monitor = monitor = Monitor(
             self.env,
             config,
@@ -67,19 +67,19 @@ class SentinelLife:
             lambda path, words: None,
             self._crash,
         )
-        asked = monitor.is_master_down
+        original = monitor.is_master_down
 
-        def is_master_down(ip: str, port: int, epoch: int, runid: str, answer: Callable[[int, str, int], None]) -> None:
-            def answered(down: int, leader: str, leader_epoch: int) -> None:
-                world.judge.voted(self.sid, leader, leader_epoch)
+        def is_master_down(ip: str, port: int, epoch: int, runid: str, reply: Callable[[int, str, int], None]) -> None:
+            def on_reply(down: int, leader: str, leader_epoch: int) -> None:
+                world.invariants.voted(self.sid, leader, leader_epoch)
                 if stream := world.byzantine_stream(self.sid):
-                    leader, leader_epoch = byzantine.vote(stream, config.my_id, leader, leader_epoch)
-                answer(down, leader, leader_epoch)
+                    leader, leader_epoch = byzantine.corrupt_vote(stream, config.my_id, leader, leader_epoch)
+                reply(down, leader, leader_epoch)
 
-            asked(ip, port, epoch, runid, answered)
+            original(ip, port, epoch, runid, on_reply)
 
         monitor.is_master_down = is_master_down  # type: ignore[method-assign]
-        clients = Clients(self.env, config, monitor, self._channels, Process(), dispatch.run)
+        clients = SentinelServer(self.env, config, monitor, self._channels, ServerProcess(), dispatch.run)
         self.env.listen(address_of(self.sid), PORT, clients.accept)
         monitor.start()
 
@@ -89,7 +89,7 @@ class SentinelLife:
 
         def saved(error: StorageError | None) -> None:
             if error is not None:
-                self.world.judge.told[self.sid].unsaved = True
+                self.world.invariants.announced[self.sid].unsaved = True
                 self.world.stopped(self, str(error))
             done("" if error is None else str(error))
 
@@ -103,26 +103,26 @@ class SentinelLife:
         self._channels.publish(event, text)
         world.probe(event)
         world.note(kinds.ROLE, self.sid, f"{event} {text}")
-        if ambush := world.ambushes.pop(event, None):
-            ambush(self.sid)
+        if trigger := world.event_triggers.pop(event, None):
+            trigger(self.sid)
         if event == "+elected-leader":
             assert self.monitor is not None
             master = self.monitor.masters[MASTER]
-            world.judge.elected(self.sid, master.failover_epoch)
-            world.overlooked |= len(master.replicas) < world.options["replicas"]
+            world.invariants.elected(self.sid, master.failover_epoch)
+            world.replica_unknown |= len(master.replicas) < world.options["replicas"]
 
 
-class ServerLife:
+class ServerIncarnation:
     def __init__(self, world: "World", sid: int, env: SimulatedEnvironment) -> None:
         self.sid = sid
         self.env = env
         options = world.options
         priority = (100, 10, 50, 100)[(sid + world.seed) % 4] if options["priorities"] else 100
-        self.server = redis.Server(env, world.kept[sid], options, priority, world.judge.hello)
+        self.server = redis.RedisServer(env, world.redis_disks[sid], options, priority, world.invariants.hello)
         self.begin = self.server.begin
 
 
-class World(Cluster[SentinelLife | ServerLife, Volumes]):
+class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
     """Sentinels have the numbers from 1 on, servers those from ``FIRST_SERVER`` on, which is the first master."""
 
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
@@ -131,21 +131,21 @@ class World(Cluster[SentinelLife | ServerLife, Volumes]):
         self.servers = tuple(range(FIRST_SERVER, FIRST_SERVER + options["replicas"] + 1))
         random = Random(f"{seed}/ids")
         self.ids = {f"{random.getrandbits(160):040x}": sid for sid in self.sentinels}
-        self.judge: Judge = Judge(self)
-        self.named = {name_of(sid): address_of(sid) for sid in self.servers}
+        self.invariants: SentinelInvariants = SentinelInvariants(self)
+        self.addresses_by_name = {name_of(sid): address_of(sid) for sid in self.servers}
         """The true address of each host name."""
-        self.dns = Dns({name: [address] for name, address in self.named.items()}, options["delay"])
+        self.dns = Dns({name: [address] for name, address in self.addresses_by_name.items()}, options["delay"])
         first = (address_of(FIRST_SERVER), redis.PORT)
-        self.kept: dict[int, redis.Disk] = {
-            sid: redis.Disk(None if sid == FIRST_SERVER else first) for sid in self.servers
+        self.redis_disks: dict[int, redis.RedisDisk] = {
+            sid: redis.RedisDisk(None if sid == FIRST_SERVER else first) for sid in self.servers
         }
         self.writers: list[Writer] = []
         self.master_name = MASTER
-        self.overlooked = False
+        self.replica_unknown = False
         """A leader had never heard of some replica. ``strict`` promises nothing then."""
-        self.ambushes: dict[str, Callable[[int], None]] = {}
+        self.event_triggers: dict[str, Callable[[int], None]] = {}
         """By event: what happens to the next sentinel that has it."""
-        self.misled = False
+        self.manually_reconfigured = False
         """An operator has told a server whom to follow. ``strict`` does not answer for a master that is made so."""
         for sid in self.member_ids:
             machine = self.machine(f"{'s' if sid in self.sentinels else 'r'}{sid}", address_of(sid), f"machine {sid}")
@@ -158,10 +158,10 @@ class World(Cluster[SentinelLife | ServerLife, Volumes]):
     def member_ids(self) -> Sequence[int]:
         return (*self.sentinels, *self.servers)
 
-    def new_incarnation(self, sid: int, env: SimulatedEnvironment) -> SentinelLife | ServerLife:
-        return SentinelLife(self, sid, env) if sid in self.sentinels else ServerLife(self, sid, env)
+    def new_incarnation(self, sid: int, env: SimulatedEnvironment) -> SentinelIncarnation | ServerIncarnation:
+        return SentinelIncarnation(self, sid, env) if sid in self.sentinels else ServerIncarnation(self, sid, env)
 
-    def first_file(self, sid: int) -> str:
+    def initial_config(self, sid: int) -> str:
         options = self.options
         my_id = next(id_ for id_, of in self.ids.items() if of == sid)
         master = name_of(FIRST_SERVER) if options["hostnames"] else address_of(FIRST_SERVER)
@@ -184,10 +184,10 @@ class World(Cluster[SentinelLife | ServerLife, Volumes]):
         return "\n".join(lines) + "\n"
 
     def start_writers(self) -> None:
-        homes = [0] * self.options["writers"] + (list(self.servers) if self.options["residents"] else [])
-        for number, home in enumerate(homes, 1):
+        pinned_servers = [0] * self.options["writers"] + (list(self.servers) if self.options["residents"] else [])
+        for number, pinned_server in enumerate(pinned_servers, 1):
             machine = self.client_machine(number)
-            writer = Writer(self, machine.start(Random(f"{self.seed}/writer {number}")), number, home)
+            writer = Writer(self, machine.start(Random(f"{self.seed}/writer {number}")), number, pinned_server)
             self.writers.append(writer)
             writer.start()
 
@@ -197,40 +197,40 @@ class World(Cluster[SentinelLife | ServerLife, Volumes]):
     # ---- what is judged
 
     def stepped(self, machine: Machine) -> None:
-        life = self.incarnations.get(self._names.get(machine, 0))
-        if isinstance(life, SentinelLife) and life.monitor is not None:
-            self.judge.stepped(life.sid, life.monitor)
+        incarnation = self.incarnations.get(self._names.get(machine, 0))
+        if isinstance(incarnation, SentinelIncarnation) and incarnation.monitor is not None:
+            self.invariants.stepped(incarnation.sid, incarnation.monitor)
 
-    def server(self, sid: int) -> redis.Server | None:
-        life = self.incarnations.get(sid)
-        return life.server if isinstance(life, ServerLife) else None
+    def server(self, sid: int) -> redis.RedisServer | None:
+        incarnation = self.incarnations.get(sid)
+        return incarnation.server if isinstance(incarnation, ServerIncarnation) else None
 
     def monitor(self, sid: int) -> Monitor | None:
-        life = self.incarnations.get(sid)
-        return life.monitor if isinstance(life, SentinelLife) else None
+        incarnation = self.incarnations.get(sid)
+        return incarnation.monitor if isinstance(incarnation, SentinelIncarnation) else None
 
     def replicas_of(self, master: Master) -> set[str]:
         """``ip:port`` of each replica that a sentinel knows, also if it knows only a name."""
         if not self.options["hostnames"]:
             return set(master.replicas)  # the same, but cheaper: the judge asks after every event
         addresses = [replica.address for replica in master.replicas.values()]
-        return {f"{self.named.get(address.ip, address.ip)}:{address.port}" for address in addresses}
+        return {f"{self.addresses_by_name.get(address.ip, address.ip)}:{address.port}" for address in addresses}
 
     def leader(self) -> int:
         """The server of the newest configuration."""
-        addresses = self.judge.addresses
+        addresses = self.invariants.addresses
         return int(addresses[max(addresses)][0].rpartition(".")[2]) if addresses else FIRST_SERVER
 
-    def astray(self, dead: int = 0) -> str:
+    def disagreement(self, dead: int = 0) -> str:
         """What keeps the sentinels and servers from being at one, but for a server that is ``dead``; empty if nothing does."""
         leader = self.leader()
         # without a failover the master tells of all its replicas, sooner or later
         known = (
-            self.judge.heard_of
-            if len(self.judge.addresses) > 1
+            self.invariants.known_replicas
+            if len(self.invariants.addresses) > 1
             else {f"{address_of(sid)}:{redis.PORT}" for sid in self.servers}
         )
-        heard_of = known - {f"{address_of(leader)}:{redis.PORT}"}
+        known_replicas = known - {f"{address_of(leader)}:{redis.PORT}"}
         for sid in self.sentinels:
             monitor = self.monitor(sid)
             if monitor is None:
@@ -238,7 +238,7 @@ class World(Cluster[SentinelLife | ServerLife, Volumes]):
             master = monitor.masters[MASTER]
             if master.failover_state or master.current.ip != address_of(leader) or master.flags:
                 return f"sentinel {sid} has {master.current}, {master.flag_names()} {master.failover_state}"
-            if heard_of - self.replicas_of(master):
+            if known_replicas - self.replicas_of(master):
                 return f"sentinel {sid} knows the replicas {', '.join(master.replicas)}"
         for sid in self.servers:
             server = self.server(sid)
@@ -246,7 +246,7 @@ class World(Cluster[SentinelLife | ServerLife, Volumes]):
                 continue
             if server is None:
                 return f"server {sid} is down"
-            if sid != leader and f"{address_of(sid)}:{redis.PORT}" not in heard_of:
+            if sid != leader and f"{address_of(sid)}:{redis.PORT}" not in known_replicas:
                 continue
             if server.master != (None if sid == leader else (address_of(leader), redis.PORT)):
                 return f"server {sid} follows {server.master}, and not {leader}"
@@ -254,11 +254,11 @@ class World(Cluster[SentinelLife | ServerLife, Volumes]):
                 return f"server {sid} has no link to {leader}"
         return ""
 
-    def differing(self) -> str:
-        data = self.kept[self.leader()].data
-        return next((f"server {sid} has other data" for sid in self.servers if self.kept[sid].data != data), "")
+    def data_mismatch(self) -> str:
+        data = self.redis_disks[self.leader()].data
+        return next((f"server {sid} has other data" for sid in self.servers if self.redis_disks[sid].data != data), "")
 
-    def patience(self) -> int:
+    def recovery_timeout(self) -> int:
         """TILT, servers that are late to notice a dead link, and a failover that has to wait."""
         options = self.options
         return int(60 * SECOND + 3 * options["failover_timeout"] + 2 * options["link_timeout"])

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from quorate.errors import UsageError
-from quorate.verification.checkers.models import REFUSED, Call, Model
+from quorate.verification.checkers.models import INCONSISTENT, Call, Model
 from quorate.verification.history import NEVER, Operation
 from quorate.verification.values import freeze, show
 
@@ -72,9 +72,9 @@ class Queue(Model):
         code = call.code
         bound, unclaimed, items = state
         if code == _ENQUEUE:
-            item = call.given
+            item = call.argument
             if item.taken_by < bound:
-                return REFUSED
+                return INCONSISTENT
             takers = item.takers
             if takers is None:
                 return (max(bound, item.taken_from), unclaimed, (*items, item))
@@ -82,12 +82,12 @@ class Queue(Model):
             begun = takers[unclaimed] if unclaimed < len(takers) else NEVER
             return (max(bound, begun), unclaimed + 1, (*items, item))
         if code == _EMPTY:
-            return REFUSED if items else state
+            return INCONSISTENT if items else state
         if call.known:
-            fits = items and items[0] is call.given
+            fits = items and items[0] is call.argument
         else:
             fits = items and not items[0].claimed
-        return (bound, unclaimed, items[1:]) if fits else REFUSED
+        return (bound, unclaimed, items[1:]) if fits else INCONSISTENT
 
     def explain(self, state: Any, call: Call) -> str:
         held = f"the queue is {self.describe(state)}"
@@ -106,17 +106,17 @@ class Queue(Model):
     def prepare(self, calls: list[Call]) -> list[Call]:
         # An enqueued value that nobody took stays, or a dequeue of unknown outcome took it: leave out both.
         seen = {call.seen for call in calls if call.code == _DEQUEUE and call.known}
-        kept = [call for call in calls if call.known or call.code != _ENQUEUE or call.given in seen]
+        kept = [call for call in calls if call.known or call.code != _ENQUEUE or call.argument in seen]
         items: dict[Any, Item] = {}
         enqueued: dict[Any, int] = {}
         taken: dict[Any, list[Call]] = {}
         takers: list[int] = []
         for call in kept:
             if call.code == _ENQUEUE:
-                call.given = items.setdefault(call.given, Item(call.given))
-                enqueued[call.given.value] = enqueued.get(call.given.value, 0) + 1
+                call.argument = items.setdefault(call.argument, Item(call.argument))
+                enqueued[call.argument.value] = enqueued.get(call.argument.value, 0) + 1
             elif call.code == _DEQUEUE:
-                call.given = items.setdefault(call.seen, Item(call.seen))
+                call.argument = items.setdefault(call.seen, Item(call.seen))
                 if call.known:
                     taken.setdefault(call.seen, []).append(call)
                 else:

@@ -21,7 +21,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final, Literal
 
-from quorate.verification.checkers.models import REFUSED, Call, Model
+from quorate.verification.checkers.models import INCONSISTENT, Call, Model
 from quorate.verification.history import History
 
 Conclusion = Literal["ok", "violation", "unknown"]
@@ -225,9 +225,9 @@ class Search:
                 known += 1
             else:
                 self._bit[entry] = 1 << unknown
-                likeness = call.likeness()
-                self._twin[entry] = alike.get(likeness, 0)
-                alike[likeness] = 1 << unknown
+                signature = call.signature()
+                self._twin[entry] = alike.get(signature, 0)
+                alike[signature] = 1 << unknown
                 unknown += 1
 
     def kept(self) -> int:
@@ -256,7 +256,7 @@ class Search:
                 ending = partner[entry]
                 if ending:
                     new = step(state, call)
-                    if new is REFUSED:
+                    if new is INCONSISTENT:
                         entry = after[entry]
                         continue
                     greedy = new is state and call.code in pure
@@ -274,7 +274,7 @@ class Search:
                         entry = after[entry]
                         continue
                     new = step(state, call)
-                    if new is REFUSED or new == state:
+                    if new is INCONSISTENT or new == state:
                         entry = after[entry]
                         continue
                     greedy = False
@@ -350,7 +350,7 @@ class Search:
             if call is None or entry in taken:
                 continue
             new = self.model.step(state, call)
-            if new is REFUSED:
+            if new is INCONSISTENT:
                 why = self.model.explain(state, call)
             elif call is blocked:
                 why = "fits here, but then nothing that must follow does"

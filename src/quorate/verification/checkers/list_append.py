@@ -26,7 +26,7 @@ SHOWN: Final = 10
 Edge = tuple[str, Any, Any]
 """(kind, key, element): of ``ww`` and ``wr`` the element that the first one appended, of ``rw`` the one that it did not see."""
 _TIME: Final[Edge] = ("rt", None, None)
-_TOLD: Final = {
+_EDGE_TEXT: Final = {
     "ww": "appended {element} to {key} before {other} appended to it",
     "wr": "appended {element} to {key}, where {other} read it",
     "rw": "read {key} without {element}, which {other} appended",
@@ -36,7 +36,7 @@ Graph = dict[int, dict[int, Edge]]
 
 def check(history: History) -> list[str]:
     """What is wrong, a sentence each. Raises UsageError for what is no history of such transactions."""
-    return _Judgement(history).findings()
+    return _Analysis(history).findings()
 
 
 class _Transaction:
@@ -55,10 +55,10 @@ class _Transaction:
         return f"transaction {self.number} ({self.operation.process})"
 
 
-class _Judgement:
+class _Analysis:
     def __init__(self, history: History) -> None:
         self._history = history
-        self._wrong: list[str] = []
+        self._findings: list[str] = []
         self._transactions: list[_Transaction] = []
         self._writers: dict[tuple[Any, Any], _Transaction] = {}
         for number, operation in enumerate(history.operations):
@@ -74,10 +74,10 @@ class _Judgement:
         if not cycles:
             self._add_real_time(graph)
             cycles = list(_cycles(graph))
-        self._wrong += [self._told(cycle, graph) for cycle in cycles[:SHOWN]]
+        self._findings += [self._describe_cycle(cycle, graph) for cycle in cycles[:SHOWN]]
         if len(cycles) > SHOWN:
-            self._wrong.append(f"and {len(cycles) - SHOWN} more groups of transactions with cycles")
-        return self._wrong
+            self._findings.append(f"and {len(cycles) - SHOWN} more groups of transactions with cycles")
+        return self._findings
 
     # ---- transactions
 
@@ -101,7 +101,7 @@ class _Judgement:
         for key, seen in transaction.reads.items():
             early = [element for element in transaction.appends.get(key, ()) if element in seen]
             if early:
-                self._wrong.append(
+                self._findings.append(
                     f"internal: {transaction} read {show(early[0])} of {show(key)} before it appended that"
                 )
         return transaction
@@ -111,7 +111,7 @@ class _Judgement:
         before = seen[: len(seen) - len(own)]
         earlier = transaction.reads.setdefault(key, before)
         if earlier != before or list(seen[len(before) :]) != own:
-            self._wrong.append(
+            self._findings.append(
                 f"internal: {transaction} read {show(seen)} of {show(key)}, expected {show((*earlier, *own))}"
             )
 
@@ -124,25 +124,25 @@ class _Judgement:
                 if len(seen) > len(longest.get(key, ())):
                     longest[key] = seen
         for key, order in longest.items():
-            self._judge_elements(key, order)
+            self._check_elements(key, order)
         for transaction in self._transactions:
             for key, seen in transaction.reads.items():
                 order = longest.get(key, ())
                 if order[: len(seen)] != seen:
-                    self._wrong.append(
+                    self._findings.append(
                         f"incompatible order: {transaction} read {show(seen)} of {show(key)}, which is no beginning of {show(order)}"
                     )
-                self._judge_end(transaction, key, seen)
+                self._check_intermediate_read(transaction, key, seen)
         return longest
 
-    def _judge_elements(self, key: Any, order: tuple[Any, ...]) -> None:
+    def _check_elements(self, key: Any, order: tuple[Any, ...]) -> None:
         met = set()
         for element in order:
             writer = self._writers.get((key, element))
             if writer is None:
-                self._wrong.append(f"{show(element)} was read of {show(key)}, and nobody appended it")
+                self._findings.append(f"{show(element)} was read of {show(key)}, and nobody appended it")
             elif writer.operation.outcome == "fail":
-                self._wrong.append(
+                self._findings.append(
                     f"aborted read (G1a): {show(element)} was read of {show(key)}, and {writer}, which appended it, failed"
                 )
             else:
@@ -151,19 +151,19 @@ class _Judgement:
                 own = writer.appends[key]
                 before = own[own.index(element) - 1]
                 if element != own[0] and before not in met:
-                    self._wrong.append(
+                    self._findings.append(
                         f"{show(element)} is in {show(order)} of {show(key)} without {show(before)}, which {writer} appended before it"
                     )
             if element in met:
-                self._wrong.append(
+                self._findings.append(
                     f"{show(element)} was appended once to {show(key)} and is there twice: {show(order)}"
                 )
             met.add(element)
 
-    def _judge_end(self, reader: _Transaction, key: Any, seen: tuple[Any, ...]) -> None:
+    def _check_intermediate_read(self, reader: _Transaction, key: Any, seen: tuple[Any, ...]) -> None:
         writer = self._writers.get((key, seen[-1])) if seen else None
         if writer is not None and writer is not reader and writer.appends[key][-1] != seen[-1]:
-            self._wrong.append(
+            self._findings.append(
                 f"intermediate read (G1b): {reader} read {show(seen)} of {show(key)}, of which {writer} appended more after {show(seen[-1])}"
             )
 
@@ -220,7 +220,7 @@ class _Judgement:
             if transaction.committed and place >= 0:
                 graph[first + place][transaction.number] = _TIME
 
-    def _told(self, cycle: list[int], graph: Graph) -> str:
+    def _describe_cycle(self, cycle: list[int], graph: Graph) -> str:
         """A cycle as a sentence."""
         size = len(self._transactions)
         kinds: list[str] = []
@@ -235,7 +235,9 @@ class _Judgement:
                 after = next(other for other in [*cycle[place + 1 :], *cycle] if other < size)
                 parts.append(f"{self._transactions[node]} ended before {self._transactions[after]} began")
             else:
-                text = _TOLD[kind].format(key=show(key), element=show(element), other=self._transactions[following])
+                text = _EDGE_TEXT[kind].format(
+                    key=show(key), element=show(element), other=self._transactions[following]
+                )
                 parts.append(f"{self._transactions[node]} {text} [{kind}]")
         return f"{_anomaly(kinds)}: {'; '.join(parts)}"
 

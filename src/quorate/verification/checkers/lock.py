@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
-from quorate.verification.checkers.models import REFUSED, Call, Model
+from quorate.verification.checkers.models import INCONSISTENT, Call, Model
 from quorate.verification.history import Operation
 
 _ACQUIRE, _HELD, _RELEASE, _NOT_HELD, _LOST = range(5)
@@ -26,17 +26,17 @@ class Lock(Model):
         if operation.outcome == "fail":
             return
         value, result = operation.value, operation.result
-        who = operation.process
+        owner = operation.process
         if isinstance(value, dict) and "owner" in value:
-            who = str(value["owner"])
+            owner = str(value["owner"])
         if result is False and code != _LOST:
-            yield Call(operation, _HELD if code == _ACQUIRE else _NOT_HELD, who=who)
+            yield Call(operation, _HELD if code == _ACQUIRE else _NOT_HELD, owner=owner)
             return
         token = None
         if code == _ACQUIRE:
             token = result.get("token", result.get("fence")) if isinstance(result, dict) else result
             token = token if type(token) is int else None
-        yield Call(operation, code, seen=token, who=who)
+        yield Call(operation, code, seen=token, owner=owner)
 
     def step(self, state: Any, call: Call) -> Any:
         holder, last = state
@@ -44,27 +44,27 @@ class Lock(Model):
         if code == _ACQUIRE:
             token = call.seen
             if holder is not None or (token is not None and last is not None and token <= last):
-                return REFUSED
-            return (call.who, last if token is None else token)
+                return INCONSISTENT
+            return (call.owner, last if token is None else token)
         if code == _RELEASE:
-            return (None, last) if holder == call.who else REFUSED
+            return (None, last) if holder == call.owner else INCONSISTENT
         if code == _HELD:
-            return REFUSED if holder is None else state
+            return INCONSISTENT if holder is None else state
         if code == _NOT_HELD:
-            return REFUSED if holder == call.who else state
-        return (None, last) if holder == call.who else state
+            return INCONSISTENT if holder == call.owner else state
+        return (None, last) if holder == call.owner else state
 
     def explain(self, state: Any, call: Call) -> str:
         holder, last = state
         if call.code == _ACQUIRE:
             if holder is not None:
-                return f"{call.who} acquired the lock, which {holder} holds"
-            return f"{call.who} was given the token {call.seen}, the last one was {last}"
+                return f"{call.owner} acquired the lock, which {holder} holds"
+            return f"{call.owner} was given the token {call.seen}, the last one was {last}"
         if call.code == _HELD:
             return "it found the lock held, which is free"
         if call.code == _NOT_HELD:
-            return f"{call.who} was told that it did not hold the lock, which it does"
-        return f"{call.who} released the lock, which {'is free' if holder is None else f'{holder} holds'}"
+            return f"{call.owner} was told that it did not hold the lock, which it does"
+        return f"{call.owner} released the lock, which {'is free' if holder is None else f'{holder} holds'}"
 
     def describe(self, state: Any) -> str:
         holder, last = state
@@ -76,5 +76,5 @@ class Lock(Model):
         # that the lock is held needs it.
         if any(call.code == _HELD for call in calls):
             return calls
-        leaves = {call.who for call in calls if call.code in (_RELEASE, _LOST)}
-        return [call for call in calls if call.known or call.code != _ACQUIRE or call.who in leaves]
+        leaves = {call.owner for call in calls if call.code in (_RELEASE, _LOST)}
+        return [call for call in calls if call.known or call.code != _ACQUIRE or call.owner in leaves]

@@ -8,7 +8,7 @@ Names are those of the Zab papers where they have one:
 - *leadership*: an epoch has at most one established leader.
 - *durability*: whatever was acknowledged to a client, or applied by anyone, is in the initial history of every later epoch.
 
-All calls take constant time. A broken promise raises :class:`BrokenPromise`.
+All calls take constant time. A broken promise raises :class:`LogInvariantError`.
 """
 
 from collections.abc import Collection
@@ -17,7 +17,7 @@ from quorate.consensus.zab.history import follows
 from quorate.consensus.zab.messages import epoch_of, first_zxid
 
 
-class BrokenPromise(AssertionError):
+class LogInvariantError(AssertionError):
     """Says which promise, by whom and where."""
 
 
@@ -52,7 +52,7 @@ class LogAgreement:
     def proposed(self, sid: int, zxid: int, payload: bytes) -> None:
         known = self._proposed.get(zxid)
         if known is not None and not (len(self._voters) == 1 and zxid not in self._places):
-            raise BrokenPromise(f"zxids: member {sid} proposes {zxid:#x} a second time")
+            raise LogInvariantError(f"zxids: member {sid} proposes {zxid:#x} a second time")
         self._proposed[zxid] = payload
 
     def applied(self, sid: int, zxid: int, payload: bytes) -> None:
@@ -62,7 +62,7 @@ class LogAgreement:
         if place < len(log):
             if log[place] != (zxid, payload):
                 what = "another payload" if log[place][0] == zxid else f"{log[place][0]:#x}"
-                raise BrokenPromise(
+                raise LogInvariantError(
                     f"agreement: member {sid} applies {zxid:#x} after {log[place - 1][0]:#x}, where others applied {what}"
                 )
         else:
@@ -72,17 +72,17 @@ class LogAgreement:
     def _extend(self, sid: int, zxid: int, payload: bytes) -> None:
         before = self._log[-1][0]
         if not follows(before, zxid):
-            raise BrokenPromise(f"total order: member {sid} applies {zxid:#x} after {before:#x}")
+            raise LogInvariantError(f"total order: member {sid} applies {zxid:#x} after {before:#x}")
         if self._proposed.get(zxid) != payload:
-            raise BrokenPromise(f"integrity: member {sid} applies {zxid:#x}, which nobody proposed so")
+            raise LogInvariantError(f"integrity: member {sid} applies {zxid:#x}, which nobody proposed so")
         epoch = epoch_of(zxid)
         leader = self._leaders.get(epoch)
         if leader is not None and zxid == first_zxid(epoch) + 1 and leader[1] != before:
-            raise BrokenPromise(
+            raise LogInvariantError(
                 f"primary order: member {sid} applies {zxid:#x} after {before:#x}, its leader began after {leader[1]:#x}"
             )
         if epoch < self._newest:
-            raise BrokenPromise(
+            raise LogInvariantError(
                 f"durability: member {sid} applies {zxid:#x} first, when epoch {self._newest} began without it"
             )
         self._places[zxid] = len(self._log)
@@ -91,7 +91,7 @@ class LogAgreement:
     def acknowledged(self, zxid: int) -> None:
         """A client was told that this entry's operation is done."""
         if zxid not in self._places:
-            raise BrokenPromise(f"durability: {zxid:#x} is acknowledged, but no member has applied it")
+            raise LogInvariantError(f"durability: {zxid:#x} is acknowledged, but no member has applied it")
         self._acknowledged = max(self._acknowledged, zxid)
 
     # ---- states
@@ -110,7 +110,7 @@ class LogAgreement:
             # the zero of an epoch stands for all before that epoch
             place = max((place for other, place in self._places.items() if other < zxid), default=0)
         if place is None:
-            raise BrokenPromise(f"agreement: member {sid} {does} a state as of {zxid:#x}, which nobody applied")
+            raise LogInvariantError(f"agreement: member {sid} {does} a state as of {zxid:#x}, which nobody applied")
         return place
 
     # ---- roles
@@ -118,12 +118,12 @@ class LogAgreement:
     def established(self, sid: int, epoch: int, zxid: int) -> None:
         """The member leads the epoch, whose initial history ends with this entry and is committed by it."""
         if epoch in self._leaders:
-            raise BrokenPromise(f"leadership: members {self._leaders[epoch][0]} and {sid} both lead epoch {epoch}")
+            raise LogInvariantError(f"leadership: members {self._leaders[epoch][0]} and {sid} both lead epoch {epoch}")
         missing = [
             other for other, _ in self._log[self._place(sid, zxid, "leads from") + 1 :] if epoch_of(other) < epoch
         ]
         if missing:
-            raise BrokenPromise(
+            raise LogInvariantError(
                 f"durability: leader {sid} of epoch {epoch} begins after {zxid:#x}, without {missing[0]:#x}, which is applied"
             )
         self._leaders[epoch] = sid, zxid
@@ -133,12 +133,12 @@ class LogAgreement:
         """The member serves as a learner, its state ending with this entry."""
         known = self._leaders.get(epoch)
         if known is None:
-            raise BrokenPromise(f"leadership: learner {sid} serves in epoch {epoch}, which is not established")
+            raise LogInvariantError(f"leadership: learner {sid} serves in epoch {epoch}, which is not established")
         if known[0] != leader:
-            raise BrokenPromise(
+            raise LogInvariantError(
                 f"leadership: learner {sid} says that {leader} leads epoch {epoch}, but {known[0]} does"
             )
         if self._place(sid, zxid, "serves") < self._place(sid, known[1], "serves"):
-            raise BrokenPromise(
+            raise LogInvariantError(
                 f"durability: learner {sid} serves in epoch {epoch} from {zxid:#x}, before its initial history {known[1]:#x}"
             )

@@ -39,41 +39,41 @@ from typing import Any, Final
 
 from quorate.errors import UsageError
 from quorate.verification.history import NEVER, History, Operation
-from quorate.verification.values import ANY, Word, freeze, show
+from quorate.verification.values import ANY, Marker, freeze, show
 
-REFUSED: Final = Word("refused")
+INCONSISTENT: Final = Marker("refused")
 """What ``Model.step`` returns for a call that cannot happen in a state."""
 
 
 class Call:
-    """An operation as a model takes it. ``code``, ``given``, ``seen`` and ``who`` are the model's, all hashable.
+    """An operation as a model takes it. ``code``, ``argument``, ``seen`` and ``owner`` are the model's, all hashable.
 
     ``known`` says that it took effect between ``began`` and ``finished``; otherwise it may have, once, after ``began``.
     """
 
-    __slots__ = ("began", "code", "finished", "given", "known", "operation", "seen", "who")
+    __slots__ = ("argument", "began", "code", "finished", "known", "operation", "owner", "seen")
 
     def __init__(
         self,
         operation: Operation,
         code: int,
-        given: Any = None,
+        argument: Any = None,
         seen: Any = None,
-        who: str = "",
+        owner: str = "",
         known: bool | None = None,
     ) -> None:
         self.operation = operation
         self.code = code
-        self.given = given
+        self.argument = argument
         self.seen = seen
-        self.who = who
+        self.owner = owner
         self.known = operation.outcome != "unknown" if known is None else known
         self.began = operation.began
         self.finished = operation.finished if self.known else NEVER
 
-    def likeness(self) -> tuple[Any, ...]:
+    def signature(self) -> tuple[Any, ...]:
         """Calls of unknown outcome with equal likeness can stand for each other."""
-        return (self.code, self.given, self.seen, self.who)
+        return (self.code, self.argument, self.seen, self.owner)
 
 
 class Model:
@@ -168,28 +168,28 @@ class Register(Model):
         if code == _READ:
             if state == call.seen:
                 return state
-            return call.seen if state is ANY else REFUSED
+            return call.seen if state is ANY else INCONSISTENT
         if code == _WRITE:
-            return call.given
-        old, new = call.given
+            return call.argument
+        old, new = call.argument
         if code == _CAS:
-            return new if state == old or state is ANY else REFUSED
-        return REFUSED if state == old else state
+            return new if state == old or state is ANY else INCONSISTENT
+        return INCONSISTENT if state == old else state
 
     def explain(self, state: Any, call: Call) -> str:
         if call.code == _READ:
             return f"it read {show(call.seen)}, the register holds {show(state)}"
         if call.code == _CAS:
-            return f"it found {show(call.given[0])}, the register holds {show(state)}"
-        return f"it did not find {show(call.given[0])}, which the register holds"
+            return f"it found {show(call.argument[0])}, the register holds {show(state)}"
+        return f"it did not find {show(call.argument[0])}, which the register holds"
 
     def prepare(self, calls: list[Call]) -> list[Call]:
         # A write whose value no read returned and no swap expects can be left out of any order that has it; unless a
         # swap was refused, which needs a value other than the expected, whichever.
         if any(call.code == _DIFFERS for call in calls):
             return calls
-        seen = {call.seen for call in calls if call.code == _READ} | {c.given[0] for c in calls if c.code == _CAS}
-        return [call for call in calls if call.known or call.code != _WRITE or call.given in seen]
+        seen = {call.seen for call in calls if call.code == _READ} | {c.argument[0] for c in calls if c.code == _CAS}
+        return [call for call in calls if call.known or call.code != _WRITE or call.argument in seen]
 
 
 _GET, _PUT, _KV_CAS, _NOT_SWAPPED, _DELETE, _APPEND = range(6)
@@ -252,42 +252,42 @@ class KeyValue(Model):
                 if version is None:
                     if value is None:
                         return None
-                    return (value, -1, False) if state is ANY else REFUSED
-                return (value, version, True) if state is ANY else REFUSED
+                    return (value, -1, False) if state is ANY else INCONSISTENT
+                return (value, version, True) if state is ANY else INCONSISTENT
             if state[0] != value:
-                return REFUSED
+                return INCONSISTENT
             return state if version is None else _at(state, version)
         if code == _PUT:
-            return _after(state, call.given, call.seen)
+            return _after(state, call.argument, call.seen)
         if code == _APPEND:
             if state is ANY:
                 return state
             before = "" if state is None else state[0]
-            return _after(state, before + call.given, call.seen) if isinstance(before, str) else REFUSED
+            return _after(state, before + call.argument, call.seen) if isinstance(before, str) else INCONSISTENT
         if code == _DELETE:
-            return self._delete(state, call.given, call.seen)
-        by_version, old, new = call.given
+            return self._delete(state, call.argument, call.seen)
+        by_version, old, new = call.argument
         if code == _KV_CAS:
             if not _fits(state, by_version, old):
-                return REFUSED
+                return INCONSISTENT
             if by_version and old is not None:
                 state = ("", old, True)
             return _after(state, new, call.seen)
         if state is ANY:
             return state
         if by_version and old is not None:
-            return REFUSED if state is not None and state[2] and state[1] == old else state
-        return REFUSED if _fits(state, by_version, old) else state
+            return INCONSISTENT if state is not None and state[2] and state[1] == old else state
+        return INCONSISTENT if _fits(state, by_version, old) else state
 
     def _delete(self, state: Any, version: int | None, deleted: bool | None) -> Any:
         if state is ANY:
             return state if deleted is False and version is not None else None
         if version is None:
             there = state is not None
-            return None if deleted is None or deleted is there else REFUSED
+            return None if deleted is None or deleted is there else INCONSISTENT
         if deleted is False:
-            return REFUSED if state is not None and state[2] and state[1] == version else state
-        return None if _fits(state, True, version) else REFUSED
+            return INCONSISTENT if state is not None and state[2] and state[1] == version else state
+        return None if _fits(state, True, version) else INCONSISTENT
 
     def explain(self, state: Any, call: Call) -> str:
         held = "the key is " + self.describe(state)
@@ -297,10 +297,10 @@ class KeyValue(Model):
         if call.code in (_PUT, _APPEND):
             return f"it made version {call.seen}, {held}"
         if call.code == _DELETE:
-            if call.given is not None:
-                return f"it {'did not find' if call.seen is False else 'found'} version {call.given}, {held}"
+            if call.argument is not None:
+                return f"it {'did not find' if call.seen is False else 'found'} version {call.argument}, {held}"
             return f"it found the key {'present' if call.seen else 'absent'}, {held}"
-        by_version, old, _ = call.given
+        by_version, old, _ = call.argument
         expected = "no key" if old is None else f"version {old}" if by_version else show(old)
         if call.code == _NOT_SWAPPED:
             return f"it did not find {expected}, {held}"
@@ -322,13 +322,13 @@ class KeyValue(Model):
         for call in calls:
             code = call.code
             if code in (_NOT_SWAPPED, _APPEND) or (
-                code == _DELETE and (call.seen is not None or call.given is not None)
+                code == _DELETE and (call.seen is not None or call.argument is not None)
             ):
                 return calls
             if code == _KV_CAS:
-                if call.given[0]:
+                if call.argument[0]:
                     return calls
-                expected.add(call.given[1])
+                expected.add(call.argument[1])
         versioned = any(call.seen is not None for call in calls if call.code in (_PUT, _KV_CAS))
         seen = {call.seen[0] for call in calls if call.code == _GET} | expected
         versioned = versioned or any(call.seen[1] is not None for call in calls if call.code == _GET)
@@ -338,7 +338,7 @@ class KeyValue(Model):
                 return True
             if call.code == _DELETE:
                 return versioned or None in seen
-            return call.given in seen
+            return call.argument in seen
 
         return [call for call in calls if needed(call)]
 
@@ -366,8 +366,8 @@ def _fits(state: Any, by_version: bool, old: Any) -> bool:
 def _at(state: Any, version: int) -> Any:
     """``state`` once its version is known to be ``version``."""
     if state[2]:
-        return state if state[1] == version else REFUSED
-    return (state[0], version, True) if version > state[1] else REFUSED
+        return state if state[1] == version else INCONSISTENT
+    return (state[0], version, True) if version > state[1] else INCONSISTENT
 
 
 def _after(state: Any, value: Any, version: int | None) -> Any:
@@ -375,4 +375,4 @@ def _after(state: Any, value: Any, version: int | None) -> Any:
     bound = -1 if state is None or state is ANY else state[1]
     if version is None:
         return (value, bound, False)
-    return (value, version, True) if version > bound else REFUSED
+    return (value, version, True) if version > bound else INCONSISTENT

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from quorate.errors import UsageError
-from quorate.verification.checkers.models import REFUSED, Call, Model
+from quorate.verification.checkers.models import INCONSISTENT, Call, Model
 from quorate.verification.history import Operation
 from quorate.verification.values import freeze, show
 
@@ -47,16 +47,16 @@ class Registers(Model):
 
     def step(self, state: Any, call: Call) -> Any:
         held = dict(state)
-        for writes, key, value in call.given:
+        for writes, key, value in call.argument:
             if writes:
                 held[key] = value
             elif held.get(key) != value:
-                return REFUSED
+                return INCONSISTENT
         return state if call.code == _READS else frozenset(held.items())
 
     def explain(self, state: Any, call: Call) -> str:
         held = dict(state)
-        for writes, key, value in call.given:
+        for writes, key, value in call.argument:
             if writes:
                 held[key] = value
             elif held.get(key) != value:
@@ -68,5 +68,5 @@ class Registers(Model):
 
     def prepare(self, calls: list[Call]) -> list[Call]:
         # as for one register: what nobody read can be left out of any order that has it
-        seen = {(key, value) for call in calls if call.known for writes, key, value in call.given if not writes}
-        return [call for call in calls if call.known or any((key, value) in seen for _, key, value in call.given)]
+        seen = {(key, value) for call in calls if call.known for writes, key, value in call.argument if not writes}
+        return [call for call in calls if call.known or any((key, value) in seen for _, key, value in call.argument)]

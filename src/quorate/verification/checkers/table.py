@@ -64,7 +64,7 @@ def linearizable(make: Callable[[Options], Model]) -> Checker:
         model = make(options)
         model.null_unknown = options.null_unknown
         verdict = linearizability.check(history, model, time_limit=options.time_limit, clock=options.clock)
-        judged = f"{_count(len(history.operations), 'operation')} on {_count(verdict.keys, 'key')}"
+        summary = f"{_count(len(history.operations), 'operation')} on {_count(verdict.keys, 'key')}"
         if verdict.failure is not None:
             key = verdict.failure.key
             where = "" if key is None else f": no order of the operations on {show(key)} explains them"
@@ -79,7 +79,7 @@ def linearizable(make: Callable[[Options], Model]) -> Checker:
                 "unknown",
                 f"undecided: {verdict.reason}, with {len(verdict.undecided)} of {_count(verdict.keys, 'key')}{named} still open",
             )
-        return Report("ok", f"linearizable: {judged}")
+        return Report("ok", f"linearizable: {summary}")
 
     return check
 
@@ -87,15 +87,15 @@ def linearizable(make: Callable[[Options], Model]) -> Checker:
 def findings(check: Callable[[History], list[str]]) -> Checker:
     """The checker of a function that returns what is wrong."""
 
-    def judge(history: History, options: Options) -> Report:
+    def check_history(history: History, options: Options) -> Report:
         if options.initial is not None or options.reads or options.null_unknown:
             raise UsageError("this model takes no initial state and no choice of reads")
-        wrong = check(history)
-        if wrong:
-            return Report("violation", f"{_count(len(wrong), 'finding')}", "".join(f"{w}\n" for w in wrong))
+        problems = check(history)
+        if problems:
+            return Report("violation", f"{_count(len(problems), 'finding')}", "".join(f"{w}\n" for w in problems))
         return Report("ok", f"nothing is wrong: {len(history.operations):,} operations")
 
-    return judge
+    return check_history
 
 
 def _count(number: int, noun: str) -> str:
@@ -140,7 +140,7 @@ CHECKERS: Final[dict[str, tuple[str, Checker]]] = {
 """Name to purpose and checker."""
 
 
-def judge(history: History, model: str | None = None, options: Options | None = None) -> Report:
+def check_history(history: History, model: str | None = None, options: Options | None = None) -> Report:
     """Judge by ``model``, or by the one that the history names. Raises UsageError."""
     name = model or history.model
     if name is None:
@@ -150,4 +150,4 @@ def judge(history: History, model: str | None = None, options: Options | None = 
     return CHECKERS[name][1](history, options or Options())
 
 
-__all__ = ["ANY", "CHECKERS", "Checker", "Conclusion", "Options", "Report", "findings", "judge", "linearizable"]
+__all__ = ["ANY", "CHECKERS", "Checker", "Conclusion", "Options", "Report", "check_history", "findings", "linearizable"]

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from quorate.errors import UsageError
-from quorate.verification.checkers.models import REFUSED, Call, Model
+from quorate.verification.checkers.models import INCONSISTENT, Call, Model
 from quorate.verification.history import History, Operation
 from quorate.verification.values import ANY, freeze, show
 
@@ -26,13 +26,11 @@ NOT_EMPTY: Final = -111
 _SUFFIX_DIGITS: Final = 10
 """Of a sequential node's name."""
 
-_CREATE, _SET, _DELETE, _CHECK, _GET, _EXISTS, _VANISH, _SEVERAL, _ABSENT, _PRESENT, _OTHER_VERSION = range(11)
+_CREATE, _SET, _DELETE, _CHECK, _GET, _EXISTS, _EXPIRE, _MULTI, _ABSENT, _PRESENT, _OTHER_VERSION = range(11)
 
 _WRITES: Final = {"create": _CREATE, "set": _SET, "delete": _DELETE, "check": _CHECK}
 _READS: Final = {"get": _GET, "exists": _EXISTS}
-_NOTHING_OF_ONE_NODE: Final = frozenset(
-    {"connect", "sync", "children", "close", "add_watch", "event", "expired", "disconnected"}
-)
+_IGNORED: Final = frozenset({"connect", "sync", "children", "close", "add_watch", "event", "expired", "disconnected"})
 
 _ANY_VERSION: Final = -1
 
@@ -75,33 +73,33 @@ class Znode(Model):
                     calls += self._created(operation, operation.process, _value(operation))
         parts = []
         for path, calls in split.items():
-            owners = {call.who for call in calls if call.code == _CREATE and call.who}
-            calls += [Call(closes[who], _VANISH, who=who) for who in sorted(owners & closes.keys())]
+            owners = {call.owner for call in calls if call.code == _CREATE and call.owner}
+            calls += [Call(closes[owner], _EXPIRE, owner=owner) for owner in sorted(owners & closes.keys())]
             # a session that was closed did not expire before, so nothing else took its nodes
-            calls = [call for call in calls if call.code != _VANISH or call.known or call.who not in closes]
+            calls = [call for call in calls if call.code != _EXPIRE or call.known or call.owner not in closes]
             calls.sort(key=lambda call: call.began)
             parts.append((path, calls))
         return parts
 
     def _calls(self, operation: Operation) -> Iterator[tuple[str, Call]]:
         name, outcome = operation.name, operation.outcome
-        if name in _NOTHING_OF_ONE_NODE:
+        if name in _IGNORED:
             return
         if name == "multi":
             yield from self._multi(operation)
             return
         path, value, result = operation.key, _value(operation), operation.result
         if name not in _WRITES and name not in _READS:
-            known = ", ".join([*_WRITES, *_READS, "multi", *sorted(_NOTHING_OF_ONE_NODE)])
+            known = ", ".join([*_WRITES, *_READS, "multi", *sorted(_IGNORED)])
             raise UsageError(f"the model znode knows no operation {name!r}, only {known}")
         if not isinstance(path, str):
             raise UsageError(f"the key of {name} is {show(path)}, expected the path of a node")
         if outcome == "fail":
             if name in _WRITES or self._reads:
-                yield from ((path, call) for call in _shown(operation, _error(result), value))
+                yield from ((path, call) for call in _error_calls(operation, _error(result), value))
         elif name in _READS:
             if outcome == "ok" and self._reads:
-                yield path, Call(operation, _READS[name], seen=_sight(name, result))
+                yield path, Call(operation, _READS[name], seen=_observation(name, result))
         elif name == "create":
             created = result.get("path", path) if isinstance(result, dict) else path
             yield from ((created, call) for call in self._created(operation, operation.process, value))
@@ -110,9 +108,9 @@ class Znode(Model):
 
     def _created(self, operation: Operation, process: str, value: dict[str, Any]) -> Iterator[Call]:
         owner = process if value.get("ephemeral") else ""
-        yield Call(operation, _CREATE, freeze(value.get("data", "")), who=owner)
+        yield Call(operation, _CREATE, freeze(value.get("data", "")), owner=owner)
         if owner or value.get("container") or value.get("ttl"):
-            yield Call(operation, _VANISH, who=owner, known=False)
+            yield Call(operation, _EXPIRE, owner=owner, known=False)
 
     def _multi(self, operation: Operation) -> Iterator[tuple[str, Call]]:
         """A refused one shows what stood against it only together with what it had done by then, so it is left out."""
@@ -145,50 +143,50 @@ class Znode(Model):
             if len(calls) == 1:
                 yield path, calls[0]
             else:
-                steps = tuple(Step(call) for call in calls)
-                yield path, Call(operation, _SEVERAL, steps, who=operation.process)
+                steps = tuple(MultiStep(call) for call in calls)
+                yield path, Call(operation, _MULTI, steps, owner=operation.process)
 
     def step(self, state: Any, call: Call) -> Any:
         code = call.code
-        if code == _SEVERAL:
-            for one in call.given:
+        if code == _MULTI:
+            for one in call.argument:
                 state = self.step(state, one.call)
-                if state is REFUSED:
-                    return REFUSED
+                if state is INCONSISTENT:
+                    return INCONSISTENT
             return state
         if state is ANY:
             return _from_anything(call)
         if code == _CREATE:
-            return (call.given, 0, call.who) if state is None else REFUSED
+            return (call.argument, 0, call.owner) if state is None else INCONSISTENT
         if code == _ABSENT:
-            return state if state is None else REFUSED
+            return state if state is None else INCONSISTENT
         if code == _EXISTS:
-            return state if (None if state is None else state[1]) == call.seen else REFUSED
-        if code == _VANISH:
-            return None if state is not None and (state[2] == call.who or state[2] is ANY) else state
+            return state if (None if state is None else state[1]) == call.seen else INCONSISTENT
+        if code == _EXPIRE:
+            return None if state is not None and (state[2] == call.owner or state[2] is ANY) else state
         if state is None:
-            return REFUSED
+            return INCONSISTENT
         data, version, owner = state
         if code == _SET:
-            if call.given[1] not in (_ANY_VERSION, version) or call.seen not in (None, version + 1):
-                return REFUSED
-            return (call.given[0], version + 1, owner)
+            if call.argument[1] not in (_ANY_VERSION, version) or call.seen not in (None, version + 1):
+                return INCONSISTENT
+            return (call.argument[0], version + 1, owner)
         if code == _DELETE:
-            return None if call.given in (_ANY_VERSION, version) else REFUSED
+            return None if call.argument in (_ANY_VERSION, version) else INCONSISTENT
         if code == _CHECK:
-            return state if call.given in (_ANY_VERSION, version) else REFUSED
+            return state if call.argument in (_ANY_VERSION, version) else INCONSISTENT
         if code == _GET:
-            return state if call.seen == (data, version) else REFUSED
+            return state if call.seen == (data, version) else INCONSISTENT
         if code == _OTHER_VERSION:
-            return state if call.given != version else REFUSED
+            return state if call.argument != version else INCONSISTENT
         return state
 
     def explain(self, state: Any, call: Call) -> str:
         code, held = call.code, "the node is " + self.describe(state)
-        if code == _SEVERAL:
-            for one in call.given:
+        if code == _MULTI:
+            for one in call.argument:
                 after = self.step(state, one.call)
-                if after is REFUSED:
+                if after is INCONSISTENT:
                     return self.explain(state, one.call)
                 state = after
         if code == _CREATE:
@@ -198,16 +196,16 @@ class Znode(Model):
         if code == _EXISTS:
             return f"it saw {'no node' if call.seen is None else f'version {call.seen}'}, {held}"
         if code == _SET:
-            expected = "" if call.given[1] == _ANY_VERSION else f" it expected version {call.given[1]},"
+            expected = "" if call.argument[1] == _ANY_VERSION else f" it expected version {call.argument[1]},"
             made = "" if call.seen is None else f" it made version {call.seen},"
             return f"it set the node,{expected}{made} {held}"
         if code in (_DELETE, _CHECK):
-            version = "" if call.given == _ANY_VERSION else f" at version {call.given}"
+            version = "" if call.argument == _ANY_VERSION else f" at version {call.argument}"
             return f"it {'deleted' if code == _DELETE else 'found'} the node{version}, {held}"
         if code == _GET:
             return f"it got {show(call.seen[0])} at version {call.seen[1]}, {held}"
         if code == _OTHER_VERSION:
-            return f"it was told that the version is not {call.given}, {held}"
+            return f"it was told that the version is not {call.argument}, {held}"
         return f"it was told that the node is there, {held}"
 
     def describe(self, state: Any) -> str:
@@ -218,7 +216,7 @@ class Znode(Model):
         return held if owner in ("", ANY) else f"{held}, ephemeral of {owner}"
 
 
-class Step:
+class MultiStep:
     """One write of a multi on the same path; equal to another that does the same."""
 
     __slots__ = ("call",)
@@ -227,10 +225,10 @@ class Step:
         self.call = call
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Step) and self.call.likeness() == other.call.likeness()
+        return isinstance(other, MultiStep) and self.call.signature() == other.call.signature()
 
     def __hash__(self) -> int:
-        return hash(self.call.likeness())
+        return hash(self.call.signature())
 
 
 def _write(operation: Operation, name: str, value: dict[str, Any], result: Any) -> Call:
@@ -242,7 +240,7 @@ def _write(operation: Operation, name: str, value: dict[str, Any], result: Any) 
     return Call(operation, _WRITES[name], version)
 
 
-def _shown(operation: Operation, error: int, value: dict[str, Any]) -> Iterator[Call]:
+def _error_calls(operation: Operation, error: int, value: dict[str, Any]) -> Iterator[Call]:
     """What an error tells of the node itself. That a create found no node tells of its parent."""
     name = operation.name
     if error == NODE_EXISTS and name == "create" and not value.get("sequential"):
@@ -255,7 +253,7 @@ def _shown(operation: Operation, error: int, value: dict[str, Any]) -> Iterator[
         yield Call(operation, _PRESENT)
 
 
-def _sight(name: str, result: Any) -> Any:
+def _observation(name: str, result: Any) -> Any:
     stat = result.get("stat") if isinstance(result, dict) else None
     if name == "exists" and stat is None:
         return None
@@ -269,13 +267,13 @@ def _from_anything(call: Call) -> Any:
     """The state after ``call`` on a node of which nothing is known; what stays unknown goes on as ANY."""
     code = call.code
     if code == _CREATE:
-        return (call.given, 0, call.who)
+        return (call.argument, 0, call.owner)
     if code in (_DELETE, _ABSENT) or (code == _EXISTS and call.seen is None):
         return None
     if code == _SET:
-        data, version = call.given
+        data, version = call.argument
         if call.seen is not None:
-            return (data, call.seen, ANY) if version in (_ANY_VERSION, call.seen - 1) else REFUSED
+            return (data, call.seen, ANY) if version in (_ANY_VERSION, call.seen - 1) else INCONSISTENT
         return ANY if version == _ANY_VERSION else (data, version + 1, ANY)
     if code == _GET:
         return (*call.seen, ANY)

@@ -29,7 +29,7 @@ class Row:
         self.arrows: list[tuple[int, int, int]] = []
         """(row and lane of the sender, lane of the receiver)."""
 
-    def say(self, lane: int, text: str) -> None:
+    def add_line(self, lane: int, text: str) -> None:
         self.lines.setdefault(lane, []).append(text)
 
 

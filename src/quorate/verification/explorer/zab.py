@@ -22,8 +22,8 @@ from typing import Any, Final
 
 from quorate.consensus.zab.messages import Message
 from quorate.errors import QuorateError, UsageError
-from quorate.verification.explorer.zab_invariants import Record, broken
-from quorate.verification.explorer.zab_node import DOWN, LEADING, LOOKING, Node, View
+from quorate.verification.explorer.zab_invariants import HistoryVariables, first_violation
+from quorate.verification.explorer.zab_node import DOWN, LEADING, LOOKING, NodeView, ZabNode
 
 CLOSE: Final = 0
 """In a queue: the other side is gone, nothing follows."""
@@ -98,7 +98,9 @@ class _Step:
 
     __slots__ = ("error", "net", "nodes", "record", "spent")
 
-    def __init__(self, nodes: list[int], record: Record, net: dict[int, tuple[Queue, Queue]], spent: int) -> None:
+    def __init__(
+        self, nodes: list[int], record: HistoryVariables, net: dict[int, tuple[Queue, Queue]], spent: int
+    ) -> None:
         self.nodes = nodes
         self.record = record
         self.net = net
@@ -117,8 +119,8 @@ class ZabSpace:
         self.messages: list[Message] = [Message()]
         """By number; 0 is CLOSE."""
         self.nets: list[Net] = []
-        self.records: list[Record] = []
-        self.views: list[View] = []
+        self.records: list[HistoryVariables] = []
+        self.views: list[NodeView] = []
         """By the number of a member's state."""
         self.local_steps = 0
         """How many times a core was really run."""
@@ -131,7 +133,7 @@ class ZabSpace:
         self._record_numbers: dict[Hashable, int] = {}
         self._effects: dict[tuple[int, Event], Effect] = {}
         self._errors: dict[World, str] = {}
-        self._judged: dict[tuple[int, ...], str] = {}
+        self._verdicts: dict[tuple[int, ...], str] = {}
         self._start = self._first()
 
     # ---- the space
@@ -148,10 +150,10 @@ class ZabSpace:
         count = self.count
         facts = self._facts_of
         case = (*[facts[node] for node in state[:count]], state[count])
-        verdict = self._judged.get(case)
+        verdict = self._verdicts.get(case)
         if verdict is None:
-            verdict = broken([self.views[node] for node in state[:count]], self.records[state[count]])
-            self._judged[case] = verdict
+            verdict = first_violation([self.views[node] for node in state[:count]], self.records[state[count]])
+            self._verdicts[case] = verdict
         return verdict
 
     def successors(self, state: World) -> list[tuple[Action, World]]:
@@ -164,14 +166,14 @@ class ZabSpace:
             if view.role == DOWN:
                 self._add(found, state, ("restart", index))
             else:
-                self._happen_at(found, state, views, index, view)
+                self._node_actions(found, state, views, index, view)
         disconnects = self._spent(state, DISCONNECTS) < self.bounds.disconnects
         for link in self.nets[state[count + 1]]:
-            self._happen_on(found, state, link, disconnects)
+            self._link_actions(found, state, link, disconnects)
         return found
 
-    def _happen_at(
-        self, found: list[tuple[Action, World]], state: World, views: list[View], index: int, view: View
+    def _node_actions(
+        self, found: list[tuple[Action, World]], state: World, views: list[NodeView], index: int, view: NodeView
     ) -> None:
         bounds = self.bounds
         if view.writes:
@@ -200,7 +202,7 @@ class ZabSpace:
             if self._spent(state, DISCONNECTS) < bounds.disconnects:
                 self._add(found, state, ("time out", index))
 
-    def _elect(self, found: list[tuple[Action, World]], state: World, views: list[View], index: int) -> None:
+    def _elect(self, found: list[tuple[Action, World]], state: World, views: list[NodeView], index: int) -> None:
         """The oracle: join a leader, or be elected by a quorum that looks."""
         for other, leader in enumerate(views):
             if leader.role == LEADING:
@@ -216,7 +218,7 @@ class ZabSpace:
         for electors in _choices(looking, self.quorum - 1):
             self._add(found, state, ("elect", index, electors))
 
-    def _happen_on(self, found: list[tuple[Action, World]], state: World, link: Link, disconnects: bool) -> None:
+    def _link_actions(self, found: list[tuple[Action, World]], state: World, link: Link, disconnects: bool) -> None:
         number, up, down = link
         if number > 0:
             self._add(found, state, ("notify", number))
@@ -357,7 +359,7 @@ class ZabSpace:
         self._event(step, index, "propose", payload)
         zxid = self.views[step.nodes[index]].history[-1].zxid
         record = step.record
-        step.record = Record(record.agreed, record.leaders, (*record.proposed, (zxid, payload, index + 1)))
+        step.record = HistoryVariables(record.agreed, record.leaders, (*record.proposed, (zxid, payload, index + 1)))
 
     def _give_up(self, step: _Step, index: int) -> None:
         self._event(step, index, "time_out")
@@ -405,10 +407,10 @@ class ZabSpace:
     def run(self, frozen: bytes, event: Event) -> Effect:
         """Let an event happen to a member as it was frozen."""
         self.local_steps += 1
-        node: Node = pickle.loads(frozen)
+        node: ZabNode = pickle.loads(frozen)
         error = ""
         try:
-            _happen(node, self.messages, event)
+            _apply_event(node, self.messages, event)
             messages, closes = node.take()
         except (QuorateError, AssertionError) as failure:
             error = f"{type(failure).__name__}: {failure}"
@@ -416,21 +418,21 @@ class ZabSpace:
         sends = tuple([(channel, tuple(map(self._message, messages[channel]))) for channel in sorted(messages)])
         return Effect(self.intern(node), sends, tuple(closes), error)
 
-    def intern(self, node: Node) -> int:
+    def intern(self, node: ZabNode) -> int:
         """The number of a member's state."""
         state = node.sid, node.state()
         number = self._nodes.get(state)
         if number is None:
             number = self._nodes[state] = len(self._frozen)
             self._frozen.append(freeze(node))
-            view = View(node)
+            view = NodeView(node)
             self.views.append(view)
             self._facts_of.append(self._facts.setdefault(view.facts(), len(self._facts)))
         return number
 
-    def node(self, number: int) -> Node:
+    def node(self, number: int) -> ZabNode:
         """A member as it was when its state was first met; the caller's own."""
-        node: Node = pickle.loads(self._frozen[number])
+        node: ZabNode = pickle.loads(self._frozen[number])
         return node
 
     def _message(self, message: Message) -> int:
@@ -447,7 +449,7 @@ class ZabSpace:
             self.nets.append(net)
         return number
 
-    def _record(self, record: Record) -> int:
+    def _record(self, record: HistoryVariables) -> int:
         state = record.state()
         number = self._record_numbers.get(state)
         if number is None:
@@ -457,8 +459,10 @@ class ZabSpace:
 
     def _first(self) -> World:
         """All members start at once, on empty disks."""
-        nodes = [self.intern(Node(sid, self.sids, self.bounds.window, not self.bounds.elections)) for sid in self.sids]
-        step = _Step(nodes, Record(), {}, 0)
+        nodes = [
+            self.intern(ZabNode(sid, self.sids, self.bounds.window, not self.bounds.elections)) for sid in self.sids
+        ]
+        step = _Step(nodes, HistoryVariables(), {}, 0)
         for index in range(self.count):
             self._event(step, index, "start", ())
         for index in range(self.count):
@@ -485,12 +489,12 @@ _ACTIONS: dict[str, Callable[..., None]] = {
 }
 
 
-def freeze(node: Node) -> bytes:
+def freeze(node: ZabNode) -> bytes:
     """A member for keeps. By pickling, not by a copy written out by hand, which would forget the first new field of a core."""
     return pickle.dumps(node, pickle.HIGHEST_PROTOCOL)
 
 
-def _happen(node: Node, messages: list[Message], event: Event) -> None:
+def _apply_event(node: ZabNode, messages: list[Message], event: Event) -> None:
     what, *arguments = event
     if what == "receive":
         channel, number = arguments

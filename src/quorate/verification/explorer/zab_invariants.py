@@ -10,10 +10,10 @@ truncation takes it away. LogOrder is ours: a disk holds an unbroken history.
 from collections.abc import Callable, Iterable, Sequence
 
 from quorate.consensus.zab.messages import ZabEntry, epoch_of
-from quorate.verification.explorer.zab_node import LEADING, Entries, View
+from quorate.verification.explorer.zab_node import LEADING, Entries, NodeView
 
 
-class Record:
+class HistoryVariables:
     """What the invariants remember of the past."""
 
     __slots__ = ("agreed", "leaders", "proposed")
@@ -34,7 +34,7 @@ class Record:
     def state(self) -> tuple[Entries, tuple[tuple[int, int], ...], tuple[tuple[int, bytes, int], ...]]:
         return self.agreed, self.leaders, self.proposed
 
-    def after(self, sid: int, view: View) -> "Record":
+    def after(self, sid: int, view: NodeView) -> "HistoryVariables":
         """The record once member ``sid`` is as ``view`` says."""
         agreed, leaders = self.agreed, self.leaders
         if len(view.applied) > len(agreed):
@@ -43,14 +43,14 @@ class Record:
             leaders = tuple(sorted((*leaders, (view.epoch, sid))))
         if agreed is self.agreed and leaders is self.leaders:
             return self
-        return Record(agreed, leaders, self.proposed)
+        return HistoryVariables(agreed, leaders, self.proposed)
 
 
-Views = Sequence[View]
+Views = Sequence[NodeView]
 """Per member, in the order of their sids, which count from 1."""
 
 
-def leadership1(views: Views, record: Record) -> str:
+def leadership1(views: Views, record: HistoryVariables) -> str:
     """At most one leader of an epoch."""
     leading: dict[int, int] = {}
     for sid, view in enumerate(views, 1):
@@ -61,7 +61,7 @@ def leadership1(views: Views, record: Record) -> str:
     return ""
 
 
-def leadership2(views: Views, record: Record) -> str:
+def leadership2(views: Views, record: HistoryVariables) -> str:
     """Nor was there ever another."""
     for (epoch, sid), (other_epoch, other) in zip(record.leaders, record.leaders[1:], strict=False):
         if epoch == other_epoch:
@@ -69,7 +69,7 @@ def leadership2(views: Views, record: Record) -> str:
     return ""
 
 
-def prefix_consistency(views: Views, record: Record) -> str:
+def prefix_consistency(views: Views, record: HistoryVariables) -> str:
     """Of any two histories applied, one is the beginning of the other."""
     for sid, view in enumerate(views, 1):
         applied = view.applied
@@ -78,7 +78,7 @@ def prefix_consistency(views: Views, record: Record) -> str:
     return ""
 
 
-def integrity(views: Views, record: Record) -> str:
+def integrity(views: Views, record: HistoryVariables) -> str:
     """What is applied was proposed by a leader."""
     proposed = {(zxid, payload) for zxid, payload, _ in record.proposed}
     for sid, view in enumerate(views, 1):
@@ -88,7 +88,7 @@ def integrity(views: Views, record: Record) -> str:
     return ""
 
 
-def agreement(views: Views, record: Record) -> str:
+def agreement(views: Views, record: HistoryVariables) -> str:
     """If one member applied a and another b, the one applied b or the other a."""
     for one, first in enumerate(views, 1):
         for other, second in enumerate(views[one:], one + 1):
@@ -98,7 +98,7 @@ def agreement(views: Views, record: Record) -> str:
     return ""
 
 
-def total_order(views: Views, record: Record) -> str:
+def total_order(views: Views, record: HistoryVariables) -> str:
     """If a member applied a before b, whoever applied b applied a before it."""
     for one, first in enumerate(views, 1):
         for other, second in enumerate(views, 1):
@@ -114,7 +114,7 @@ def total_order(views: Views, record: Record) -> str:
     return ""
 
 
-def local_primary_order(views: Views, record: Record) -> str:
+def local_primary_order(views: Views, record: HistoryVariables) -> str:
     """What one primary proposed is applied in that order, without gaps."""
     for number, (zxid, payload, leader) in enumerate(record.proposed):
         for sid, view in enumerate(views, 1):
@@ -128,7 +128,7 @@ def local_primary_order(views: Views, record: Record) -> str:
     return ""
 
 
-def global_primary_order(views: Views, record: Record) -> str:
+def global_primary_order(views: Views, record: HistoryVariables) -> str:
     """Entries are applied in the order of their epochs."""
     for sid, view in enumerate(views, 1):
         epochs = [epoch_of(entry.zxid) for entry in view.applied]
@@ -137,7 +137,7 @@ def global_primary_order(views: Views, record: Record) -> str:
     return ""
 
 
-def primary_integrity(views: Views, record: Record) -> str:
+def primary_integrity(views: Views, record: HistoryVariables) -> str:
     """A leader that broadcasts has applied everything of older epochs that its followers have."""
     for leader, primary in enumerate(views, 1):
         if not primary.established:
@@ -150,7 +150,7 @@ def primary_integrity(views: Views, record: Record) -> str:
     return ""
 
 
-def process_consistency(views: Views, record: Record) -> str:
+def process_consistency(views: Views, record: HistoryVariables) -> str:
     """From NEWLEADER on, a follower's history is a beginning of its leader's."""
     for sid, view in enumerate(views, 1):
         if not view.synced or not view.following > 0:
@@ -166,7 +166,7 @@ def process_consistency(views: Views, record: Record) -> str:
     return ""
 
 
-def leader_log_completeness(views: Views, record: Record) -> str:
+def leader_log_completeness(views: Views, record: HistoryVariables) -> str:
     """An established leader has everything of older epochs that anyone ever applied."""
     for sid, view in enumerate(views, 1):
         if view.established:
@@ -176,7 +176,7 @@ def leader_log_completeness(views: Views, record: Record) -> str:
     return ""
 
 
-def committed_log_durability(views: Views, record: Record) -> str:
+def committed_log_durability(views: Views, record: HistoryVariables) -> str:
     """A quorum has on disk what anyone ever applied."""
     agreed = record.agreed
     holders = [sid for sid, view in enumerate(views, 1) if view.durable[: len(agreed)] == agreed]
@@ -186,14 +186,14 @@ def committed_log_durability(views: Views, record: Record) -> str:
     return ""
 
 
-def log_order(views: Views, record: Record) -> str:
+def log_order(views: Views, record: HistoryVariables) -> str:
     for sid, view in enumerate(views, 1):
-        if view.kept:
-            return f"on the disk of member {sid} {view.kept}"
+        if view.log_gap:
+            return f"on the disk of member {sid} {view.log_gap}"
     return ""
 
 
-INVARIANTS: dict[str, Callable[[Views, Record], str]] = {
+INVARIANTS: dict[str, Callable[[Views, HistoryVariables], str]] = {
     "Leadership1": leadership1,
     "Leadership2": leadership2,
     "PrefixConsistency": prefix_consistency,
@@ -210,7 +210,7 @@ INVARIANTS: dict[str, Callable[[Views, Record], str]] = {
 }
 
 
-def broken(views: Views, record: Record) -> str:
+def first_violation(views: Views, record: HistoryVariables) -> str:
     """The first invariant that does not hold, and how; empty if all hold."""
     for name, holds in INVARIANTS.items():
         if wrong := holds(views, record):

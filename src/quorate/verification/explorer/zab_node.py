@@ -1,6 +1,6 @@
 """One member of a Zab ensemble as an explorer sees it: the production core, its disk, and what its service applied.
 
-A :class:`Node` is a life of a member: the real :class:`quorate.consensus.zab.peer.Peer` with a disk that carries out one
+A :class:`ZabNode` is a life of a member: the real :class:`quorate.consensus.zab.peer.Peer` with a disk that carries out one
 write at a time, in order. The disk keeps exactly what was carried out; a crash loses the core and every write still waiting,
 but for a prefix of an append's entries that may have got there. The service is the list of entries applied.
 
@@ -68,7 +68,7 @@ class Oracle(Election):
         self._settle(Vote(leader, 0, 0))
 
 
-class Disk:
+class NodeDisk:
     """What survives a crash."""
 
     __slots__ = ("accepted_epoch", "current_epoch", "log", "snapshot", "snapshot_zxid")
@@ -81,7 +81,7 @@ class Disk:
         self.snapshot: Entries = ()
         """The entries that the newest snapshot stands for."""
 
-    def carry_out(self, write: WriteRequest) -> None:
+    def apply_write(self, write: WriteRequest) -> None:
         if isinstance(write, Append):
             self.log += tuple(write.entries)
         elif isinstance(write, Truncate):
@@ -105,7 +105,7 @@ class Disk:
     def history(self) -> Entries:
         return self.snapshot + self.tail
 
-    def disorder(self) -> str:
+    def find_gap(self) -> str:
         """Where the log is not an unbroken history; empty if it is."""
         before = self.snapshot_zxid
         for entry in self.tail:
@@ -118,7 +118,7 @@ class Disk:
         return self.accepted_epoch, self.current_epoch, self.log, self.snapshot_zxid, self.snapshot
 
 
-class Node:
+class ZabNode:
     """A member, running or not. What an event makes it do is taken with ``take``."""
 
     __slots__ = ("applied", "clock", "disk", "entered", "oracle", "peer", "sid", "voters", "window", "writes")
@@ -130,7 +130,7 @@ class Node:
         self.window = window
         self.oracle = oracle
         self.clock = 0
-        self.disk = Disk()
+        self.disk = NodeDisk()
         self.peer: Peer | None = None
         self.writes: list[WriteRequest] = []
         self.applied: Entries = ()
@@ -156,7 +156,7 @@ class Node:
         if torn:
             write = self.writes[0]
             assert isinstance(write, Append)
-            self.disk.carry_out(Append(write.entries[:torn], write.token))
+            self.disk.apply_write(Append(write.entries[:torn], write.token))
         self.peer = None
         self.writes = []
         self.applied = ()
@@ -165,7 +165,7 @@ class Node:
     def write(self) -> None:
         """The next write is carried out and reported."""
         write = self.writes.pop(0)
-        self.disk.carry_out(write)
+        self.disk.apply_write(write)
         self._core.persisted(write.token)
 
     def receive(self, channel: int, message: Notification | Packet) -> None:
@@ -258,15 +258,15 @@ class Node:
         return self.peer.state(), self.disk.state(), writes, self.applied, self.entered
 
 
-class View:
+class NodeView:
     """What the invariants and the choice of actions look at."""
 
     __slots__ = (
-        "applied", "dialling", "durable", "epoch", "established", "following", "history", "kept", "role", "serving",
+        "applied", "dialling", "durable", "epoch", "established", "following", "history", "log_gap", "role", "serving",
         "synced", "torn", "waiting", "writes",
     )  # fmt: skip
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: ZabNode) -> None:
         peer = node.peer
         leader = None if peer is None else peer.leader
         learner = None if peer is None else peer.learner
@@ -281,7 +281,7 @@ class View:
         """Of a leader, only once a quorum acknowledged it."""
         self.applied = node.applied
         self.durable = node.disk.history
-        self.kept = node.disk.disorder()
+        self.log_gap = node.disk.find_gap()
         self.history: Entries = ()
         """All that it has in memory, committed or not."""
         if peer is not None:
@@ -296,5 +296,5 @@ class View:
         """What the invariants judge by."""
         return (
             self.role, self.following, self.established, self.serving, self.synced, self.epoch, self.applied,
-            self.durable, self.history, self.kept,
+            self.durable, self.history, self.log_gap,
         )  # fmt: skip

@@ -29,7 +29,7 @@ from quorate.verification.explorer.counterexample import Counterexample, Row
 from quorate.verification.explorer.explorer import Trace
 from quorate.verification.explorer.zab import CLOSE, GONE, Action, Queue, World, ZabSpace
 from quorate.verification.explorer.zab_invariants import text
-from quorate.verification.explorer.zab_node import DOWN, View
+from quorate.verification.explorer.zab_node import DOWN, NodeView
 
 Traffic = dict[tuple[int, int], Queue]
 """By a link's number and way (0 to the leader, 1 to the learner), what is under way."""
@@ -42,24 +42,24 @@ _STATES = {
 }
 
 
-def tell(space: ZabSpace, trace: Trace[World, Action], violation: str) -> Counterexample:
+def format_trace(space: ZabSpace, trace: Trace[World, Action], violation: str) -> Counterexample:
     """Draw a trace of ``space`` that ends in a violation."""
-    story = _Story(space, trace.initial)
+    formatter = _TraceFormatter(space, trace.initial)
     for action, world in trace.steps:
-        story.add(action, world)
-    return Counterexample(violation, [f"member {sid}" for sid in space.sids], story.rows)
+        formatter.add(action, world)
+    return Counterexample(violation, [f"member {sid}" for sid in space.sids], formatter.rows)
 
 
-class _Story:
+class _TraceFormatter:
     def __init__(self, space: ZabSpace, initial: World) -> None:
         self.rows: list[Row] = []
         self._space = space
         self._world = initial
-        self._traffic = self._under_way(initial)
+        self._traffic = self._in_flight(initial)
         self._sent = {way: [-1] * len(queue) for way, queue in self._traffic.items()}
         """Parallel to the traffic: the row in which each message was sent, -1 before the first."""
 
-    def _under_way(self, world: World) -> Traffic:
+    def _in_flight(self, world: World) -> Traffic:
         traffic: Traffic = {}
         for number, up, down in self._space.nets[world[self._space.count + 1]]:
             traffic[number, 0] = () if up == GONE else up
@@ -83,7 +83,7 @@ class _Story:
             before, after = self._world[index], world[index]
             if before != after:
                 self._changes(row, index, self._space.views[before], self._space.views[after])
-        self._follow_traffic(row, action, self._under_way(world))
+        self._follow_traffic(row, action, self._in_flight(world))
         self._world = world
 
     def _cause(self, row: Row, action: Action) -> None:
@@ -95,43 +95,43 @@ class _Story:
             queue = self._traffic[where, way]
             if what == "close":
                 lost = len(queue) - 1
-                row.say(
+                row.add_line(
                     receiver, f"sees the link of {sender + 1} end" + (f", {lost} messages are lost" if lost else "")
                 )
             else:
-                row.say(receiver, f"<- {sender + 1}: {describe(space.messages[queue[0]])}")
+                row.add_line(receiver, f"<- {sender + 1}: {describe(space.messages[queue[0]])}")
                 source = self._sent[where, way][0]
                 if source >= 0:
                     row.arrows.append((source, sender, receiver))
         elif what == "break":
             learner, leader = self._ends(where, 0)
-            row.say(learner, f"the link to {leader + 1} breaks")
-            row.say(leader, f"the link to {learner + 1} breaks")
+            row.add_line(learner, f"the link to {leader + 1} breaks")
+            row.add_line(leader, f"the link to {learner + 1} breaks")
         elif what == "write":
-            row.say(where, f"on disk: {_write(space.node(self._world[where]).writes[0])}")
+            row.add_line(where, f"on disk: {_write(space.node(self._world[where]).writes[0])}")
         elif what == "elect":
             for elector in action[2]:
-                row.say(elector, f"elects {where + 1}")
-            row.say(where, f"is elected by {', '.join(str(elector + 1) for elector in action[2]) or 'itself'}")
+                row.add_line(elector, f"elects {where + 1}")
+            row.add_line(where, f"is elected by {', '.join(str(elector + 1) for elector in action[2]) or 'itself'}")
         elif what == "follow":
-            row.say(where, f"joins {action[2] + 1}")
+            row.add_line(where, f"joins {action[2] + 1}")
         elif what == "crash":
             torn = action[2]
-            row.say(where, "CRASHES" + (f", with {torn} entries of the append on disk" if torn else ""))
+            row.add_line(where, "CRASHES" + (f", with {torn} entries of the append on disk" if torn else ""))
         else:
-            row.say(where, _SAID[what])
+            row.add_line(where, _ACTION_TEXT[what])
 
-    def _changes(self, row: Row, index: int, before: View, after: View) -> None:
+    def _changes(self, row: Row, index: int, before: NodeView, after: NodeView) -> None:
         if before.role != after.role:
-            row.say(index, after.role + (f" {after.following}" if after.following > 0 else ""))
+            row.add_line(index, after.role + (f" {after.following}" if after.following > 0 else ""))
         if after.established and not before.established:
-            row.say(index, f"epoch {after.epoch} is established")
+            row.add_line(index, f"epoch {after.epoch} is established")
         if after.serving and not before.serving:
-            row.say(index, f"serves in epoch {after.epoch}")
+            row.add_line(index, f"serves in epoch {after.epoch}")
         if after.applied != before.applied and after.role != DOWN:
-            row.say(index, f"applied: {text(after.applied)}")
+            row.add_line(index, f"applied: {text(after.applied)}")
         if after.history != before.history and after.role != DOWN:
-            row.say(index, f"history: {text(after.history)}")
+            row.add_line(index, f"history: {text(after.history)}")
 
     def _follow_traffic(self, row: Row, action: Action, traffic: Traffic) -> None:
         """Say what was sent, and remember in which row."""
@@ -145,12 +145,12 @@ class _Story:
             sender, receiver = self._ends(*way)
             for number in queue[len(rows) :]:
                 if number != CLOSE:
-                    row.say(sender, f"-> {receiver + 1}: {describe(self._space.messages[number])}")
+                    row.add_line(sender, f"-> {receiver + 1}: {describe(self._space.messages[number])}")
             sent[way] = rows + [here] * (len(queue) - len(rows))
         self._traffic, self._sent = traffic, sent
 
 
-_SAID = {
+_ACTION_TEXT = {
     "restart": "starts again from its disk",
     "connect": "reaches the leader",
     "propose": "proposes a transaction",

@@ -11,14 +11,14 @@ from quorate.cli.main import main
 from quorate.verification.explorer.counterexample import Counterexample, Row
 from quorate.verification.explorer.explorer import Explorer
 from quorate.verification.explorer.zab import Bounds, ZabSpace
-from quorate.verification.explorer.zab_trace_format import tell
+from quorate.verification.explorer.zab_trace_format import format_trace
 
 
 def example() -> Counterexample:
     ask, answer = Row(), Row()
-    ask.say(0, "asks <everyone> & waits")
-    ask.say(0, "-> 2: a question that is so long that it does not fit into one line of its lane")
-    answer.say(1, "<- 1: a question")
+    ask.add_line(0, "asks <everyone> & waits")
+    ask.add_line(0, "-> 2: a question that is so long that it does not fit into one line of its lane")
+    answer.add_line(1, "<- 1: a question")
     answer.arrows.append((0, 0, 1))
     return Counterexample("Broken: as planned", ["one", "two", "three"], [ask, answer])
 
@@ -85,7 +85,7 @@ def test_a_trace_of_zab_is_told_in_its_own_words() -> None:
         space = ZabSpace(Bounds(**limits))
         found = Explorer(space).run()
         assert found.trace is not None
-        story = tell(space, found.trace, found.violation)
+        story = format_trace(space, found.trace, found.violation)
     text = story.text(width=150)
     for words in (
         "is elected by 2", "-> 1: FOLLOWERINFO accepted epoch 0", "on disk: accepted epoch 1", "-> 2: LEADERINFO epoch 1",

@@ -13,8 +13,8 @@ from quorate.consensus.zab.messages import Diff, Snap, Trunc
 from quorate.errors import UsageError
 from quorate.verification.explorer.explorer import Exploration, Explorer
 from quorate.verification.explorer.zab import Action, Bounds, Effect, Event, World, ZabSpace, freeze
-from quorate.verification.explorer.zab_node import Node
-from quorate.verification.explorer.zab_trace_format import tell
+from quorate.verification.explorer.zab_node import ZabNode
+from quorate.verification.explorer.zab_trace_format import format_trace
 
 
 def explore(space: ZabSpace, max_states: int = 0) -> Exploration[World, Action]:
@@ -107,7 +107,7 @@ class Doubting(ZabSpace):
             ), f"members in equal states differ in what {event} does"
         return first
 
-    def intern(self, node: Node) -> int:
+    def intern(self, node: ZabNode) -> int:
         number = super().intern(node)
         forms = self.forms.setdefault(number, [])
         if len(forms) < FORMS_MAX:
@@ -157,7 +157,7 @@ def test_a_mutant_is_found_by_a_shortest_trace(name: str) -> None:
         for step in found.trace.steps:
             assert step in space.successors(state)
             state = step[1]
-        story = tell(space, found.trace, found.violation)
+        story = format_trace(space, found.trace, found.violation)
     causes = Counter(lines[0].split()[0] for row in story.rows for lines in row.lines.values())
     assert causes["<-"] == sum(len(row.arrows) for row in story.rows) > 5
     assert len(story.rows) == len(found.trace.steps)

@@ -34,6 +34,6 @@ def check(history: History, *, idempotent: bool = True) -> list[str]:
     """
     findings = Findings()
     partitions = partitions_of(history, findings, idempotent=idempotent)
-    consumers.judge(history, partitions, findings)
-    producers.judge(partitions, findings, idempotent=idempotent)
-    return findings.told()
+    consumers.check(history, partitions, findings)
+    producers.check(partitions, findings, idempotent=idempotent)
+    return findings.reported()

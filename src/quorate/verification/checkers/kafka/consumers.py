@@ -20,7 +20,7 @@ class _Position:
         self.next = first
 
 
-def judge(history: History, partitions: dict[Any, Partition], findings: Findings) -> None:
+def check(history: History, partitions: dict[Any, Partition], findings: Findings) -> None:
     """Finds skips and steps back in polls, and notes in each partition what was passed. Raises UsageError."""
     known = {
         name: sorted(offset for offset, message in partition.messages.items() if message in partition.polled)
@@ -28,32 +28,34 @@ def judge(history: History, partitions: dict[Any, Partition], findings: Findings
     }
     positions: dict[str, dict[Any, _Position]] = {}
     for number, operation in enumerate(history.operations):
-        who = operation.process
+        process = operation.process
         if operation.name == "assign":
-            _leave(who, positions.pop(who, {}), partitions)
-            positions[who] = {name: _Position(first) for name, first in operation.value.items()}
+            _leave(process, positions.pop(process, {}), partitions)
+            positions[process] = {name: _Position(first) for name, first in operation.value.items()}
         elif operation.name == "poll" and operation.outcome == "ok":
-            assigned = positions.setdefault(who, {})
+            assigned = positions.setdefault(process, {})
             for name, found in records(operation):
                 if name not in assigned:
-                    raise UsageError(f"{history.place(number)}: {who} polled {show(name)}, which it is not assigned to")
-                _go_on(who, assigned[name], found, partitions[name], known[name], findings)
+                    raise UsageError(
+                        f"{history.place(number)}: {process} polled {show(name)}, which it is not assigned to"
+                    )
+                _advance(process, assigned[name], found, partitions[name], known[name], findings)
             if operation.value == "end":
                 for name, position in assigned.items():
                     if position.first is not None and name in partitions:
-                        partitions[name].ends.append((operation.began, position.first, who))
-    for who, assigned in positions.items():
-        _leave(who, assigned, partitions)
+                        partitions[name].ends.append((operation.began, position.first, process))
+    for process, assigned in positions.items():
+        _leave(process, assigned, partitions)
 
 
-def _leave(who: str, assigned: dict[Any, _Position], partitions: dict[Any, Partition]) -> None:
+def _leave(process: str, assigned: dict[Any, _Position], partitions: dict[Any, Partition]) -> None:
     for name, position in assigned.items():
         if position.first is not None and position.next is not None and position.next > position.first:
-            partitions[name].passed.append((position.first, position.next, who))
+            partitions[name].passed.append((position.first, position.next, process))
 
 
-def _go_on(
-    who: str,
+def _advance(
+    process: str,
     position: _Position,
     found: list[tuple[int, Any]],
     partition: Partition,
@@ -66,7 +68,7 @@ def _go_on(
         if offset < position.next:
             findings.add(
                 "non-monotonic poll",
-                f"{who} read {show(message)} at offset {offset} of {partition} after offset {position.next - 1}",
+                f"{process} read {show(message)} at offset {offset} of {partition} after offset {position.next - 1}",
             )
             continue
         if offset > position.next:
@@ -76,6 +78,6 @@ def _go_on(
                 more = f" and {len(skipped) - 1:,} more" if len(skipped) > 1 else ""
                 findings.add(
                     "poll skip",
-                    f"{who} went on to offset {offset} of {partition} without {skipped[0]}{more}, which others read",
+                    f"{process} went on to offset {offset} of {partition} without {skipped[0]}{more}, which others read",
                 )
         position.next = offset + 1

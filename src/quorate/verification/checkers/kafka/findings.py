@@ -8,19 +8,22 @@ SHOWN: Final = 10
 
 class Findings:
     def __init__(self) -> None:
-        self._told: dict[str, list[str]] = {}
+        self._reported: dict[str, list[str]] = {}
         self._more: dict[str, int] = {}
 
     def add(self, anomaly: str, sentence: str) -> None:
-        told = self._told.setdefault(anomaly, [])
-        if len(told) < SHOWN:
-            told.append(f"{anomaly}: {sentence}")
+        reported = self._reported.setdefault(anomaly, [])
+        if len(reported) < SHOWN:
+            reported.append(f"{anomaly}: {sentence}")
         else:
             self._more[anomaly] = self._more.get(anomaly, 0) + 1
 
-    def told(self) -> list[str]:
+    def reported(self) -> list[str]:
         return [
             sentence
-            for anomaly, told in self._told.items()
-            for sentence in (*told, *([f"{anomaly}: {self._more[anomaly]:,} more"] if anomaly in self._more else ()))
+            for anomaly, reported in self._reported.items()
+            for sentence in (
+                *reported,
+                *([f"{anomaly}: {self._more[anomaly]:,} more"] if anomaly in self._more else ()),
+            )
         ]

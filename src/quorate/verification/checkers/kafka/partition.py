@@ -99,17 +99,17 @@ def _learn(operation: Operation, partitions: dict[Any, Partition]) -> None:
 
 def _see(operation: Operation, partitions: dict[Any, Partition], findings: Findings, idempotent: bool) -> None:
     """Of a send or poll that succeeded: what is where."""
-    who = operation.process
+    process = operation.process
     if operation.outcome != "ok":
         return
     if operation.name == "send" and operation.result is not None:
-        _place(partitions[operation.key], operation.result, freeze(operation.value), who, findings, idempotent)
+        _place(partitions[operation.key], operation.result, freeze(operation.value), process, findings, idempotent)
     elif operation.name == "poll":
         for name, found in records(operation):
             partition = partitions.setdefault(name, Partition(name))
             for offset, message in found:
-                _read(partition, message, who, findings)
-                _place(partition, offset, message, who, findings, idempotent)
+                _read(partition, message, process, findings)
+                _place(partition, offset, message, process, findings, idempotent)
 
 
 def _read(partition: Partition, message: Any, consumer: str, findings: Findings) -> None:
@@ -125,13 +125,13 @@ def _read(partition: Partition, message: Any, consumer: str, findings: Findings)
         )
 
 
-def _place(partition: Partition, offset: int, message: Any, who: str, findings: Findings, idempotent: bool) -> None:
-    """``who`` says that ``message`` is at ``offset``."""
+def _place(partition: Partition, offset: int, message: Any, process: str, findings: Findings, idempotent: bool) -> None:
+    """``process`` says that ``message`` is at ``offset``."""
     there = partition.messages.setdefault(offset, message)
     if there != message:
         findings.add(
             "inconsistent offsets",
-            f"offset {offset} of {partition} has {show(message)} for {who}, and {show(there)} for others",
+            f"offset {offset} of {partition} has {show(message)} for {process}, and {show(there)} for others",
         )
     first = partition.offsets.setdefault(message, offset)
     if first != offset and idempotent:

@@ -9,14 +9,14 @@ from quorate.verification.history import Operation
 from quorate.verification.values import freeze, show
 
 
-def judge(partitions: dict[Any, Partition], findings: Findings, *, idempotent: bool) -> None:
+def check(partitions: dict[Any, Partition], findings: Findings, *, idempotent: bool) -> None:
     for partition in partitions.values():
         acknowledged = [send for send in partition.sends.values() if send.outcome == "ok"]
-        _judge_losses(partition, acknowledged, findings)
-        _judge_order(partition, [send for send in acknowledged if send.result is not None], findings, idempotent)
+        _check_losses(partition, acknowledged, findings)
+        _check_order(partition, [send for send in acknowledged if send.result is not None], findings, idempotent)
 
 
-def _judge_losses(partition: Partition, acknowledged: Sequence[Operation], findings: Findings) -> None:
+def _check_losses(partition: Partition, acknowledged: Sequence[Operation], findings: Findings) -> None:
     """A message that nobody read is lost if somebody has been over its offset, or read to the end after it was acknowledged."""
     passed = _merged(partition.passed)
     for send in acknowledged:
@@ -35,28 +35,28 @@ def _reader(partition: Partition, passed: list[tuple[int, int, str]], send: Oper
     """A consumer that should have read the message; empty if there is none."""
     offset = send.result
     if offset is not None:
-        for first, below, who in passed:
+        for first, below, process in passed:
             if first <= offset < below:
-                return who
-    for began, first, who in partition.ends:
+                return process
+    for began, first, process in partition.ends:
         if send.finished < began and first <= (offset or 0):
-            return who
+            return process
     return ""
 
 
 def _merged(passed: list[tuple[int, int, str]]) -> list[tuple[int, int, str]]:
     """The same offsets in few pieces, each with one of its consumers."""
     merged: list[tuple[int, int, str]] = []
-    for first, below, who in sorted(passed):
+    for first, below, process in sorted(passed):
         if merged and first <= merged[-1][1]:
             if below > merged[-1][1]:
-                merged[-1] = (merged[-1][0], below, who)
+                merged[-1] = (merged[-1][0], below, process)
         else:
-            merged.append((first, below, who))
+            merged.append((first, below, process))
     return merged
 
 
-def _judge_order(partition: Partition, sends: Sequence[Operation], findings: Findings, idempotent: bool) -> None:
+def _check_order(partition: Partition, sends: Sequence[Operation], findings: Findings, idempotent: bool) -> None:
     """``sends`` are in the order of their invocations; each must come behind all that ended before it began, and an idempotent producer's own even if they were open at once."""
     ended = sorted(sends, key=lambda send: send.finished)
     taken = 0

@@ -28,7 +28,7 @@ are strings; a Stat is ``{"czxid", "mzxid", "pzxid", "version", "cversion", "ave
 """
 
 from quorate.verification.checkers.zookeeper import order, watches
-from quorate.verification.checkers.zookeeper.known import Known
+from quorate.verification.checkers.zookeeper.acknowledged_writes import AcknowledgedWrites
 from quorate.verification.checkers.zookeeper.replay import Log, Replay, differences
 from quorate.verification.history import History
 
@@ -39,6 +39,6 @@ def check(history: History, replay: Replay | None = None) -> list[str]:
     """What is wrong with the history, a sentence each. ``replay`` is of the history and every committed transaction."""
     found = order.check(history)
     if replay is None:
-        known = Known(history)
+        known = AcknowledgedWrites(history)
         return [*found, *known.findings(history), *watches.check(history, known.changes)]
     return [*found, *replay.findings, *watches.check(history, replay.changes)]

@@ -51,7 +51,7 @@ def _writes_in_real_time(requests: list[Operation]) -> Iterator[str]:
             place += 1
         if latest is not None and zxid_of(op) <= zxid_of(latest):
             yield (
-                f"real time: {told(op)} was asked for after {told(latest)} had been acknowledged, "
+                f"real time: {describe_op(op)} was asked for after {describe_op(latest)} had been acknowledged, "
                 f"but does not come after it"
             )
 
@@ -63,7 +63,7 @@ def _one_write_each(requests: list[Operation]) -> Iterator[str]:
         if op.name in WRITES and op.outcome == "ok" and zxid_of(op) >= 0:
             other = seen.setdefault(zxid_of(op), op)
             if other is not op:
-                yield f"zxids: {told(other)} and {told(op)} have the same"
+                yield f"zxids: {describe_op(other)} and {describe_op(op)} have the same"
 
 
 def _syncs(requests: list[Operation]) -> Iterator[str]:
@@ -82,7 +82,7 @@ def _syncs(requests: list[Operation]) -> Iterator[str]:
             place += 1
         known = latest.get(zxid_of(op) >> _EPOCH_BITS)
         if known is not None and zxid_of(op) < zxid_of(known):
-            yield f"sync: {told(op)} does not show {told(known)}, which had been acknowledged before it was asked for"
+            yield f"sync: {describe_op(op)} does not show {describe_op(known)}, which had been acknowledged before it was asked for"
 
 
 def _each_client(history: History) -> Iterator[str]:
@@ -96,20 +96,20 @@ def _each_client(history: History) -> Iterator[str]:
 
 def _one_client(operations: list[Operation]) -> Iterator[str]:
     seen: Operation | None = None
-    asked: Operation | None = None
+    previous: Operation | None = None
     for op in by_end(operations):
         if op.name not in REQUESTS or op.outcome == "unknown":
             continue
-        if asked is not None and op.began < asked.began:
-            yield f"FIFO: the reply to {told(op)} comes after that to {told(asked)}, which was asked for later"
-        asked = op
+        if previous is not None and op.began < previous.began:
+            yield f"FIFO: the reply to {describe_op(op)} comes after that to {describe_op(previous)}, which was asked for later"
+        previous = op
         if zxid_of(op) < 0:
             continue
         if seen is not None and zxid_of(op) < zxid_of(seen):
-            yield f"going back: {told(op)} shows an older state than {told(seen)} before it"
+            yield f"going back: {describe_op(op)} shows an older state than {describe_op(seen)} before it"
         seen = op
 
 
-def told(op: Operation) -> str:
+def describe_op(op: Operation) -> str:
     key = "" if op.key is None else f" {op.key}"
     return f"{op.process} {op.name}{key} ({zxid_of(op):#x})"

@@ -7,8 +7,14 @@ state before it, a read was taken from the state after the last transaction that
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from quorate.verification.checkers.zookeeper.order import WRITES, told, zxid_of
-from quorate.verification.checkers.zookeeper.tree import CannotApply, Node, Tree, parent_of, sequential_name
+from quorate.verification.checkers.zookeeper.order import WRITES, describe_op, zxid_of
+from quorate.verification.checkers.zookeeper.tree import (
+    DataNode,
+    InvalidTransactionError,
+    Tree,
+    parent_of,
+    sequential_name,
+)
 from quorate.verification.checkers.zookeeper.watches import Changes
 from quorate.verification.history import History, Operation
 from quorate.zookeeper.protocol.constants import Code
@@ -72,12 +78,12 @@ class Replay:
         while reads:
             self._read(reads.pop())
         for op in unplaced:
-            self._read_somewhere(op)
+            self._read_without_zxid(op)
         for zxid, lost in sorted(writes.items()):
             for op in lost:
                 # an error need not be a transaction of its own
                 if op.outcome == "ok":
-                    self._find(f"durability: {told(op)} was acknowledged, but {zxid:#x} is not in the log")
+                    self._find(f"durability: {describe_op(op)} was acknowledged, but {zxid:#x} is not in the log")
         self._match(history)
         self._after_close(history)
         self._sessions_are_committed()
@@ -99,25 +105,25 @@ class Replay:
                 self.changes.add(kind, path, txn.zxid)
                 if kind in ("created", "changed"):
                     self._data[path, txn.zxid] = self.tree.nodes[path].data
-        except CannotApply as error:
+        except InvalidTransactionError as error:
             self._find(f"log: {_described(txn)} cannot be carried out: {error}")
 
     # ---- writes
 
     def _decide(self, op: Operation, txn: Txn) -> None:
         """Whether the answer is right for the state just before the transaction."""
-        answer = self.tree.answer(op.name, op.key, op.value)
+        expected_code = self.tree.expected_code(op.name, op.key, op.value)
         if op.outcome == "ok":
-            if answer != Code.OK:
-                self._find(f"writes: {told(op)} succeeded, but should have failed with {answer}")
+            if expected_code != Code.OK:
+                self._find(f"writes: {describe_op(op)} succeeded, but should have failed with {expected_code}")
             if self._sessions.get(txn.session) != op.process:
-                self._find(f"zxids: {told(op)} is not what the log has there: {_described(txn)}")
+                self._find(f"zxids: {describe_op(op)} is not what the log has there: {_described(txn)}")
             return
         if self._sessions.get(txn.session) != op.process or not (isinstance(txn.record, Error) or _failed(txn.record)):
             return  # refused before it became a transaction; the zxid only says what the server had applied
         got = op.result["results"] if op.name == "multi" and "results" in op.result else op.result["error"]
-        if got != answer and got not in _OF_SESSIONS:
-            self._find(f"writes: {told(op)} failed with {got}, but should have been answered {answer}")
+        if got != expected_code and got not in _OF_SESSIONS:
+            self._find(f"writes: {describe_op(op)} failed with {got}, but should have been answered {expected_code}")
 
     def _show(self, op: Operation, txn: Txn) -> None:
         """Whether what came back is what the transaction did."""
@@ -125,11 +131,11 @@ class Replay:
             return
         record, result = txn.record, op.result
         if not _same(op, record):
-            self._find(f"writes: {told(op)} was acknowledged, but the log has {_described(txn)}")
+            self._find(f"writes: {describe_op(op)} was acknowledged, but the log has {_described(txn)}")
         elif op.name == "create":
             assert isinstance(record, Create)
-            if result["path"] != record.path or not self._rightly_named(op.key, op.value, record.path):
-                self._find(f"writes: {told(op)} created {record.path}, and was told {result['path']}")
+            if result["path"] != record.path or not self._has_expected_name(op.key, op.value, record.path):
+                self._find(f"writes: {describe_op(op)} created {record.path}, and was told {result['path']}")
         elif op.name == "set":
             node = self.tree.nodes.get(op.key)
             self._compare(op, "stat", result["stat"], None if node is None else node.stat())
@@ -139,14 +145,14 @@ class Replay:
                 if name == "create" and isinstance(part, Create):
                     sequential = value.get("sequential")
                     if shown["path"] != part.path or (part.path != path and not sequential):
-                        self._find(f"writes: {told(op)} created {part.path}, and was told {shown['path']}")
+                        self._find(f"writes: {describe_op(op)} created {part.path}, and was told {shown['path']}")
 
-    def _rightly_named(self, asked: str, value: Mapping[str, Any], path: str) -> bool:
+    def _has_expected_name(self, requested: str, value: Mapping[str, Any], path: str) -> bool:
         if not value.get("sequential"):
-            return path == asked
+            return path == requested
         # this creation has been counted already
         parent = self.tree.nodes.get(parent_of(path))
-        return parent is not None and path == sequential_name(asked, parent.creates - 1)
+        return parent is not None and path == sequential_name(requested, parent.creates - 1)
 
     # ---- reads
 
@@ -154,19 +160,19 @@ class Replay:
         """Whether it shows the state as it is now."""
         last = self._last_zxid(zxid_of(op))
         if last != zxid_of(op) and zxid_of(op) & _COUNTER:
-            self._find(f"dirty read: {told(op)} shows what nobody has committed")
+            self._find(f"dirty read: {describe_op(op)} shows what nobody has committed")
             return
         node = self.tree.nodes.get(op.key)
         if op.outcome == "fail":
             if op.result["error"] in _OF_SESSIONS:
                 return
             if op.result["error"] != Code.NO_NODE or node is not None:
-                self._find(f"reads: {told(op)} failed with {op.result['error']}, but {op.key} is {_shown(node)}")
+                self._find(f"reads: {describe_op(op)} failed with {op.result['error']}, but {op.key} is {_shown(node)}")
             return
         stat = op.result["stat"]
         if node is None or stat is None:
             if node is not None or stat is not None:
-                self._find(f"reads: {told(op)} shows {_shown_stat(stat)}, but {op.key} is {_shown(node)}")
+                self._find(f"reads: {describe_op(op)} shows {_shown_stat(stat)}, but {op.key} is {_shown(node)}")
             return
         self._compare(op, "stat", stat, node.stat())
         if op.name == "get":
@@ -174,12 +180,12 @@ class Replay:
         elif op.name == "children":
             self._compare(op, "children", op.result["children"], sorted(node.children))
 
-    def _read_somewhere(self, op: Operation) -> None:
+    def _read_without_zxid(self, op: Operation) -> None:
         """Of a read whose zxid the client's library does not tell: whether its data were there as of the Stat beside them."""
         mzxid = op.result["stat"]["mzxid"]
         right = self._data.get((op.key, mzxid))
         if right is None:
-            self._find(f"dirty read: {told(op)} shows {op.key} as of {mzxid:#x}, when nothing changed it")
+            self._find(f"dirty read: {describe_op(op)} shows {op.key} as of {mzxid:#x}, when nothing changed it")
         else:
             self._compare(op, "data", op.result["data"], right.decode("latin-1"))
 
@@ -199,22 +205,22 @@ class Replay:
             wrong = [name for name in right if shown.get(name) != right[name]]
             shown, right = {name: shown.get(name) for name in wrong}, {name: right[name] for name in wrong}
         if shown != right:
-            self._find(f"reads: {told(op)} shows {what} {shown}, but there it is {right}")
+            self._find(f"reads: {describe_op(op)} shows {what} {shown}, but there it is {right}")
 
     # ---- sessions
 
     def _match(self, history: History) -> None:
         """What a session has in the log is what it asked for, in that order and once."""
-        asked: dict[str, list[Operation]] = {}
+        requested: dict[str, list[Operation]] = {}
         for op in history.operations:
             if op.name in WRITES and op.outcome != "fail":
-                asked.setdefault(op.process, []).append(op)
-        places = dict.fromkeys(asked, 0)
+                requested.setdefault(op.process, []).append(op)
+        places = dict.fromkeys(requested, 0)
         for zxid, txn in self._log:
             process = self._sessions.get(txn.session)
             if process is None or isinstance(txn.record, CreateSession | CloseSession | Error) or _failed(txn.record):
                 continue
-            operations = asked.get(process, [])
+            operations = requested.get(process, [])
             place = places.get(process, 0)
             while place < len(operations):
                 op = operations[place]
@@ -236,7 +242,7 @@ class Replay:
             if end is None or op.name not in WRITES | _READS or zxid_of(op) < end:
                 continue
             if op.outcome == "ok" and not (op.name == "close" and zxid_of(op) == end):
-                self._find(f"sessions: {told(op)} was answered, but the session was closed at {end:#x}")
+                self._find(f"sessions: {describe_op(op)} was answered, but the session was closed at {end:#x}")
 
 
 def _failed(record: Record) -> bool:
@@ -279,7 +285,7 @@ def _described(txn: Txn) -> str:
     return f"{type(record).__name__.lower()}{f' {path}' if path else ''} of session {txn.session:#x} ({txn.zxid:#x})"
 
 
-def _shown(node: Node | None) -> str:
+def _shown(node: DataNode | None) -> str:
     return "not there" if node is None else f"there since {node.czxid:#x}"
 
 

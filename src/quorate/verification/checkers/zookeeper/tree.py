@@ -27,11 +27,11 @@ Change = tuple[str, str]
 """What a watch can see: "created", "deleted", "changed" or "child", and the path."""
 
 
-class CannotApply(Exception):
+class InvalidTransactionError(Exception):
     """The transaction makes no sense on this tree."""
 
 
-class Node:
+class DataNode:
     """``creates`` counts the children ever created, which is what names sequential ones."""
 
     __slots__ = ("aversion", "children", "creates", "czxid", "data", "mzxid", "owner", "pzxid", "version")
@@ -64,10 +64,10 @@ class Node:
 class Tree:
     def __init__(self) -> None:
         self.nodes = {
-            "/": Node(b"", 0, 0),
-            "/zookeeper": Node(b"", 0, 0),
-            "/zookeeper/quota": Node(b"", 0, 0),
-            "/zookeeper/config": Node(b"", 0, 0),
+            "/": DataNode(b"", 0, 0),
+            "/zookeeper": DataNode(b"", 0, 0),
+            "/zookeeper/quota": DataNode(b"", 0, 0),
+            "/zookeeper/config": DataNode(b"", 0, 0),
         }
         self.nodes["/"].children = {"zookeeper"}
         self.nodes["/zookeeper"].children = {"quota", "config"}
@@ -81,7 +81,7 @@ class Tree:
         session, zxid, record = txn.session, txn.zxid, txn.record
         changes_tree = not isinstance(record, Error | CloseSession | CreateSession)
         if session in self.closed and changes_tree:
-            raise CannotApply(f"session {session:#x} was closed at {self.closed[session]:#x}")
+            raise InvalidTransactionError(f"session {session:#x} was closed at {self.closed[session]:#x}")
         if isinstance(record, CloseSession):
             gone = sorted((path for path, node in self.nodes.items() if node.owner == session), reverse=True)
             for path in gone:
@@ -96,29 +96,29 @@ class Tree:
     def _apply(self, record: Record, session: int, zxid: int) -> Iterator[Change]:
         if isinstance(record, Create):
             if record.path in self.nodes:
-                raise CannotApply(f"{record.path} is there already")
+                raise InvalidTransactionError(f"{record.path} is there already")
             parent = self.node(parent_of(record.path))
             owner = CONTAINER_OWNER if record.op == Op.CREATE_CONTAINER else session if record.ephemeral else 0
             parent.children.add(record.path.rpartition("/")[2])
             parent.creates += 1
             parent.pzxid = zxid
-            self.nodes[record.path] = Node(record.data or b"", zxid, owner)
+            self.nodes[record.path] = DataNode(record.data or b"", zxid, owner)
             yield "created", record.path
             yield "child", parent_of(record.path)
         elif isinstance(record, Delete):
             if self.node(record.path).children:
-                raise CannotApply(f"{record.path} has children")
+                raise InvalidTransactionError(f"{record.path} has children")
             yield from self._delete(record.path, zxid)
         elif isinstance(record, SetData):
             node = self.node(record.path)
             if record.version != node.version + 1:
-                raise CannotApply(f"{record.path} has version {node.version}, not {record.version - 1}")
+                raise InvalidTransactionError(f"{record.path} has version {node.version}, not {record.version - 1}")
             node.data = record.data or b""
             node.version += 1
             node.mzxid = zxid
             yield "changed", record.path
         elif not isinstance(record, Error | CreateSession | Check):
-            raise CannotApply(f"{type(record).__name__} is nothing that was asked for")
+            raise InvalidTransactionError(f"{type(record).__name__} is nothing that was asked for")
 
     def _delete(self, path: str, zxid: int) -> Iterator[Change]:
         parent = self.node(parent_of(path))
@@ -128,25 +128,25 @@ class Tree:
         yield "deleted", path
         yield "child", parent_of(path)
 
-    def node(self, path: str) -> Node:
+    def node(self, path: str) -> DataNode:
         node = self.nodes.get(path)
         if node is None:
-            raise CannotApply(f"{path} is not there")
+            raise InvalidTransactionError(f"{path} is not there")
         return node
 
     # ---- requests
 
-    def answer(self, name: str, path: str | None, value: Mapping[str, Any]) -> int | list[int]:
+    def expected_code(self, name: str, path: str | None, value: Mapping[str, Any]) -> int | list[int]:
         """The code that a write must be answered now; for a multi that fails those of its parts."""
         if name == "multi":
-            return self._answer_multi(value["ops"])
+            return self._expected_multi(value["ops"])
         if name in ("close", "sync"):
             return Code.OK
         assert path is not None
-        return _Draft(self).take(name, path, value)
+        return _PendingTree(self).take(name, path, value)
 
-    def _answer_multi(self, ops: list[Any]) -> int | list[int]:
-        draft = _Draft(self)
+    def _expected_multi(self, ops: list[Any]) -> int | list[int]:
+        draft = _PendingTree(self)
         for number, (name, path, value) in enumerate(ops):
             code = draft.take(name, path, value)
             if code:
@@ -155,7 +155,7 @@ class Tree:
         return Code.OK
 
 
-class _Brief:
+class _NodeSummary:
     """What of a node decides the fate of requests."""
 
     __slots__ = ("children", "creates", "ephemeral", "version")
@@ -167,55 +167,55 @@ class _Brief:
         self.ephemeral = ephemeral
 
 
-class _Draft:
+class _PendingTree:
     """The tree as it would be after some requests."""
 
     def __init__(self, tree: Tree) -> None:
         self._tree = tree
-        self._briefs: dict[str, _Brief | None] = {}
+        self._summaries: dict[str, _NodeSummary | None] = {}
 
-    def _brief(self, path: str) -> _Brief | None:
-        if path not in self._briefs:
+    def _summary(self, path: str) -> _NodeSummary | None:
+        if path not in self._summaries:
             node = self._tree.nodes.get(path)
             if node is None:
-                self._briefs[path] = None
+                self._summaries[path] = None
             else:
                 ephemeral = node.owner not in (0, CONTAINER_OWNER)
-                self._briefs[path] = _Brief(node.version, len(node.children), node.creates, ephemeral)
-        return self._briefs[path]
+                self._summaries[path] = _NodeSummary(node.version, len(node.children), node.creates, ephemeral)
+        return self._summaries[path]
 
     def take(self, name: str, path: str, value: Mapping[str, Any]) -> int:
         if name == "create":
             return self._create(path, value)
-        brief = self._brief(path)
-        if brief is None:
+        summary = self._summary(path)
+        if summary is None:
             return Code.NO_NODE
-        if value["version"] not in (ANY_VERSION, brief.version):
+        if value["version"] not in (ANY_VERSION, summary.version):
             return Code.BAD_VERSION
         if name == "set":
-            brief.version += 1
+            summary.version += 1
         elif name == "delete":
-            if brief.children:
+            if summary.children:
                 return Code.NOT_EMPTY
-            self._briefs[path] = None
-            parent = self._brief(parent_of(path))
+            self._summaries[path] = None
+            parent = self._summary(parent_of(path))
             assert parent is not None
             parent.children -= 1
         return Code.OK
 
     def _create(self, path: str, value: Mapping[str, Any]) -> int:
-        parent = self._brief(parent_of(path))
+        parent = self._summary(parent_of(path))
         if parent is None:
             return Code.NO_NODE
         if value.get("sequential"):
             path = sequential_name(path, parent.creates)
-        if self._brief(path) is not None:
+        if self._summary(path) is not None:
             return Code.NODE_EXISTS
         if parent.ephemeral:
             return Code.NO_CHILDREN_FOR_EPHEMERALS
         parent.creates += 1
         parent.children += 1
-        self._briefs[path] = _Brief(0, 0, 0, bool(value.get("ephemeral")))
+        self._summaries[path] = _NodeSummary(0, 0, 0, bool(value.get("ephemeral")))
         return Code.OK
 
 

@@ -14,12 +14,12 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import Final
 
-from quorate.verification.checkers.zookeeper.order import REQUESTS, by_end, told, zxid_of
+from quorate.verification.checkers.zookeeper.order import REQUESTS, by_end, describe_op, zxid_of
 from quorate.verification.checkers.zookeeper.tree import parent_of
 from quorate.verification.history import NEVER, History, Operation
 
 _KINDS: Final = {"get": "data", "exists": "data", "children": "children"}
-_HEARS: Final = {
+_TRIGGERS: Final = {
     "data": ("changed", "deleted"),
     "absent": ("created",),
     "children": ("child", "deleted"),
@@ -72,7 +72,7 @@ class Changes:
                 first = min(first, zxids[place])
         return first
 
-    def there(self, path: str, zxid: int) -> bool:
+    def exists(self, path: str, zxid: int) -> bool:
         """Whether a node that was created at some time is there at ``zxid``."""
         return self._last("created", path, zxid) > self._last("deleted", path, zxid)
 
@@ -87,12 +87,12 @@ def _zxid(change: tuple[int, str, str]) -> int:
 
 
 class _Watch:
-    __slots__ = ("away", "operation", "since")
+    __slots__ = ("disconnected", "operation", "since")
 
     def __init__(self, operation: Operation) -> None:
         self.operation = operation
         self.since = zxid_of(operation)
-        self.away = False
+        self.disconnected = False
         """Whether the client was disconnected since."""
 
 
@@ -113,32 +113,32 @@ class _Session:
         self._watches: dict[tuple[str, str], _Watch] = {}
         self._twice: set[str] = set()
         """Nodes whose deletion may be told again: to a client that comes back, for its data and its children each."""
-        self._heard = -1
+        self._last_event_zxid = -1
         """The zxid of the latest change whose event has come."""
-        self._lasting = _Lasting(changes)
+        self._persistent = _PersistentWatches(changes)
 
     def findings(self, operations: list[Operation]) -> Iterator[str]:
         for op in operations:
             if op.name == "event":
                 yield from self._event(op)
             elif op.name == "disconnected":
-                self._lasting.away = True
+                self._persistent.disconnected = True
                 for watch in self._watches.values():
-                    watch.away = True
+                    watch.disconnected = True
             elif op.name in REQUESTS and zxid_of(op) >= 0:
                 yield from self._reply(op)
 
     def _reply(self, op: Operation) -> Iterator[str]:
         zxid = zxid_of(op)
-        if zxid < self._heard:
-            yield f"watches: {told(op)} shows a state before {self._heard:#x}, of which the client has heard"
-        yield from self._lasting.reply(op)
+        if zxid < self._last_event_zxid:
+            yield f"watches: {describe_op(op)} shows a state before {self._last_event_zxid:#x}, of which the client has heard"
+        yield from self._persistent.reply(op)
         for (kind, path), watch in list(self._watches.items()):
-            change = self._changes.first_after(_HEARS[kind], path, watch.since)
+            change = self._changes.first_after(_TRIGGERS[kind], path, watch.since)
             if change <= zxid and not self._may_be_missed(kind, path, watch, zxid):
                 yield (
                     f"watches: {op.process} sees {zxid:#x} ({op.name}) and has not heard of {change:#x}, "
-                    f"which changed {path} after {told(watch.operation)} watched it"
+                    f"which changed {path} after {describe_op(watch.operation)} watched it"
                 )
                 del self._watches[kind, path]
         if op.outcome == "ok" and op.name in _KINDS and op.value.get("watch"):
@@ -149,21 +149,21 @@ class _Session:
             self._watches.setdefault((kind, op.key), _Watch(op))
 
     def _may_be_missed(self, kind: str, path: str, watch: _Watch, zxid: int) -> bool:
-        if kind != "absent" or not watch.away:
+        if kind != "absent" or not watch.disconnected:
             return False
-        return not self._changes.complete or not self._changes.there(path, zxid)
+        return not self._changes.complete or not self._changes.exists(path, zxid)
 
     def _event(self, op: Operation) -> Iterator[str]:
         event, path = op.value["type"], op.key
-        lasting = self._lasting.event(event, path)
+        persistent = self._persistent.event(event, path)
         fired = [(kind, watch) for kind in _CONSUMES[event] if (watch := self._watches.pop((kind, path), None))]
         if not fired:
             if event == "deleted" and path in self._twice:
                 self._twice.remove(path)
-            elif not lasting:
+            elif not persistent:
                 yield f"watches: {op.process} hears that {path} is {event} and does not watch it"
             return
-        if event == "deleted" and len(fired) > 1 and any(watch.away for _, watch in fired):
+        if event == "deleted" and len(fired) > 1 and any(watch.disconnected for _, watch in fired):
             self._twice.add(path)
         if not self._changes.complete:
             return
@@ -171,17 +171,17 @@ class _Session:
         change = self._changes.first_after(_EXPLAINS[event], path, since)
         if change == NEVER:
             yield f"watches: {op.process} hears that {path} is {event}, which it never was after {since:#x}"
-        elif not any(watch.away for _, watch in fired):
-            if change < self._heard:
-                yield f"watches: {op.process} hears of {change:#x} ({path} {event}) after it has heard of {self._heard:#x}"
-            self._heard = max(self._heard, change)
+        elif not any(watch.disconnected for _, watch in fired):
+            if change < self._last_event_zxid:
+                yield f"watches: {op.process} hears of {change:#x} ({path} {event}) after it has heard of {self._last_event_zxid:#x}"
+            self._last_event_zxid = max(self._last_event_zxid, change)
 
 
-class _Lasting:
+class _PersistentWatches:
     """A session's watches that stay, and the events that they explain."""
 
     def __init__(self, changes: Changes) -> None:
-        self.away = False
+        self.disconnected = False
         """Whether the client was disconnected since the last reply: it cannot know yet from where on its new server tells it of changes."""
         self._changes = changes
         self._watches: dict[tuple[str, bool], None] = {}
@@ -201,11 +201,11 @@ class _Lasting:
     def reply(self, op: Operation) -> Iterator[str]:
         """All that was changed until then has been told, if it is watched."""
         zxid = zxid_of(op)
-        if self._watches and not self.away:
+        if self._watches and not self.disconnected:
             yield from self._compare(op, zxid)
         self._events.clear()
         self._seen = max(self._seen, zxid)
-        self.away = False
+        self.disconnected = False
         if op.name == "add_watch" and op.outcome == "ok":
             self._watches[op.key or "/", op.value["recursive"]] = None
 
@@ -220,24 +220,24 @@ class _Lasting:
 
     def _compare(self, op: Operation, zxid: int) -> Iterator[str]:
         due = [change for change in self._changes.between(self._seen, zxid) if self._covers(*change[1:])]
-        heard = iter(self._events)
+        received = iter(self._events)
         if not self._changes.complete:
-            missing = Counter(change[1:] for change in due) - Counter(heard)
+            missing = Counter(change[1:] for change in due) - Counter(received)
             for kind, path in missing:
-                yield f"watches: {told(op)} comes before the event that {path} is {kind}, which {op.process} watches for good"
+                yield f"watches: {describe_op(op)} comes before the event that {path} is {kind}, which {op.process} watches for good"
             return
         for changed, group in groupby(due, _zxid):
             # one transaction may change several nodes, in any order
             expected = Counter(change[1:] for change in group)
-            found = Counter(event for _, event in zip(range(expected.total()), heard, strict=False))
+            found = Counter(event for _, event in zip(range(expected.total()), received, strict=False))
             if found != expected:
                 yield (
-                    f"watches: before {told(op)} {op.process}, which watches for good, should have heard of {changed:#x} "
+                    f"watches: before {describe_op(op)} {op.process}, which watches for good, should have heard of {changed:#x} "
                     f"{_listed(expected)}, and heard {_listed(found)}"
                 )
                 return
-        for kind, path in heard:
-            yield f"watches: {op.process} hears once more, before {told(op)}, that {path} is {kind}"
+        for kind, path in received:
+            yield f"watches: {op.process} hears once more, before {describe_op(op)}, that {path} is {kind}"
 
 
 def _listed(events: Counter[tuple[str, str]]) -> str:

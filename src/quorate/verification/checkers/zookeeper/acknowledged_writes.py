@@ -6,13 +6,13 @@ Every Stat names the transaction that made the node what it is, so that reads ca
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from quorate.verification.checkers.zookeeper.order import WRITES, told, zxid_of
+from quorate.verification.checkers.zookeeper.order import WRITES, describe_op, zxid_of
 from quorate.verification.checkers.zookeeper.tree import parent_of
 from quorate.verification.checkers.zookeeper.watches import Changes
 from quorate.verification.history import NEVER, History, Operation
 
 
-class Known:
+class AcknowledgedWrites:
     """``changes``: what acknowledged writes changed."""
 
     def __init__(self, history: History) -> None:
@@ -23,17 +23,17 @@ class Known:
         """The acknowledged creations and changes of a node."""
         self._endings: dict[str, list[tuple[int, int]]] = {}
         """What may have deleted a node: (zxid, or NEVER if that is not known, step of the history from which on it may have happened)."""
-        self._lasting: set[str] = set()
+        self._persistent: set[str] = set()
         """Nodes that only a deletion can end."""
-        mortal: set[str] = set()
+        expiring: set[str] = set()
         for op in history.operations:
             if op.name not in WRITES or op.outcome == "fail":
                 continue
             for name, path, value, result in _parts(op):
                 if name == "create" and (value.get("ephemeral") or value.get("container") or "ttl" in value):
-                    mortal.add(result.get("path", path))
+                    expiring.add(result.get("path", path))
                 self._take(op, name, path, value, result)
-        self._lasting = self._written.keys() - mortal
+        self._persistent = self._written.keys() - expiring
         self.changes.sort()
 
     def _take(self, op: Operation, name: str, path: str, value: Mapping[str, Any], result: Mapping[str, Any]) -> None:
@@ -64,16 +64,16 @@ class Known:
         stat = op.result.get("stat") if op.outcome == "ok" else None
         before = [entry for entry in self._written.get(path, ()) if entry[0] <= zxid]
         if stat is None:
-            if before and path in self._lasting and not self._may_be_deleted(path, before[-1][0], zxid, op):
-                yield f"lost: {told(op)} finds no node, but {told(before[-1][1])} was acknowledged and nobody deleted it"
+            if before and path in self._persistent and not self._may_be_deleted(path, before[-1][0], zxid, op):
+                yield f"lost: {describe_op(op)} finds no node, but {describe_op(before[-1][1])} was acknowledged and nobody deleted it"
             return
         if stat["mzxid"] > zxid:
-            yield f"reads: {told(op)} shows a change of {stat['mzxid']:#x}, which is later than its reply"
+            yield f"reads: {describe_op(op)} shows a change of {stat['mzxid']:#x}, which is later than its reply"
         if before and stat["mzxid"] < before[-1][0] and not self._may_be_deleted(path, before[-1][0], zxid, op):
-            yield f"lost: {told(op)} shows the node as of {stat['mzxid']:#x}, without {told(before[-1][1])}"
+            yield f"lost: {describe_op(op)} shows the node as of {stat['mzxid']:#x}, without {describe_op(before[-1][1])}"
         known = self._data.get((path, stat["mzxid"]))
         if known is not None and op.name == "get" and op.result["data"] != known[0]:
-            yield f"reads: {told(op)} shows {op.result['data']!r}, but {told(known[1])} wrote {known[0]!r}"
+            yield f"reads: {describe_op(op)} shows {op.result['data']!r}, but {describe_op(known[1])} wrote {known[0]!r}"
 
     def _may_be_deleted(self, path: str, after: int, until: int, read: Operation) -> bool:
         return any(
