@@ -89,7 +89,7 @@ def test_an_answer_beyond_the_bound_does_not_hold_up_the_election(caplog: pytest
     broken.failover_state, broken.requesting_votes, broken.failover_epoch = "select_slave", True, 2 * bound(scenario)
     scenario.kill(FIRST)
     scenario.until(lambda: scenario.world.leader() != FIRST, 10 * SECOND)
-    assert "in the answer of '10.0.0.3:26379'" in caplog.text
+    assert "in the reply of '10.0.0.3:26379'" in caplog.text
 
 
 def test_a_saved_epoch_beyond_the_bound_is_logged_at_the_start(caplog: pytest.LogCaptureFixture) -> None:

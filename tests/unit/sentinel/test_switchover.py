@@ -93,7 +93,7 @@ def test_the_master_stays_if_it_can_neither_pause_nor_follow(caplog: pytest.LogC
     scenario = without("CLIENT|PAUSE SLAVEOF")
     assert scenario.monitor(1).failover(scenario.master(1)) == ""
     scenario.until(lambda: not scenario.world.disagreement(), SECOND)
-    assert "stays the master of mymaster: it refuses to become a replica" in caplog.text
+    assert "stays the master of mymaster: it rejected SLAVEOF" in caplog.text
     check_writes(scenario)
 
 

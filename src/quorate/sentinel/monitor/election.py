@@ -1,18 +1,23 @@
-"""Votes: which sentinel may fail a master over, one for each epoch.
+"""Leader election: the sentinels elect at most one failover leader per epoch (``sentinelVoteLeader`` in Redis).
 
-A candidate raises the epoch, votes for itself and asks the others. The first candidate that asks in an epoch newer than a voter's last one gets its vote.
-It wins with a majority of all sentinels ever known for this master, and at least ``quorum`` of them. Votes and epochs are on disk before they are sent.
+A candidate increments the epoch, votes for itself and requests votes from the others. A voter votes for the first
+candidate whose epoch is newer than its last vote. The winner needs a majority of all sentinels ever known for this
+master, and at least ``quorum`` votes. Votes and epochs are saved before they are sent.
 
-The original lets every candidate start at once, retries a split vote only after twice the failover-timeout, and may elect two leaders in two epochs for one
-failure, so that one failure costs two failovers. Ours, within the same protocol:
+Redis Sentinel lets all candidates start at once, and retries a split vote only after twice the failover-timeout. It can
+also elect two leaders in two epochs, so that one failure causes two failovers. Quorate avoids this without changing the
+protocol:
 
-* **One after the other.** Candidates start in an order that run ids and the master's name give, a slot apart; the first one usually has its votes before the
-  second one would begin.
-* **Ask before standing.** The plain question to the others (``objective_down``) also tells whether one of them leads a failover or stands for election. While one does,
-  this sentinel neither stands nor votes for a third. It does not raise the epoch either unless enough sentinels are reachable to win.
-* **Split votes are tried again** within a randomised second, and each one doubles the slot: where sentinels get little CPU, a vote takes longer. A candidate that has not won steps down for one with a newer epoch.
-* **No second failover by mistake**: right after a switch nobody gets a vote against a new master that answers us.
-* A sentinel that has voted for an original, which does not tell what it is doing, waits for its election-timeout.
+* **Candidates take turns.** They start one slot apart, in an order derived from the run ids and the master's name. The
+  first one usually has its votes before the second one starts.
+* **Candidates check first.** The replies to ODOWN queries (``objective_down``) show whether another sentinel is a
+  candidate or a leader. While one is, this sentinel neither stands nor votes for a third. It also increments the epoch
+  only if enough sentinels are reachable to win.
+* **Split votes are retried** after a random delay of less than a second. Each one doubles the slot, because a vote
+  takes longer when sentinels are short of CPU. A candidate that has not won yields to one with a newer epoch.
+* **A new master is protected.** Right after a switch, this sentinel does not vote against a new master that replies to
+  it.
+* Redis Sentinel does not report its progress. After voting for one, this sentinel waits for the election-timeout.
 """
 
 from collections.abc import Callable
@@ -38,20 +43,25 @@ from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.monitor.tilt import Tilt
 
 SLOT = 40 * MILLISECOND
-"""Between the starts of two candidates; longer than a vote takes, which needs two saves one after the other. Where the disk is slow it is longer still."""
+"""The delay between two candidates. It exceeds the duration of a vote (two saves in sequence), and grows on slow
+disks.
+"""
 _DOUBLINGS_MAX = 5
 JITTER = 5 * MILLISECOND
 VOTE_TIMEOUT = 1000 * MILLISECOND
-"""How long a candidate waits for votes."""
+"""The time for which a candidate waits for votes."""
 FORCED_VOTE_TIMEOUT = 500 * MILLISECOND
 EPOCH_LEAP = (1000, 100_000)
 RETRY_MIN, RETRY_MAX = 20, 300
-"""Milliseconds until the next attempt after a vote that nobody won."""
+"""The range of the delay before the next attempt after a lost election, in milliseconds."""
 VOTE_GRACE = 1000 * MILLISECOND
-"""For the sentinel that we voted for, when it can no longer be reached, or says that it does nothing."""
+"""The time for which a vote stays binding if its candidate is unreachable or reports no failover."""
 RECHECK_INTERVAL = 50 * MILLISECOND
 SETTLING_PERIOD = 10_000 * MILLISECOND
-"""After a switch an original may take the new master for down: it connects late, and counts what others said of the old one. While we see the new master well it gets no vote."""
+"""The time after a switch in which this sentinel does not vote against a new master that it sees as healthy.
+
+Redis Sentinel can consider the new master down, because it connects late and counts replies about the old master.
+"""
 
 
 class ElectionListener(Protocol):
@@ -71,6 +81,8 @@ class ElectionListener(Protocol):
 
 
 class Election:
+    """This sentinel's role as a candidate and as a voter for one master."""
+
     def __init__(
         self,
         master: Master,
@@ -97,10 +109,10 @@ class Election:
         self._timer: Timer | None = None
         """Starts the candidacy when it is this sentinel's turn."""
 
-    # ---- the candidate
+    # ---- Candidate
 
     def schedule(self) -> None:
-        """The master is objectively down: stand for election when it is our turn."""
+        """Stand for election when it is this sentinel's turn. The master is in ODOWN."""
         if self._master.failover_state == NO_FAILOVER and self._timer is None:
             self._start_at(max(self._env.now(), self._master.retry_at) + self._start_delay())
 
@@ -111,14 +123,17 @@ class Election:
             self._timer = None
 
     def _start_delay(self) -> int:
-        """How long to let those before us go first."""
+        """Return the delay that lets the sentinels of lower rank go first."""
         slot = min(
             max(SLOT, 3 * self._persistence.save_time) << min(self._master.lost_votes, _DOUBLINGS_MAX), VOTE_TIMEOUT
         )
         return self._rank() * slot + int(JITTER * self._env.random.random())
 
     def _rank(self) -> int:
-        """How many of the reachable sentinels come before this one. Each master has its own order, so that no sentinel leads all failovers."""
+        """Return the number of reachable sentinels that go before this one.
+
+        Each master has its own order, so that no single sentinel leads all failovers.
+        """
         salt = crc32(self._master.name.encode("utf-8", "surrogateescape"))
         mine = crc32(self._config.my_id.encode(), salt)
         return sum(
@@ -146,14 +161,14 @@ class Election:
             self.start()
 
     def _blocked_until(self, now: int) -> int:
-        """Until when somebody else's failover is to be left alone, as far as we know now; it may be longer when that time has come."""
+        """Return the time until which another sentinel's failover blocks ours. The caller must check again then."""
         for sentinel in self._master.sentinels.values():
             if sentinel.leading_epoch > self._master.config_epoch and sentinel.link.usable:
                 return now + RECHECK_INTERVAL
         return self._vote_binds_until(now)
 
     def _vote_binds_until(self, now: int) -> int:
-        """Until when our last vote keeps us from standing, and from voting for another one."""
+        """Return the time until which the last vote prevents a candidacy and a vote for another sentinel."""
         master = self._master
         if master.leader in ("", self._config.my_id) or not master.voted_at:
             return 0
@@ -174,7 +189,11 @@ class Election:
         return max((len(self._master.sentinels) + 1) // 2 + 1, self._master.config.quorum)
 
     def start(self, forced: bool = False) -> None:
-        """Begin a failover. ``forced``: somebody asked for it. Then votes only make sure that nobody else leads one in the same epoch."""
+        """Start an election in a new epoch.
+
+        Args:
+            forced: True for SENTINEL FAILOVER. The votes then only ensure that the epoch has no other leader.
+        """
         master = self._master
         self._state.enter(WAIT_START)
         master.flags |= FAILOVER_IN_PROGRESS | (FORCE_FAILOVER if forced else 0)
@@ -210,7 +229,7 @@ class Election:
         return min(FORCED_VOTE_TIMEOUT if self._master.flags & FORCE_FAILOVER else VOTE_TIMEOUT, timeout * MILLISECOND)
 
     def count(self) -> None:
-        """See whether the votes so far decide."""
+        """Count the votes, and report the result if they decide the election."""
         master = self._master
         if master.failover_state != WAIT_START or not master.requesting_votes:
             return
@@ -220,7 +239,7 @@ class Election:
         for sentinel in master.sentinels.values():
             if sentinel.replied_epoch == epoch:
                 if forced and sentinel.leader not in accepted:
-                    self._not_elected()  # another failover is under way
+                    self._not_elected()  # Another failover is in progress.
                     return
                 votes += sentinel.leader in accepted and sentinel.leader_epoch == epoch
             elif sentinel.link.usable or forced:
@@ -237,19 +256,19 @@ class Election:
         self._listener.not_elected(wait)
 
     def _leap_epoch(self) -> None:
-        """The failover was asked for, and there is no majority that could keep others off its epoch: take one that nobody will come to by counting."""
+        """Lead a forced failover without a majority, in an epoch too far ahead for others to reach by incrementing."""
         self._raise_epoch(self._env.random.randint(*EPOCH_LEAP))
         self._vote(self._config.my_id, self._master.failover_epoch)
-        self._persistence.when_durable(lambda _problem: self._lead_alone())
+        self._persistence.when_durable(lambda _error: self._lead_alone())
 
     def _lead_alone(self) -> None:
         if self._master.failover_state == WAIT_START:
             self._listener.elected()
 
-    # ---- the voter
+    # ---- Voter
 
     def request(self, epoch: int, runid: str, reply: Callable[[str, int], None]) -> None:
-        """Another sentinel wants our vote; ``reply`` gets the vote we last gave, and its epoch, once they are durable."""
+        """Handle a vote request. ``reply`` receives the latest vote and its epoch once they are durable."""
         master = self._master
         if not self._epochs.check(epoch, "vote request", runid):
             reply("*", 0)
@@ -259,11 +278,10 @@ class Election:
         free = master.leader_epoch < epoch and self._config.current_epoch <= epoch
         if master.config.strict:
             candidate = master.sentinels.get(runid)
-            free = (
-                free and candidate is not None and candidate.link.is_quorate
-            )  # others may promote a replica that lacks writes
+            # Redis Sentinel could promote a replica that lacks acknowledged writes.
+            free = free and candidate is not None and candidate.link.is_quorate
         if free and self._is_settling():
-            # nobody gets this vote, and everybody may rely on that
+            # Abstain durably, so that other sentinels can rely on this vote going to no candidate.
             master.leader, master.leader_epoch, master.abstained_epoch = "", epoch, epoch
             self._persistence.changed(master)
         elif free and not self._is_bound(runid):
@@ -272,11 +290,11 @@ class Election:
             self._vote(runid, epoch)
         leader, leader_epoch = master.leader, master.leader_epoch
         if not leader and leader_epoch == epoch != master.abstained_epoch:
-            leader_epoch = 0  # we have forgotten who got this vote, and must not seem to have abstained
+            leader_epoch = 0  # The candidate of this vote is no longer known. It must not look like an abstention.
         self._persistence.when_durable(lambda error: reply("*", 0) if error else reply(leader or "*", leader_epoch))
 
     def _is_bound(self, runid: str) -> bool:
-        """Whether a vote for ``runid`` could start a second failover beside one that is under way."""
+        """Return whether a vote for ``runid`` could start a second failover while one is in progress."""
         master = self._master
         if master.failover_state != NO_FAILOVER:
             return master.failover_state != WAIT_START or bool(master.flags & FORCE_FAILOVER)
@@ -284,7 +302,7 @@ class Election:
         return master.leader != runid and self._vote_binds_until(now) > now
 
     def _is_settling(self) -> bool:
-        """Whether the master is new, and well as far as we can tell by now."""
+        """Return whether the master was switched recently and appears healthy."""
         master = self._master
         now = self._env.now()
         if (

@@ -1,7 +1,7 @@
-"""The bound on epochs that other sentinels send (docs/decisions/0025).
+"""The upper bound on epochs received from other sentinels (docs/decisions/0025).
 
-Epochs only grow, and every sentinel saves the highest one. A fixed limit would leave no room for the election after an epoch at the limit.
-So the bound follows the clock, and grows faster than honest epochs do.
+Epochs only grow, and every sentinel saves the highest one. A fixed limit would leave no room for an election after an
+epoch at the limit. The bound therefore follows the clock, and grows faster than legitimate epochs do.
 """
 
 from logging import getLogger
@@ -15,18 +15,20 @@ from quorate.sentinel.monitor.persistence import Persistence
 log = getLogger(__name__)
 
 _PER_MILLISECOND = 1000
-"""Five times the pace of the longest ``election.LEAP``, which comes after a wait of ``election.FORCED_ROUND``."""
+"""The growth of the bound: five times the largest ``election.EPOCH_LEAP`` per ``election.FORCED_VOTE_TIMEOUT``."""
 _BOUND_MIN = 1 << 32
-"""Room for honest epochs on a host whose clock was never set."""
+"""The headroom for legitimate epochs on a host whose clock was never set."""
 _WARNING_INTERVAL = 60_000 * MILLISECOND
 
 
 def highest_epoch(wall_ms: int) -> int:
-    """The highest valid epoch at ``wall_ms``, milliseconds since 1970."""
+    """Return the highest valid epoch at ``wall_ms`` (milliseconds since 1970)."""
     return _BOUND_MIN + max(wall_ms, 0) * _PER_MILLISECOND
 
 
 class Epochs:
+    """Validates and adopts the epochs that other sentinels send."""
+
     def __init__(self, env: Environment, config: SentinelConfig, persistence: Persistence, events: Events) -> None:
         self._env = env
         self._config = config
@@ -35,7 +37,7 @@ class Epochs:
         self._warned_at: dict[str, int] = {}
 
     def check(self, epoch: int, kind: str, source: str) -> bool:
-        """Whether ``epoch`` is within the bound. If not, log a warning, at most once a minute for each ``kind`` of source."""
+        """Return whether ``epoch`` is within the bound. If not, log a warning, at most once a minute per ``kind``."""
         highest = highest_epoch(self._env.wall_ms())
         if epoch <= highest:
             return True

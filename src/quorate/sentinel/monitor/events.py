@@ -1,7 +1,8 @@
-"""Events: what a sentinel tells its subscribers, its log and its notification scripts, in the original's words.
+"""Events for subscribers, the log and notification scripts, with Redis Sentinel's texts (``sentinelEvent``).
 
-An event's name is the channel that it is published on. Its text describes the instance first:
-``slave 10.0.0.2:6379 10.0.0.2 6379 @ mymaster 10.0.0.1 6379``, without the part from ``@`` for a master. Clients (Lettuce) read this text.
+An event is published on the channel of its name. Its text starts with a description of the instance, such as
+``slave 10.0.0.2:6379 10.0.0.2 6379 @ mymaster 10.0.0.1 6379``. A master has no part from ``@`` on. Clients such as
+Lettuce parse this text.
 """
 
 from collections.abc import Sequence
@@ -12,28 +13,34 @@ from quorate.sentinel.monitor.instances import Instance, Master, RedisReplica, S
 from quorate.sentinel.monitor.resolver import Endpoint
 
 DEBUG = 10
-"""For the log only."""
+"""Events of this level are only logged."""
 VERBOSE = 15
 NOTICE = 20
 WARNING = 30
-"""Notification scripts hear of these."""
+"""Events of this level also run the notification script."""
 
 
 class Publish(Protocol):
-    """Takes every event."""
+    """The callback that receives every event."""
 
     def __call__(self, event: str, text: str, level: int) -> None:
-        """``event`` is the channel (``+sdown``), ``text`` the payload, ``level`` one of ``events`` (as in ``logging``). Subscribers get all above DEBUG."""
+        """Log an event, and publish it to subscribers if its level is above ``DEBUG``.
+
+        Args:
+            event: The channel, such as ``+sdown``.
+            text: The payload.
+            level: One of this module's levels, which are on the scale of ``logging``.
+        """
 
 
 class RunScript(Protocol):
-    """Queues a notification or reconfiguration script."""
+    """The callback that queues a notification or reconfiguration script."""
 
     def __call__(self, path: str, arguments: Sequence[str]) -> None: ...
 
 
 class Events:
-    """Sends them."""
+    """Formats and emits events."""
 
     def __init__(self, config: SentinelConfig, publish: Publish, run_script: RunScript) -> None:
         self._config = config
@@ -41,11 +48,11 @@ class Events:
         self._run_script = run_script
 
     def emit_for(self, level: int, event: str, instance: Instance, tail: str = "") -> None:
-        """An event whose text describes ``instance``, with ``tail`` after it."""
+        """Emit an event whose text is the description of ``instance``, followed by ``tail``."""
         self.emit(level, event, self.describe(instance) + tail, master_of(instance))
 
     def emit(self, level: int, event: str, text: str, master: Master | None = None) -> None:
-        """An event with a text of its own. ``master``: whose notification script is called."""
+        """Emit an event with the given text. A warning runs the notification script of ``master``."""
         self._publish(event, text, level)
         if level == WARNING and master is not None and master.config.notification_script:
             self._run_script(master.config.notification_script, (event, text))
@@ -60,14 +67,14 @@ class Events:
         return text
 
     def switched(self, master: Master, old: Endpoint, new: Endpoint) -> None:
-        """The event that every client waits for."""
+        """Emit ``+switch-master``, the event that clients wait for."""
         text = (
             f"{master.name} {old.announced_host(self._config)} {old.port} {new.announced_host(self._config)} {new.port}"
         )
         self.emit(WARNING, "+switch-master", text, master)
 
     def reconfigure_clients(self, master: Master, role: str, old: Endpoint, new: Endpoint) -> None:
-        """Call the client-reconfig-script; ``role`` is ``leader`` or ``observer``."""
+        """Run the client-reconfig-script. ``role`` is ``leader`` or ``observer``."""
         script = master.config.client_reconfig_script
         if script:
             arguments = (
@@ -83,7 +90,7 @@ class Events:
 
 
 def master_of(instance: Instance) -> Master:
-    """The master that it belongs to, or that it is."""
+    """Return the master of a replica or sentinel, or the instance itself if it is a master."""
     if isinstance(instance, RedisReplica | Sentinel):
         return instance.master
     assert isinstance(instance, Master)

@@ -1,7 +1,8 @@
-"""Replicas and sentinels that are gone for good are forgotten, where a setting says after how long. The original keeps them until SENTINEL RESET.
+"""The optional removal of replicas and sentinels that stay down. Redis Sentinel keeps them until SENTINEL RESET.
 
-A replica is forgotten while its master is well and does not list it. A sentinel is forgotten only while a majority of all known ones answers: in a partition one side at most
-has that, so that the others, who keep counting everybody, cannot elect a leader of their own.
+A replica is removed only while its master is up and does not list it. A sentinel is removed only while a majority of
+all known sentinels is reachable. At most one side of a partition has that majority. The other side keeps counting all
+sentinels, so it cannot elect its own leader.
 """
 
 from logging import getLogger
@@ -17,6 +18,8 @@ CHECK_INTERVAL = 1000 * MILLISECOND
 
 
 class Eviction:
+    """Applies the ``forget-replicas-after-milliseconds`` and ``forget-sentinels-after-milliseconds`` settings."""
+
     def __init__(self, env: Environment, tilt: Tilt, topology: Topology) -> None:
         self._env = env
         self._tilt = tilt
@@ -47,7 +50,7 @@ class Eviction:
         now = self._env.now()
         for replica in list(master.replicas.values()):
             if replica.flags & S_DOWN and now - replica.s_down_at >= limit and not _listed(master, replica):
-                log.info("replica %s of %s is forgotten: it is down for long", replica.name, master.name)
+                log.info("removed replica %s of %s: it has been down for too long", replica.name, master.name)
                 self._topology.remove_replica(replica)
 
     def _forget_sentinels(self, master: Master, limit: int) -> None:
@@ -58,10 +61,10 @@ class Eviction:
             return
         for sentinel in gone:
             if now - max(sentinel.s_down_at, sentinel.hello_at) >= limit:
-                log.warning("sentinel %s of %s is forgotten: it is silent for long", sentinel.name, master.name)
+                log.warning("removed sentinel %s of %s: it has been silent for too long", sentinel.name, master.name)
                 self._topology.remove_sentinel(sentinel)
 
 
 def _listed(master: Master, replica: RedisReplica) -> bool:
-    """By the master's last INFO; it would be found there again at once."""
+    """Return whether the master's last INFO lists the replica, which would be rediscovered at once."""
     return f"ip={replica.address.ip},port={replica.address.port}," in master.info

@@ -1,13 +1,17 @@
-"""The failover that this sentinel leads, from its election to the new configuration.
+"""The failover that this sentinel leads, from its election to the new configuration (``sentinelFailoverStateMachine``).
 
-``wait_start`` (votes) → ``select_slave`` → ``send_slaveof_noone`` → ``wait_promotion`` → ``reconf_slaves`` → ``update_config``: names, events and their order are
-the original's. Until the promoted replica reports that it is a master the failover can be given up; afterwards it always ends.
+The states, the events and their order are those of Redis Sentinel: ``wait_start`` (the election), ``select_slave``,
+``send_slaveof_noone``, ``wait_promotion``, ``reconf_slaves`` and ``update_config``. The failover can be aborted until
+the selected replica reports the master role. After that, it always completes.
 
-What takes the original a second each takes ours one round trip: INFO goes out right behind the orders whose effect it shows, and again after 10, 20, 40 … ms.
-The new master is announced at the latest ``ANNOUNCE_WITHIN`` after the promotion, also if a replica still copies its data; the original's leader is
-silent until the last one is done, while all other sentinels have switched.
+Differences from Redis Sentinel:
 
-After an attempt that failed (no good replica, no promotion) the next one comes after 1, 2, 4 … s instead of twice the failover-timeout.
+* A step takes one round trip instead of a second. INFO is sent right after each command whose effect it shows, and
+  again after 10, 20, 40 … ms.
+* The new master is announced at most ``ANNOUNCE_WITHIN`` after the promotion, even if a replica is still synchronizing.
+  A Redis Sentinel leader waits for the last replica, although all other sentinels have already switched.
+* A failed attempt (no good replica, or no promotion) is retried after 1, 2, 4 … s instead of twice the
+  failover-timeout.
 """
 
 from collections.abc import Callable
@@ -46,9 +50,9 @@ from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.monitor.topology import Topology
 
 INFO_REFRESH_TIMEOUT = 200
-"""Milliseconds that replicas have to tell their offsets before one is chosen."""
+"""The milliseconds that replicas have to report their offsets before one is selected."""
 POLL_MIN, POLL_MAX = 10, 1000
-"""Milliseconds between INFO while something is to be seen there."""
+"""The range of the INFO interval while a change is expected, in milliseconds."""
 ANNOUNCE_WITHIN = 50 * MILLISECOND
 RETRY_FIRST_MS = 1000
 CRASH_AFTER_ELECTION, CRASH_AFTER_PROMOTION = 1, 2
@@ -65,6 +69,8 @@ class SimulatedFailure:
 
 
 class Failover:
+    """The leader's part of one master's failover."""
+
     def __init__(
         self,
         master: Master,
@@ -100,7 +106,7 @@ class Failover:
         )
 
     def poll(self, replica: RedisReplica, action: Callable[[], None]) -> None:
-        """Look at ``replica`` again soon, less often each time, with ``action`` after it."""
+        """Schedule an INFO for ``replica``, with exponential backoff, and ``action`` at the same time."""
         delay = min(POLL_MIN << min(replica.polls, 10), POLL_MAX)
         replica.polls += 1
         self._heartbeat.request_info_in(replica, delay)
@@ -109,7 +115,7 @@ class Failover:
     # ---- select_slave
 
     def lead(self) -> None:
-        """We won the election, or need none."""
+        """Start the replica selection. This sentinel has won the election, or needs none."""
         master = self._master
         self._events.emit_for(WARNING, "+elected-leader", master)
         if self._simulated_failure.flags & CRASH_AFTER_ELECTION:
@@ -123,7 +129,7 @@ class Failover:
             self.refresh(self._select)
 
     def refresh(self, then: Callable[[], None]) -> None:
-        """Ask all replicas for INFO, and go on when they have answered or had their time."""
+        """Request INFO from all replicas, and call ``then`` when all have replied or the timeout has expired."""
         waiting = 0
 
         def on_info(_received: bool) -> None:
@@ -135,7 +141,7 @@ class Failover:
 
         self._state.step_at(self._env.now() + INFO_REFRESH_TIMEOUT * MILLISECOND, then)
         timer = self._state.timer
-        waiting = 1  # so that nothing ends before all are asked
+        waiting = 1  # The extra count prevents completion before all requests are sent.
         for replica in self._master.replicas.values():
             if not replica.flags & S_DOWN and self._heartbeat.request_info(replica, on_info):
                 waiting += 1
@@ -143,7 +149,7 @@ class Failover:
 
     def _select(self) -> None:
         if self._master.config.strict and not self._switchover.possible():
-            self._strict.begin()  # the master was lost while the replicas answered
+            self._strict.begin()  # The master failed while the replicas were replying.
             return
         found = candidates(self._master, self._parameters, self._env.now())
         best = self._switchover.prefer(found) if self._switchover.possible() else found[0] if found else None
@@ -153,6 +159,7 @@ class Failover:
             self.choose(best)
 
     def choose(self, replica: RedisReplica) -> None:
+        """Select ``replica`` as the next master, and start the handover or the promotion."""
         self._events.emit_for(WARNING, "+selected-slave", replica)
         self._switchover.warn(replica)
         replica.flags |= PROMOTED
@@ -169,12 +176,13 @@ class Failover:
     # ---- send_slaveof_noone, wait_promotion
 
     def promote(self) -> None:
+        """Send SLAVEOF NO ONE to the selected replica."""
         master = self._master
         replica = master.promoted
         assert replica is not None
         link = replica.link
         if master.handover and not link.connected_since(replica.info_at):
-            self.abort("-failover-abort-slave-timeout")  # it may have lost the data that was compared
+            self.abort("-failover-abort-slave-timeout")  # The replica may have lost the data that was compared.
             return
         if not link.usable:
             if self._state.timed_out():
@@ -193,21 +201,21 @@ class Failover:
         link.flush()
 
     def await_promotion(self) -> None:
-        """``info_handler`` notices the promotion; this only looks again, until it is too late."""
+        """Keep polling the selected replica until the timeout. ``info_handler`` detects the promotion."""
         if self._state.timed_out() or self._master.promoted is None:
             self.abort("-failover-abort-slave-timeout")
         else:
             self.poll(self._master.promoted, self.await_promotion)
 
     def promoted(self, replica: RedisReplica) -> None:
-        """The chosen replica reports that it is a master: from here on there is no way back."""
+        """Handle the selected replica's report of the master role. The failover can no longer be aborted."""
         master = self._master
         master.config_epoch = master.failover_epoch
         self._state.enter(RECONF_SLAVES)
         self._persistence.changed(master)
         self._events.emit_for(WARNING, "+promoted-slave", replica)
         if self._simulated_failure.flags & CRASH_AFTER_PROMOTION:
-            self._persistence.when_durable(lambda _problem: self._simulated_failure.crash())
+            self._persistence.when_durable(lambda _error: self._simulated_failure.crash())
             return
         self._events.emit_for(WARNING, "+failover-state-reconf-slaves", master)
         self._events.reconfigure_clients(master, "leader", master.address, replica.address)
@@ -215,17 +223,17 @@ class Failover:
             self._switchover.release(replica)
         self._hellos.send_all(master)
         self.proceed()
-        self._persistence.when_durable(lambda _problem: self.recount())
+        self._persistence.when_durable(lambda _error: self.recount())
 
     def recount(self) -> None:
-        """One more sentinel may have saved the new master. A strict failover waits for a majority of them."""
+        """Continue a strict failover, which waits until a majority of the sentinels has saved the new master."""
         if self._master.config.strict and not self._tilt.active:
             self.proceed()
 
     # ---- reconf_slaves
 
     def proceed(self) -> None:
-        """Point the next replicas to the new master, ``parallel-syncs`` at a time, and see whether all are done."""
+        """Reconfigure the next replicas, ``parallel-syncs`` at a time, and check whether all are done."""
         master = self._master
         if master.failover_state != RECONF_SLAVES:
             return
@@ -242,7 +250,7 @@ class Failover:
     def _reconfigure(self, replica: RedisReplica, event: str) -> bool:
         master = self._master
         if master.config.strict and not master.confirmed():
-            return False  # the other sentinels might never hear of the writes that it would acknowledge
+            return False  # The other sentinels might never learn of the writes that the replica would acknowledge.
         link = replica.link
         link.hold()
         sent = replicaof.follow(self._config, replica, master.current)
@@ -256,7 +264,9 @@ class Failover:
         return sent
 
     def _skip_slow_replicas(self, now: int) -> None:
-        """A replica that does not obey must not hold up the others; it is repaired later."""
+        """Skip replicas that ignore SLAVEOF, so that they do not block the others. ``info_handler`` repairs them
+        later.
+        """
         timeout = self._parameters.slave_reconf_timeout * MILLISECOND
         for replica in self._master.replicas.values():
             if replica.flags & RECONF_SENT and now - replica.reconf_sent_at > timeout:
@@ -264,7 +274,7 @@ class Failover:
                 replica.flags = replica.flags & ~RECONF_SENT | RECONF_DONE
 
     def followed(self, replica: RedisReplica) -> None:
-        """A replica that was told to follow the new master sent its INFO."""
+        """Advance the reconfiguration of a replica after its INFO."""
         master = replica.master
         if replica.flags & RECONF_SENT and replica.follows(master.current, self._resolver):
             replica.flags = replica.flags & ~RECONF_SENT | RECONF_INPROG
@@ -305,7 +315,7 @@ class Failover:
             self._state.step_at(when if master.switched else min(when, announce_at), self.proceed)
 
     def _announce(self) -> None:
-        """Switch before all replicas follow."""
+        """Switch to the new master before all replicas follow it."""
         master = self._master
         promoted = master.promoted
         assert promoted is not None
@@ -313,7 +323,7 @@ class Failover:
         self._topology.switch(master, promoted.address, finished=False)
 
     def finish(self) -> None:
-        """``update_config``: the promoted replica is the master from now on."""
+        """Complete the failover (``update_config``): the promoted replica becomes the master."""
         master = self._master
         self._events.emit_for(WARNING, "+failover-end", master)
         self._state.enter(UPDATE_CONFIG)
@@ -330,10 +340,15 @@ class Failover:
         self._state.clear()
         self._topology.switch(self._master, address)
 
-    # ---- the end
+    # ---- Abort
 
     def abort(self, event: str, retry_ms: int | None = None) -> None:
-        """Give up a failover before the promotion. ``retry_ms``: when to try again; longer after each attempt if not given."""
+        """Abort the failover before the promotion.
+
+        Args:
+            event: The event to emit.
+            retry_ms: The delay before the next attempt. By default it doubles with each attempt.
+        """
         master = self._master
         assert master.failover_state not in (NO_FAILOVER, RECONF_SLAVES, UPDATE_CONFIG)
         self._events.emit_for(WARNING, event, master)

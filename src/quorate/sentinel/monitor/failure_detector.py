@@ -1,18 +1,16 @@
-"""Who is down: by what this sentinel sees (``s_down``), and by what enough sentinels say (``o_down``, masters only).
+"""SDOWN (subjectively down) detection, as in Redis's ``sentinelCheckSubjectivelyDown``. ``objective_down`` has ODOWN.
 
-An instance is subjectively down when
+An instance is in SDOWN if one of these conditions holds:
 
-1. its oldest PING is unanswered for down-after-milliseconds; the time since the connection broke counts as well;
-2. or it should be a master, but has reported to be a replica for down-after-milliseconds and two INFO periods more;
-3. or it is a master that started anew, and still loads its data after master-reboot-down-after-period.
+1. Its oldest PING has had no valid reply for down-after-milliseconds. Time without a connection also counts.
+2. It should be a master, but has reported the replica role for down-after-milliseconds plus two INFO periods.
+3. It is a master that rebooted, and is still loading its data after master-reboot-down-after-period.
 
-A master whose host name has never been resolved, because look-ups fail, has not been tried. Rule 1 applies to it only
+If all lookups of a master's host name have failed, the master has never been contacted. Condition 1 then applies only
 while a replica reports that its own link to the master is down.
 
-A master is objectively down while this sentinel and others, ``quorum`` in all, take it for down. That is a weak agreement: the answers of the others are up
-to five ask-periods old. The vote that follows is what makes a failover safe.
-
-The original looks ten times a second; here a timer fires at the moment in which a rule begins to hold, and an answer is judged when it comes.
+Redis Sentinel checks ten times a second. Here, a timer fires exactly when a condition starts to hold, and each reply is
+evaluated on arrival.
 """
 
 from typing import Protocol
@@ -33,7 +31,7 @@ from quorate.sentinel.monitor.instances import (
 from quorate.sentinel.monitor.tilt import Tilt
 
 HELLOS_MISSED = 3
-"""A subscription that has heard nothing for so many publish-periods, not even our own hellos, is replaced."""
+"""The publish-periods without any message, not even our own hellos, after which a subscription is reconnected."""
 
 
 class SdownListener(Protocol):
@@ -47,6 +45,8 @@ class SdownListener(Protocol):
 
 
 class SdownDetector:
+    """Sets and clears the SDOWN flag of the instances that use a link."""
+
     def __init__(self, parameters: DebugParameters, events: Events, tilt: Tilt, listener: SdownListener) -> None:
         self._parameters = parameters
         self._events = events
@@ -54,7 +54,7 @@ class SdownDetector:
         self._listener = listener
 
     def deadline(self, link: InstanceLink, now: int) -> int:
-        """The next instant at which one of the rules may begin to hold; 0 if none is in sight."""
+        """Return the next time at which an SDOWN condition can start to hold, or 0 if there is none."""
         earliest = 0
         for user in link.users:
             if user.flags & S_DOWN:
@@ -64,12 +64,12 @@ class SdownDetector:
                     earliest = since + limit
         tilt = self._tilt
         if earliest and tilt.active:
-            # nothing is judged before that
+            # No check runs before TILT mode ends.
             earliest = max(earliest, tilt.at + self._parameters.tilt_period * MILLISECOND)
         return earliest
 
     def check(self, link: InstanceLink, now: int) -> None:
-        """Judge everything that uses ``link``."""
+        """Update the SDOWN flag of every instance that uses ``link``."""
         self._replace_silent(link, now)
         if self._tilt.active:
             return
@@ -91,7 +91,7 @@ class SdownDetector:
         link.suspected = suspected
 
     def _sdown_conditions(self, instance: Instance) -> list[tuple[int, int]]:
-        """Since when each rule counts (0: it does not apply), and for how long it must."""
+        """Return the start time (0 if it does not apply) and the required duration of each condition."""
         limit = instance.down_after_ms * MILLISECOND
         reasons = [(instance.link.ping_since, limit)]
         if isinstance(instance, Master):
@@ -105,7 +105,7 @@ class SdownDetector:
         return reasons
 
     def _replace_silent(self, link: InstanceLink, now: int) -> None:
-        """Close connections that look open but have carried nothing for too long; new ones follow at once."""
+        """Close connections that appear open but have been silent for too long. They are reopened at once."""
         parameters = self._parameters
         half = link.users[0].down_after_ms * MILLISECOND // 2
         if (
@@ -124,7 +124,7 @@ class SdownDetector:
 
 
 def _replicas_lost(master: Master) -> bool:
-    """Whether a reachable replica has lost its link to the master, and none still has one."""
+    """Return whether a reachable replica has lost its link to the master, and none still has one."""
     reachable = [replica for replica in master.replicas.values() if replica.link.usable]
     return any(each.master_link_down_ms > 0 for each in reachable) and not any(
         each.master_link_up for each in reachable

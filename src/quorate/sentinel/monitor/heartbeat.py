@@ -1,10 +1,11 @@
-"""What is sent regularly to every watched instance: PING, INFO and hellos; and when to connect again.
+"""Periodic PING, INFO and hello messages (``sentinelSendPeriodicCommands`` in Redis), and reconnection.
 
-Each link has one timer, set to the next thing that is due, so a thousand quiet masters cost little. A connection that is lost is opened again at once;
-attempts that fail come slower, up to one in each ping-period.
+Each link has one timer, set to its next deadline, so a thousand idle masters cost little. A lost connection is reopened
+at once. Failed attempts back off to one per ping-period.
 
-Where ours differs from the original, which looks at everything ten times a second: instances with a short down-after-milliseconds are pinged four times in
-it, so a hung server is noticed soon after it, and a server that is replaced is never taken for down because nobody had connected to it yet.
+Redis Sentinel polls all instances ten times a second. Quorate pings an instance with a short down-after-milliseconds
+four times in that period, so it detects a hung server soon after the period ends. A replacement server never enters
+SDOWN just because no connection has been attempted yet.
 """
 
 from collections.abc import Callable
@@ -36,9 +37,9 @@ from quorate.sentinel.protocol.resp import Value
 RECONNECT_DELAY_MIN = 20 * MILLISECOND
 PING_PERIOD_MIN = 25 * MILLISECOND
 INFO_PERIOD_FAST = 1000
-"""Milliseconds between INFO of a replica whose master is in trouble, or that has lost it."""
+"""The INFO period, in milliseconds, of a replica that has lost its master or whose master is failing."""
 TIMER_LAG_MAX = 10 * MILLISECOND
-"""A timer that fires so late may have been held up together with the replies that it would miss."""
+"""The lag beyond which a timer may have been delayed together with the replies that it checks for."""
 
 
 class HeartbeatListener(Protocol):
@@ -55,7 +56,7 @@ class HeartbeatListener(Protocol):
 
 
 class Heartbeat:
-    """The owner of all links."""
+    """The ``LinkOwner`` of all links. It runs their timers and sends their periodic commands."""
 
     def __init__(
         self,
@@ -84,12 +85,12 @@ class Heartbeat:
         return Link(self._env, self._config, self._parameters, self._resolver, self)
 
     def watch(self, link: InstanceLink, delay: int = 0) -> None:
-        """Begin with a new link, ``delay`` nanoseconds from now."""
+        """Open the link in ``delay`` nanoseconds."""
         link.retry_at = max(self._env.now() + delay, 1)
         self.arm(link)
 
     def refresh_now(self, link: InstanceLink) -> None:
-        """Connect and ask for INFO at once, whatever was planned."""
+        """Connect and request INFO now, regardless of the schedule."""
         now = self._env.now()
         link.failures = 0
         link.info_due = now
@@ -98,7 +99,7 @@ class Heartbeat:
         self.arm(link)
 
     def reschedule(self, link: InstanceLink) -> None:
-        """A period has changed: nothing is due later than it says now."""
+        """Bring the link's deadlines forward after a period has changed."""
         now = self._env.now()
         link.ping_due = min(link.ping_due, now + self._ping_period(link))
         link.hello_due = min(link.hello_due, now + self._parameters.publish_period * MILLISECOND)
@@ -106,7 +107,7 @@ class Heartbeat:
             link.info_due = min(link.info_due, now + self._info_period(link.users[0]) * MILLISECOND)
         self.arm(link)
 
-    # ---- links.Owner
+    # ---- LinkOwner
 
     def opened(self, link: InstanceLink) -> None:
         now = self._env.now()
@@ -141,10 +142,10 @@ class Heartbeat:
     def remove_if_duplicate(self, instance: Instance) -> bool:
         return self._listener.remove_if_duplicate(instance)
 
-    # ---- the timer
+    # ---- Timer
 
     def arm(self, link: InstanceLink) -> None:
-        """Set the link's timer to whatever comes next."""
+        """Set the link's timer to its next deadline."""
         if link.ended:
             return
         now = self._env.now()
@@ -161,7 +162,7 @@ class Heartbeat:
         due = max(due, now)
         if link.timer is not None:
             if link.timer_at <= due:
-                return  # it looks again when it fires
+                return  # The earlier timer re-arms the link when it fires.
             link.timer.cancel()
         link.timer_at = due
         link.timer = self._env.call_at(due, lambda: self._fire(link))
@@ -178,7 +179,7 @@ class Heartbeat:
         if link.usable:
             self._send(link, now)
         if now - link.timer_at > TIMER_LAG_MAX and not link.check_deferred:
-            # read what has come meanwhile before judging
+            # Read the replies that arrived during the delay before checking for SDOWN.
             link.check_deferred = True
             link.timer_at = now + MILLISECOND
             link.timer = self._env.call_at(link.timer_at, lambda: self._fire(link))
@@ -187,10 +188,10 @@ class Heartbeat:
         self._sdown.check(link, now)
         self.arm(link)
 
-    # ---- what is sent
+    # ---- Commands
 
     def _send(self, link: InstanceLink, now: int) -> None:
-        """Everything that is due, in one write."""
+        """Send all commands that are due, in one write."""
         has_capacity = link.pending < PENDING_MAX * len(link.users)
         link.hold()
         if now >= link.ping_due:
@@ -219,7 +220,7 @@ class Heartbeat:
         ):
             return min(period, INFO_PERIOD_FAST)
         if isinstance(instance, Master) and instance.config.strict:
-            return min(period, INFO_PERIOD_FAST)  # to know which replicas may acknowledge writes
+            return min(period, INFO_PERIOD_FAST)  # Strict mode must know which replicas can acknowledge writes.
         return period
 
     def _ping(self, link: InstanceLink, now: int) -> None:
@@ -241,18 +242,26 @@ class Heartbeat:
             if link.suspected:
                 self._sdown.check(link, now)
         elif reply.startswith("BUSY") and user.flags & S_DOWN and not user.flags & SCRIPT_KILL_SENT:
-            # a script runs for too long: end it, once
+            # A Lua script is blocking the server. Try once to kill it.
             link.send(None, "SCRIPT", "KILL")
             user.flags |= SCRIPT_KILL_SENT
 
     def request_info(self, instance: Instance, done: Callable[[bool], None] | None = None) -> bool:
-        """Send INFO now. ``done(True)`` once its answer was taken in, ``done(False)`` if there is none. False if it could not be sent."""
+        """Send INFO now.
+
+        Args:
+            instance: The server.
+            done: Called with True after the reply is processed, or with False if there is no reply.
+
+        Returns:
+            False if the request could not be sent.
+        """
         link, info_requested_at = instance.link, self._env.now()
 
         def on_reply(reply: Value) -> None:
             received = isinstance(reply, bytes) and not link.ended
             if isinstance(reply, bytes) and received:
-                # after a switch the link belongs to another record of the same server
+                # After a switch, the link belongs to another record of the same server.
                 self._listener.info(link.users[0], reply, info_requested_at)
             if done is not None:
                 done(received)
@@ -260,7 +269,7 @@ class Heartbeat:
         return link.send(on_reply, "INFO")
 
     def request_info_in(self, instance: Instance, delay_ms: int) -> None:
-        """Send the next INFO in ``delay_ms`` already."""
+        """Send the next INFO in at most ``delay_ms`` milliseconds."""
         due = self._env.now() + delay_ms * MILLISECOND
         if due < instance.link.info_due:
             instance.link.info_due = due

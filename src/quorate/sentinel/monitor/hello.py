@@ -1,13 +1,11 @@
-"""Hellos: how sentinels find each other, and how the newest configuration reaches all of them.
+"""Outgoing hello messages (``sentinelSendHello`` in Redis), which spread sentinel addresses and configurations.
 
-``ip,port,runid,current_epoch,master_name,master_ip,master_port,master_config_epoch``: the sender, and where it believes the master to be. Each sentinel publishes
-one on ``__sentinel__:hello`` at the master and its replicas every two seconds, and sends it to the other sentinels directly (which take PUBLISH for it).
-The configuration with the highest epoch wins, everywhere.
+A hello is ``ip,port,runid,current_epoch,master_name,master_ip,master_port,master_config_epoch``: the sender, and its
+view of the master. Every two seconds, each sentinel publishes one on ``__sentinel__:hello`` of the master, the replicas
+and the other sentinels. The configuration with the highest epoch wins everywhere.
 
-In strict mode a sentinel that has not saved the configuration sends 0 as its ``current_epoch``. A hello whose ``current_epoch`` is below its
-``master_config_epoch`` spreads the configuration, but does not confirm it.
-
-A hello may come from anybody who can publish at a Redis server or log in here. What it says is checked before it is kept; it is written to the configuration file.
+In strict mode, a sentinel that has not saved the configuration sends 0 as its ``current_epoch``. A hello whose
+``current_epoch`` is below its ``master_config_epoch`` spreads the configuration, but does not confirm it.
 """
 
 from quorate.common.environment import MILLISECOND, Environment
@@ -19,22 +17,24 @@ from quorate.sentinel.monitor.persistence import Persistence
 from quorate.sentinel.protocol.resp import ReplyError, Value
 
 RETRY_DELAY = 200 * MILLISECOND
-"""After a server refused one, for example because it still loads its data."""
+"""The delay before the next hello after a server rejected one, for example while loading its data."""
 
 
 class HelloPublisher:
+    """Publishes this sentinel's hellos."""
+
     def __init__(self, env: Environment, config: SentinelConfig, persistence: Persistence) -> None:
         self._env = env
         self._config = config
         self._persistence = persistence
 
     def send(self, instance: Instance) -> None:
-        """Tell one instance where we are and who the master is, once that is on disk: after a restart we must not say anything older."""
+        """Send a hello once its content is durable, so that a restart cannot lead to an older hello."""
         epochs = self._config.current_epoch, master_of(instance).config_epoch
-        self._persistence.when_durable(lambda _problem: self._publish(instance, *epochs))
+        self._persistence.when_durable(lambda _error: self._publish(instance, *epochs))
 
     def _publish(self, instance: Instance, current_epoch: int, config_epoch: int) -> None:
-        """The save covered these epochs. Newer ones may have come while it lasted."""
+        """Publish a hello with the epochs that the save covered. Newer epochs may have arrived during the save."""
         config = self._config
         link = instance.link
         if link.muted:
@@ -59,7 +59,7 @@ class HelloPublisher:
         link.send(on_reply, "PUBLISH", CHANNEL, text)
 
     def send_all(self, master: Master) -> None:
-        """The configuration has changed: tell all instances of this master at once, the sentinels first."""
+        """Send a hello to all instances of ``master``, sentinels first, after a configuration change."""
         for sentinel in master.sentinels.values():
             self.send(sentinel)
         self.send(master)

@@ -47,13 +47,13 @@ class HelloHandler:
         self._machines = machines
 
     def process(self, payload: bytes) -> None:
-        """Take in a hello; what is not a valid one is ignored."""
+        """Process a hello. Invalid hellos are ignored."""
         seen = self._topology.hello_cache.get(payload)
         if seen is not None:
             seen.hello_at = self._env.now()
             return
         if self._config.my_id.encode() in payload:
-            return  # our own comes back from every server
+            return  # Every server echoes our own hellos.
         fields = payload.decode("utf-8", "surrogateescape").split(",")
         if len(fields) != 8:
             return
@@ -71,7 +71,7 @@ class HelloHandler:
         ):
             return
         confirms = epoch >= config_epoch
-        epoch = max(epoch, config_epoch)  # the next election must outrank this configuration
+        epoch = max(epoch, config_epoch)  # The next election must outrank this configuration.
         if not self._epochs.check(epoch, "hello", f"{host}:{port}"):
             return
         sentinel = self._sender(master, runid, host, port)
@@ -84,7 +84,7 @@ class HelloHandler:
             self._adopt_configuration(master, sentinel, master_host, master_port, config_epoch)
         if not confirms or not self._resolver.same(master.current, master_host, master_port):
             return
-        sentinel.config_epoch = max(sentinel.config_epoch, config_epoch)  # hellos overtake one another
+        sentinel.config_epoch = max(sentinel.config_epoch, config_epoch)  # Hellos can arrive out of order.
         if config_epoch == master.config_epoch:
             if len(self._topology.hello_cache) >= HELLO_CACHE_MAX:
                 self._topology.hello_cache.clear()
@@ -92,7 +92,7 @@ class HelloHandler:
             self._machines[master].configuration_confirmed()
 
     def _sender(self, master: Master, runid: str, host: str, port: int) -> Sentinel | None:
-        """The record of the sentinel that says hello, new or with its new address."""
+        """Return the sender's record, after creating it or updating its address. Return None if there are too many."""
         known = master.sentinels.get(runid)
         same = self._resolver.same
         if known is not None and same(known.address, host, port):
@@ -108,7 +108,7 @@ class HelloHandler:
             return known
         for other in list(master.sentinels.values()):
             if same(other.address, host, port):
-                # another process answers there now: the old one is gone, and must not count as a voter
+                # A new process uses this address. The old one is gone and must not count as a voter.
                 self._events.emit_for(NOTICE, "+sentinel-invalid-addr", other)
                 for record in self._topology.records(other.runid):
                     self._topology.remove_sentinel(record)
@@ -119,10 +119,10 @@ class HelloHandler:
         return sentinel
 
     def _adopt_configuration(self, master: Master, sentinel: Sentinel, host: str, port: int, epoch: int) -> None:
-        """A later failover than the last one we know of has made ``host`` the master, or confirmed it."""
+        """Adopt a configuration with a newer epoch, which moves the master or confirms its address."""
         moved = not self._resolver.same(master.address, host, port)
         if moved and not is_address(host) and self._resolver.known(host, port).ip == host:
-            # resolve the name first; the same hello comes again
+            # Resolve the name first. The sender will repeat the hello.
             self._resolver.find(host, port, lambda _found: None)
             return
         master.config_epoch = epoch
@@ -136,11 +136,11 @@ class HelloHandler:
         self._machines[master].switch(new)
         self._events.reconfigure_clients(master, "observer", old, new)
         if master.config.strict:
-            self._hellos.send_all(master)  # the leader waits for a majority
+            self._hellos.send_all(master)  # The leader waits for a majority.
 
 
 def _number(text: str) -> int:
-    """-1 for what is no number that the protocol allows."""
+    """Parse an unsigned decimal number of at most 20 digits. Return -1 if it is invalid."""
     return int(text) if text.isascii() and text.isdigit() and len(text) <= 20 else -1
 
 

@@ -1,10 +1,16 @@
-"""What follows from INFO: new replicas, roles that changed, restarts, a promotion that took place; and replicas that follow the wrong master.
+"""The processing of INFO replies (``sentinelRefreshInstanceInfo`` in Redis).
 
-**Repairs.** The original gives a replica back to its master when it has claimed to be a master for four publish-periods (8 s), or followed another one for the
-failover-timeout: time enough for the hello of a newer configuration. An old master that comes back after a failover takes writes all that time, and loses them.
+It discovers replicas, detects role changes, reboots and promotions, and repairs replicas with a wrong master.
 
-Ours demotes it at the first contact, if nothing can speak against it: this process saw the switch away from that address, the server has not been a replica since,
-the new master is well, and a majority of the sentinels has confirmed the configuration by a hello that is no older than the returning server's connection.
+Redis Sentinel repairs a replica after it has reported the master role for four publish-periods (8 s), or has followed
+another master for the failover-timeout. This leaves time for a hello with a newer configuration. But an old master that
+returns after a failover accepts writes during that time, and then loses them. Quorate demotes it on first contact if
+all of these conditions hold:
+
+* This process saw the switch away from that address.
+* The server has not been a replica since.
+* The new master is healthy.
+* A majority of the sentinels has confirmed the configuration in hellos since the returning server connected.
 """
 
 from collections.abc import Mapping
@@ -42,14 +48,16 @@ from quorate.sentinel.protocol.resp import Value
 log = getLogger(__name__)
 
 LOADING_INFO_PERIOD = 200
-"""Milliseconds between INFO of a server that still loads its data."""
+"""The INFO period of a server that is still loading its data, in milliseconds."""
 SWITCH_WINDOW = 1000 * MILLISECOND
-"""A server that connects so long after the switch had no part in it."""
+"""A server that connects later than this after a switch did not take part in it."""
 CONVERT_AFTER = 4
-"""Publish-periods for which a replica may claim to be a master."""
+"""The publish-periods for which a replica may report the master role before it is converted."""
 
 
 class InfoHandler:
+    """Updates the instance records from INFO replies, and acts on the changes."""
+
     def __init__(
         self,
         env: Environment,
@@ -77,7 +85,7 @@ class InfoHandler:
         self._machines = machines
 
     def received(self, instance: Instance, data: bytes, info_requested_at: int) -> None:
-        """Take in the answer to INFO."""
+        """Process an INFO reply."""
         text = data.decode("utf-8", "surrogateescape")
         info = ParsedInfo(text)
         now = self._env.now()
@@ -94,7 +102,7 @@ class InfoHandler:
         elif isinstance(instance, RedisReplica):
             _update(instance, info, now)
             if instance.address == instance.master.former_address:
-                # they followed the old master, and the failover did not know them
+                # These replicas followed the old master, and the failover did not know of them.
                 self._add_unknown(instance.master, info)
         if info.role and info.role != instance.role_reported:
             instance.role_reported = info.role
@@ -106,7 +114,7 @@ class InfoHandler:
         if not self._tilt.beat():
             return
         if info.loading:
-            self._heartbeat.request_info_in(instance, LOADING_INFO_PERIOD)  # it takes no orders yet
+            self._heartbeat.request_info_in(instance, LOADING_INFO_PERIOD)  # A loading server rejects SLAVEOF.
         elif isinstance(instance, RedisReplica):
             if info.role == MASTER:
                 self._claims_to_be_master(instance, now)
@@ -146,12 +154,12 @@ class InfoHandler:
             self._events.emit_for(NOTICE, "+slave", replica)
             self._persistence.changed(master)
 
-    # ---- replicas
+    # ---- Replicas
 
     def _claims_to_be_master(self, replica: RedisReplica, now: int) -> None:
         master = replica.master
         if replica.flags & PROMOTED:
-            # if somebody else has promoted it during a handover, the old master may still take writes
+            # If another client promoted it during a handover, the old master may still accept writes.
             if (
                 master.flags & FAILOVER_IN_PROGRESS
                 and master.failover_state == WAIT_PROMOTION
@@ -172,7 +180,7 @@ class InfoHandler:
             self._heartbeat.request_info_in(replica, 100)
 
     def _convert(self, replica: RedisReplica) -> None:
-        """INFO goes out in one write with the order, because clients have written more since the last one."""
+        """Demote the server. INFO goes in the same write as SLAVEOF, to get the server's final offset."""
         last: list[Value] = []
 
         def done(error: str) -> None:
@@ -208,22 +216,25 @@ class InfoHandler:
                 self._heartbeat.request_info_in(replica, 200)
 
     def _missed_failover(self, master: Master, replica: RedisReplica, now: int) -> bool:
-        """Whether it follows the old master because it was away during the failover. Those that were there get their turn from the leader."""
+        """Return whether the replica follows the old master because it was disconnected during the failover.
+
+        The leader reconfigures the replicas that were connected.
+        """
         connected_at = now - replica.link.commands_age_ms() * MILLISECOND
         away = connected_at > master.switched_at + SWITCH_WINDOW
         return away and master.former_address is not None and replica.follows(master.former_address, self._resolver)
 
     def _left_fenced(self, replica: RedisReplica, now: int) -> bool:
-        """Whether a leader in strict mode has fenced it, and ended before it could do more."""
+        """Return whether a strict-mode leader fenced the replica and then stopped."""
         return replica.follows(FENCE_ADDRESS, self._resolver) and now - replica.conf_changed_at > FENCE_DURATION_MAX
 
     def _confirmed(self, master: Master, replica: RedisReplica) -> bool:
-        """Whether a majority of the sentinels has named this master since ``replica`` was connected."""
+        """Return whether a majority of the sentinels has confirmed this master since ``replica`` connected."""
         since = self._env.now() - replica.link.commands_age_ms() * MILLISECOND
         return master.failover_state != WAIT_PROMOTION and master.confirmed(since)
 
     def _master_looks_sane(self, master: Master, now: int) -> bool:
-        """Whether the master is well enough to give it replicas."""
+        """Return whether the master is healthy enough to be given replicas (``sentinelMasterLooksSane``)."""
         return (
             master.role_reported == MASTER
             and not master.flags & (S_DOWN | O_DOWN)
@@ -232,11 +243,11 @@ class InfoHandler:
 
 
 def _log_divergence(replica: RedisReplica, last: ParsedInfo) -> None:
-    """Say which part of the stream an old master had alone, and loses now."""
+    """Log the range of offsets that only the old master had, and that is now lost."""
     master = replica.master
     if last.replid and last.replid == master.branched_from and last.offset >= master.branched_at > 0:
         log.warning(
-            "%s had gone on by itself as the master of %s: its writes from offset %d to %d are lost",
+            "%s kept acting as the master of %s: its writes from offset %d to %d are lost",
             replica.address,
             master.name,
             master.branched_at,
@@ -257,6 +268,6 @@ def _update(replica: RedisReplica, info: ParsedInfo, now: int) -> None:
 
 
 def _up_for(instance: Instance, now: int) -> int:
-    """Nanoseconds since it was last taken for down, or since for ever."""
+    """Return the nanoseconds since the instance last entered SDOWN or ODOWN, or a huge number if it never did."""
     last = max(instance.s_down_at, instance.o_down_at)
     return now - last if last else 1 << 62

@@ -1,9 +1,8 @@
-"""What a sentinel knows of the servers it watches: masters, their replicas, and the other sentinels of each master.
+"""The records of monitored masters, replicas and other sentinels (``sentinelRedisInstance`` in Redis).
 
-Plain data with a few views on it; the rules live in the modules that write it. Names ending in ``_at`` are instants in nanoseconds of
-``Environment.now()``, names ending in ``_ms`` are durations in milliseconds, 0 stands for never or not known.
-
-The maps of SENTINEL MASTERS, REPLICAS and SENTINELS show these fields; the order there is the original's (``sentinel.commands.replies``).
+These classes hold only data. The rules are in the modules that update them. Names that end in ``_at`` are times in
+nanoseconds of ``Environment.now()``, and names that end in ``_ms`` are durations in milliseconds. Zero means never or
+unknown. ``commands.replies`` formats the fields for SENTINEL MASTERS, REPLICAS and SENTINELS.
 """
 
 from quorate.common.environment import MILLISECOND
@@ -12,24 +11,24 @@ from quorate.sentinel.monitor.links import Link
 from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
 
 MASTER, SLAVE, SENTINEL = "master", "slave", "sentinel"
-"""Kinds of instances, as in flags and events."""
+"""The kinds of instances, as flags and events spell them."""
 
 S_DOWN = 1 << 0
 O_DOWN = 1 << 1
 MASTER_DOWN = 1 << 2
-"""On a sentinel: it told us that it takes the master for down."""
+"""Set on a sentinel that reports the master as down."""
 FAILOVER_IN_PROGRESS = 1 << 3
-"""On a master."""
+"""Set on a master."""
 PROMOTED = 1 << 4
-"""On the replica that a failover chose."""
+"""Set on the replica that a failover selected."""
 RECONF_SENT = 1 << 5
 RECONF_INPROG = 1 << 6
 RECONF_DONE = 1 << 7
 FORCE_FAILOVER = 1 << 8
-"""On a master: somebody asked for the failover, so no election is needed."""
+"""Set on a master whose failover was requested by SENTINEL FAILOVER, so that it does not depend on an election."""
 SCRIPT_KILL_SENT = 1 << 9
 MASTER_REBOOT = 1 << 10
-"""On a master: it came back with another run id, and may be empty."""
+"""Set on a master that came back with another run id, and may be empty."""
 
 RECONF = RECONF_SENT | RECONF_INPROG | RECONF_DONE
 
@@ -40,7 +39,7 @@ SEND_SLAVEOF_NOONE = "send_slaveof_noone"
 WAIT_PROMOTION = "wait_promotion"
 RECONF_SLAVES = "reconf_slaves"
 UPDATE_CONFIG = "update_config"
-"""States of a failover, as SENTINEL MASTER shows them."""
+"""The failover states, as SENTINEL MASTER shows them."""
 FAILOVER_STATES = (
     NO_FAILOVER,
     WAIT_START,
@@ -50,11 +49,11 @@ FAILOVER_STATES = (
     RECONF_SLAVES,
     UPDATE_CONFIG,
 )
-"""In the order they are gone through."""
+"""The failover states in their order."""
 
 
 class Instance:
-    """What is common to all three kinds."""
+    """The fields that masters, replicas and sentinels have in common."""
 
     __slots__ = (
         "address",
@@ -86,39 +85,39 @@ class Instance:
         self.kind = kind
         self.is_sentinel = kind == SENTINEL
         self.name = name
-        """A master's configured name, a replica's ``ip:port``, a sentinel's run id."""
+        """A master's configured name, a replica's ``ip:port``, or a sentinel's run id."""
         self.address = address
         self.link = link
-        """Has link-pending-commands, link-refcount and all times of pings; sentinels that are the same process share one over all masters."""
+        """The connections and PING times. All records of one sentinel process share a link."""
         self.runid = ""
-        """40 hex digits; empty until INFO or a hello told it."""
+        """The run id (40 hex digits). It is empty until INFO or a hello reports it."""
         self.flags = 0
         self.down_after_ms = down_after_ms
         self.s_down_at = 0
-        """Since when it is subjectively down."""
+        """The time at which the instance entered SDOWN."""
         self.o_down_at = 0
         self.info = ""
-        """The last INFO, whole; SENTINEL INFO-CACHE shows it."""
+        """The full text of the last INFO, for SENTINEL INFO-CACHE."""
         self.info_at = 0
-        """When the last INFO came."""
+        """The time at which the last INFO reply arrived."""
         self.info_requested_at = 0
-        """When it was asked for. After a cut of the network that can be much earlier."""
+        """The time at which that INFO was requested. It can be much earlier after a network partition."""
         self.role_reported = MASTER if kind == MASTER else SLAVE
-        """``master`` or ``slave``, by its last INFO."""
+        """The role in the last INFO: ``master`` or ``slave``."""
         self.role_reported_at = now
-        """Since when it reports this role."""
+        """The time since which the instance has reported this role."""
         self.offset = 0
-        """How far its data was in the stream of writes at its last INFO (slave-repl-offset)."""
+        """The replication offset in the last INFO (slave-repl-offset)."""
         self.replid = ""
-        """Which history of writes that offset counts in."""
+        """The replication id of the history that ``offset`` refers to."""
         self.branched_from = ""
-        """The history that this one continues, since a promotion; empty if there is none."""
+        """The replication id before the last promotion (master_replid2). It is empty if there is none."""
         self.branched_at = 0
-        """The first offset that is the new history's."""
+        """The first offset of the new history (second_repl_offset)."""
         self.restarted = False
-        """It has started anew as a replica, and is not known to be as far again as it was."""
+        """True if the server restarted as a replica, and is not known to have regained its previous offset."""
         self.version = ""
-        """Server and version by its INFO, for example ``redis 7.0.15``."""
+        """The server name and version from INFO, such as ``redis 7.0.15``."""
 
     @property
     def master_config(self) -> MasterConfig:
@@ -126,7 +125,7 @@ class Instance:
         raise NotImplementedError
 
     def flag_names(self) -> list[str]:
-        """The flags as the replies show them, in their order."""
+        """Return the names of the flags, in the order of Redis Sentinel's replies."""
         flags = self.flags
         names = []
         if flags & S_DOWN:
@@ -156,7 +155,7 @@ _FLAG_NAMES = (
 
 
 class RedisReplica(Instance):
-    """One replica of ``master``."""
+    """A replica of ``master``."""
 
     __slots__ = (
         "acknowledged_bound",
@@ -180,31 +179,34 @@ class RedisReplica(Instance):
         super().__init__(SLAVE, f"{address.ip}:{address.port}", address, link, now, master.down_after_ms)
         self.master = master
         self.announced = True
-        """replica-announced: whether clients are shown it."""
+        """True if clients are shown this replica (replica-announced)."""
         self.master_host = ""
-        """Which master it follows, by its INFO; empty if not known (shown as ``?``)."""
+        """The master's host in the last INFO. It is empty if unknown, which replies show as ``?``."""
         self.master_port = 0
         self.master_link_up = False
-        """master-link-status ``ok`` or ``err``."""
+        """True if master-link-status is ``ok``."""
         self.master_link_down_ms = 0
-        """For how long its link to the master was down at its last INFO."""
+        """The time for which the replication link had been down at the last INFO."""
         self.priority = 100
-        """slave-priority; 0 is never promoted."""
+        """The slave-priority. A replica with priority 0 is never promoted."""
         self.conf_changed_at = now
-        """Since when it reports this master."""
+        """The time since which the replica has reported this master."""
         self.has_master_data = False
-        """It has been seen with the master's data, and has not been a master by itself since."""
+        """True if the replica has been seen with the master's data, and has not acted as a master since."""
         self.replid_as_master = ""
-        """The ``replid`` under which we last saw it as a master."""
+        """The ``replid`` with which the server was last seen as a master."""
         self.history_at = 0
-        """When it first reported its present ``replid`` and ``runid``."""
+        """The time at which the replica first reported its current ``replid`` and ``runid``."""
         self.acknowledged_bound = ("", 0)
-        """The master's ``replid`` and offset when first asked after that. Before, the replica had acknowledged nothing beyond."""
+        """The master's ``replid`` and offset in the first INFO requested after ``history_at``.
+
+        Before ``history_at``, the replica cannot have acknowledged anything beyond this position.
+        """
         self.reconf_sent_at = 0
         self.polls = 0
-        """How often INFO was asked out of turn since the last REPLICAOF."""
+        """The number of extra INFO requests since the last REPLICAOF."""
         self.has_followed = False
-        """It has reported to be a replica since the last switch."""
+        """True if the server has reported the replica role since the last switch."""
 
     @property
     def master_config(self) -> MasterConfig:
@@ -216,12 +218,12 @@ class RedisReplica(Instance):
 
     @property
     def is_former_master(self) -> bool:
-        """Whether it was the master before the last switch, and nobody has told it so far."""
+        """True if the server was the master before the last switch, and has not been demoted yet."""
         return self.address == self.master.former_address and not self.has_followed
 
 
 class Sentinel(Instance):
-    """Another sentinel that watches ``master``."""
+    """Another sentinel that monitors ``master``."""
 
     __slots__ = (
         "config_epoch",
@@ -239,18 +241,18 @@ class Sentinel(Instance):
         self.master = master
         self.runid = runid
         self.hello_at = now
-        """When its last hello came (last-hello-message)."""
+        """The time of its last hello (last-hello-message)."""
         self.leader = ""
-        """Its vote as it last told us: a run id, empty if none (shown as ``?``)."""
+        """The run id that it last reported voting for. It is empty if there is none, which replies show as ``?``."""
         self.leader_epoch = 0
         """The epoch of that vote."""
         self.master_down_reply_at = 0
         self.replied_epoch = 0
-        """The last epoch in which it answered our request for a vote."""
+        """The last epoch in which it replied to our vote request."""
         self.leading_epoch = 0
-        """The epoch of the failover that it says to lead or to stand for; 0 if it says of none. Only ours do."""
+        """The epoch in which it reports being the leader or a candidate, or 0. Only Quorate sentinels report this."""
         self.config_epoch = 0
-        """The highest of its hellos that confirmed the same address for the master as we have."""
+        """The highest config epoch among its hellos that confirmed our address of the master."""
 
     @property
     def master_config(self) -> MasterConfig:
@@ -258,7 +260,7 @@ class Sentinel(Instance):
 
 
 class Master(Instance):
-    """One watched master with its replicas, sentinels, and the failover that is under way."""
+    """A monitored master with its replicas, its other sentinels and its failover state."""
 
     __slots__ = (
         "abstained_epoch",
@@ -290,51 +292,51 @@ class Master(Instance):
     def __init__(self, config: MasterConfig, address: Endpoint, link: "InstanceLink", now: int) -> None:
         super().__init__(MASTER, config.name, address, link, now, config.down_after_ms)
         self.config = config
-        """quorum, failover-timeout, parallel-syncs, scripts and passwords are read from here at each use."""
+        """The settings (quorum, failover-timeout, parallel-syncs, scripts, passwords). They are read at each use."""
         self.replicas: dict[str, RedisReplica] = {}
-        """By ``ip:port``, in the order they were found."""
+        """The replicas by ``ip:port``, in the order of discovery."""
         self.sentinels: dict[str, Sentinel] = {}
-        """The others, by run id; num-other-sentinels is their number."""
+        """The other sentinels by run id. Their count is num-other-sentinels."""
         self.config_epoch = config.config_epoch
         """The epoch of the election that made this address the master."""
         self.saved_epoch = config.config_epoch
-        """The ``config_epoch`` that our file has."""
+        """The ``config_epoch`` in our configuration file."""
         self.leader = ""
-        """The run id we voted for in ``leader_epoch``; empty if not known."""
+        """The run id that this sentinel voted for in ``leader_epoch``. It is empty if unknown."""
         self.leader_epoch = config.leader_epoch
-        """The last epoch in which we voted for this master's failover."""
+        """The last epoch in which this sentinel voted on a failover of this master."""
         self.abstained_epoch = 0
-        """The last epoch in which we gave our vote to nobody."""
+        """The last epoch in which this sentinel abstained."""
         self.failover_state = NO_FAILOVER
         self.failover_epoch = 0
-        """The epoch of the failover that we lead or try to lead."""
+        """The epoch of the failover that this sentinel leads or stands for."""
         self.failover_start_at = 0
-        """When a failover was last started, by us or by the sentinel we voted for."""
+        """The time at which this sentinel last started a failover."""
         self.failover_state_changed_at = 0
         self.requesting_votes = False
-        """We stand for election in ``failover_epoch``, and our own vote is on disk."""
+        """True if this sentinel is a candidate in ``failover_epoch`` and its own vote is durable."""
         self.voted_at = 0
-        """When we gave our last vote; 0 once that failover has ended."""
+        """The time of this sentinel's last vote, or 0 once that failover has ended."""
         self.retry_at = 0
-        """Before this instant we start no failover again."""
+        """The earliest time for the next failover attempt."""
         self.attempts = 0
-        """Failovers that we had to give up since the last one that succeeded."""
+        """The number of aborted failovers since the last successful one."""
         self.lost_votes = 0
-        """In a row, as a candidate: sentinels that get little CPU need longer turns."""
+        """The number of consecutive lost elections. Sentinels that are short of CPU need longer slots."""
         self.promoted: RedisReplica | None = None
-        """The chosen replica while a failover is under way."""
+        """The selected replica while a failover is in progress."""
         self.switched = False
-        """In ``reconf_slaves``: the new address is announced already, and only replicas are still to be pointed to it."""
+        """True in ``reconf_slaves`` once the new address is announced, and only replicas remain to be reconfigured."""
         self.promotion_ordered = False
-        """We have told the chosen replica to become a master. A planned failover does so after the handover."""
+        """True once SLAVEOF NO ONE was sent to the selected replica. A switchover sends it after the handover."""
         self.handover = ""
-        """In a planned failover: by which command the old master gives up its role."""
+        """The way in which the old master stops its writes in a switchover. ``switchover`` defines the values."""
         self.switched_at = 0
-        """When this process last saw the master change its address."""
+        """The time at which this process last saw the master's address change."""
         self.former_address: Endpoint | None = None
-        """Where the master was before the last switch that this process saw."""
+        """The master's address before the last switch that this process saw."""
         self.reboot_at = 0
-        """Since when it has the flag MASTER_REBOOT."""
+        """The time at which the ``MASTER_REBOOT`` flag was set."""
 
     @property
     def master_config(self) -> MasterConfig:
@@ -342,23 +344,23 @@ class Master(Instance):
 
     @property
     def current(self) -> Endpoint:
-        """Where clients find the master: the promoted replica from ``reconf_slaves`` on."""
+        """The master's address for clients. From ``reconf_slaves`` on, it is that of the promoted replica."""
         if self.promoted is not None and self.failover_state in (RECONF_SLAVES, UPDATE_CONFIG):
             return self.promoted.address
         return self.address
 
     @property
     def confirmed_locally(self) -> bool:
-        """Whether this sentinel counts for the configuration's majority. In strict mode it must have saved the configuration."""
+        """True if this sentinel counts towards the configuration's majority. In strict mode, it must have saved it."""
         return not self.config.strict or self.saved_epoch == self.config_epoch
 
     def confirmed(self, since: int = 0) -> bool:
-        """Whether a majority of the sentinels has this configuration, by hellos that came at ``since`` or later."""
+        """Return whether a majority of the sentinels has this configuration, by the hellos received since ``since``."""
         others = self.sentinels.values()
         agree = sum([1 for one in others if one.hello_at >= since and one.config_epoch == self.config_epoch])
         return agree + int(self.confirmed_locally) > (len(others) + 1) // 2
 
 
 def age_ms(now: int, at: int) -> int:
-    """Whole milliseconds since ``at``; 0 if it never was."""
+    """Return the whole milliseconds since ``at``, or 0 if ``at`` is 0."""
     return (now - at) // MILLISECOND if at else 0

@@ -1,9 +1,11 @@
-"""Connections to one watched instance: one for commands and, to a Redis server, one that hears ``__sentinel__:hello``.
+"""The connections to one monitored instance (``instanceLink`` in Redis).
 
-A link opens what is missing, logs in, gives its connections the original's names, and matches replies to requests. When a connection ends, every request
-without a reply gets ``LOST``. What is sent regularly, and when to try again, is ``heartbeat``'s part.
+A link has a command connection. A link to a Redis server also has a subscription to ``__sentinel__:hello``. The link
+opens missing connections, authenticates, sets the same client names as Redis Sentinel, and matches replies to requests.
+When a connection closes, every pending request gets ``LOST``. ``heartbeat`` schedules the periodic commands and the
+reconnections.
 
-The other sentinels are the same processes for all masters: their records share one link, so that a thousand masters do not cost a thousand connections.
+All masters share one link to each other sentinel, so a thousand masters do not need a thousand connections.
 """
 
 from collections import deque
@@ -20,21 +22,23 @@ from quorate.sentinel.protocol.resp import ReplyError, ReplyParser, Value, comma
 
 CHANNEL = "__sentinel__:hello"
 PENDING_MAX = 100
-"""Requests without a reply, for each record that shares the link, before no more regular ones are sent."""
+"""The limit on pending requests per user of a link. Beyond it, periodic commands are skipped."""
 UNSENT_MAX = 1 << 20
-"""Bytes that the other side may leave unread before the connection is given up."""
+"""The limit on bytes that the peer leaves unread. Beyond it, the connection is aborted."""
 
 STABLE_AFTER = 1000 * MILLISECOND
-"""After a connection that ended sooner the next one waits."""
+"""A connection that closes sooner than this counts as a failure, and delays the next attempt."""
 
 LOOKUP_GRACE = 20 * MILLISECOND
-"""The longest that a reconnection waits for a look-up. A working resolver answers sooner, which keeps the link away
-from an old address that another server may have taken."""
+"""The longest time that a reconnection waits for a DNS lookup.
+
+A working resolver replies sooner, which keeps the link away from an old address that another server may now have.
+"""
 
 Reply = Callable[[Value], None]
 
 LOST = ReplyError("LOST the connection ended before the reply")
-"""The reply to every request that gets none."""
+"""The reply that a request gets if its connection closes first."""
 
 
 class LinkUser(Protocol):
@@ -52,16 +56,16 @@ User = TypeVar("User", bound=LinkUser)
 
 
 class LinkOwner(Protocol[User]):
-    """Who is told what happens to a link."""
+    """The object that schedules a link and receives its events."""
 
     def opened(self, link: "Link[User]") -> None:
-        """Commands can be sent; the login is on its way already."""
+        """Commands can now be sent. The authentication is already on its way."""
 
     def lost(self, link: "Link[User]", reason: str) -> None:
-        """A connection ended or could not be made."""
+        """A connection closed or could not be opened."""
 
     def hello_received(self, link: "Link[User]", payload: bytes) -> None:
-        """A hello was published."""
+        """A hello arrived on the subscription."""
 
     def watch(self, link: "Link[User]", delay: int = 0) -> None:
         """Call ``link.open`` in ``delay`` nanoseconds."""
@@ -74,7 +78,7 @@ class LinkOwner(Protocol[User]):
 
 
 class LinkConnection(Generic[User]):
-    """One connection of a link. Requests are answered in order."""
+    """One connection of a link. Replies arrive in the order of the requests."""
 
     __slots__ = ("_connection", "_held", "_link", "_out", "_replies", "_subscribing", "healthy", "opened_at", "waiting")
 
@@ -86,9 +90,9 @@ class LinkConnection(Generic[User]):
         self._out: list[bytes] = []
         self._held = False
         self.healthy = False
-        """It has answered as it should."""
+        """True once the peer has sent a valid reply to PING or SUBSCRIBE."""
         self.opened_at = 0
-        """0 until it is established."""
+        """The time at which the connection was established, or 0."""
         self.waiting: deque[Reply | None] = deque()
 
     @property
@@ -96,7 +100,7 @@ class LinkConnection(Generic[User]):
         return "" if self._connection is None else self._connection.local[0]
 
     def request(self, data: bytes, reply: Reply | None, count: int = 1) -> None:
-        """Send ``count`` requests; ``reply`` gets the answer to the last one."""
+        """Send ``count`` requests. ``reply`` receives the reply to the last one."""
         self.waiting.extend([None] * (count - 1))
         self.waiting.append(reply)
         if self._held:
@@ -105,7 +109,7 @@ class LinkConnection(Generic[User]):
             self._connection.write(data)
 
     def hold(self) -> None:
-        """Collect requests until ``flush``, which sends them in one write."""
+        """Buffer requests until ``flush``, which sends them in one write."""
         self._held = True
 
     def flush(self) -> None:
@@ -120,7 +124,7 @@ class LinkConnection(Generic[User]):
         if self._connection is not None:
             self._connection.abort()
 
-    # ---- runtime.environment.Handler
+    # ---- common.environment.Handler
 
     def connected(self, connection: Connection) -> None:
         self._connection = connection
@@ -137,7 +141,7 @@ class LinkConnection(Generic[User]):
             elif self._subscribing:
                 self._link.published(value)
             else:
-                raise RemoteProtocolError("a reply to no request")
+                raise RemoteProtocolError("received a reply while no request was pending")
 
     def writing_paused(self) -> None:
         pass
@@ -155,7 +159,7 @@ class LinkConnection(Generic[User]):
 
 
 class Link(Generic[User]):
-    """Instants are nanoseconds of ``Environment.now()``, 0 for never."""
+    """The connections and PING state of one server. Times are nanoseconds of ``Environment.now()``, or 0 for never."""
 
     __slots__ = (
         "_commands",
@@ -204,81 +208,84 @@ class Link(Generic[User]):
         self._commands: LinkConnection[User] | None = None
         self._subscription: LinkConnection[User] | None = None
         self._resolving: Endpoint | None = None
-        """The address whose host name is being looked up."""
+        """The address whose host name is being resolved."""
         self.unresolved = False
-        """No look-up has said yet whether the host name exists, so no connection could be tried."""
+        """True while no lookup has shown whether the host name exists, so that no connection could be attempted."""
         self.users: list[User] = []
-        """The records it belongs to; several only for another sentinel."""
+        """The instances that use this link. Only a link to a sentinel has more than one."""
         self.ended = False
         self.subscribed = False
         now = env.now()
         self.ping_since = now
-        """When the oldest unanswered PING was sent (last-ping-sent is its age); 0 if none is. An instance that cannot be reached counts as pinged."""
+        """The send time of the oldest PING without a reply, or 0. Its age is last-ping-sent.
+
+        An unreachable instance counts as pinged.
+        """
         self.last_ok_at = now
-        """The last valid reply to PING (last-ok-ping-reply)."""
+        """The time of the last valid reply to PING (last-ok-ping-reply)."""
         self.last_pong_at = now
-        """The last reply to PING of any kind (last-ping-reply)."""
+        """The time of the last reply of any kind to PING (last-ping-reply)."""
         self.last_message_at = now
-        """The last message of the subscription."""
+        """The time of the last message on the subscription."""
         self.ping_due = self.info_due = self.hello_due = self.retry_at = 0
-        """When to do that next."""
+        """The next deadline of each periodic action."""
         self.failures = 0
-        """Connections in a row that did not last."""
+        """The number of consecutive connections that failed or closed early."""
         self.timer: Timer | None = None
         self.timer_at = 0
         self.suspected = False
-        """One of its records is subjectively down."""
+        """True if one of the users is in SDOWN."""
         self.muted = False
-        """No hellos are sent: writes are paused there."""
+        """True while hellos are suspended because the server has paused writes."""
         self.is_quorate = False
-        """The other end is a sentinel of this package, which says when it leads a failover."""
+        """True if the peer is a Quorate sentinel, which reports when it leads a failover."""
         self.check_deferred = False
-        """The timer fired late, and judges the second time."""
+        """True if the timer fired late, so that the SDOWN check waits for the next firing."""
         self.warned_no_config_file = False
-        """The log has said that this server has no config file."""
+        """True once the server's lack of a configuration file has been logged."""
 
-    # ---- what the replies show
+    # ---- Fields of replies
 
     @property
     def disconnected(self) -> bool:
-        """Whether a connection that there should be is missing (flag ``disconnected``)."""
+        """True if a required connection is missing (the ``disconnected`` flag)."""
         return not (self.usable and (self.subscribed or self.users[0].is_sentinel))
 
     @property
     def pending(self) -> int:
-        """Commands without a reply so far (link-pending-commands)."""
+        """The number of commands without a reply (link-pending-commands)."""
         return 0 if self._commands is None else len(self._commands.waiting)
 
     @property
     def references(self) -> int:
-        """link-refcount."""
+        """The number of users (link-refcount)."""
         return len(self.users)
 
-    # ---- use
+    # ---- Commands
 
     @property
     def usable(self) -> bool:
-        """Whether commands can be sent."""
+        """True if commands can be sent."""
         return self._commands is not None and self._commands.opened_at > 0
 
     def connected_since(self, instant: int) -> bool:
-        """Whether commands can be sent, on the same connection as at ``instant``."""
+        """Return whether the command connection has been open since ``instant``."""
         return self._commands is not None and 0 < self._commands.opened_at <= instant
 
     @property
     def local_address(self) -> str:
-        """Our own address as this instance sees it."""
+        """The local IP address of the command connection."""
         return "" if self._commands is None else self._commands.local_address
 
     def now(self) -> int:
         return self._env.now()
 
     def send(self, reply: Reply | None, *arguments: str | int) -> bool:
-        """Send one command under the name that this server has for it; False if there is no connection."""
+        """Send one command, applying ``rename-command``. Return False if there is no connection."""
         return self.send_all(reply, arguments)
 
     def send_all(self, reply: Reply | None, *commands: tuple[str | int, ...]) -> bool:
-        """Send several in one write; ``reply`` gets the answer to the last one."""
+        """Send several commands in one write. ``reply`` receives the reply to the last one."""
         channel = self._commands
         if channel is None or not channel.opened_at:
             return False
@@ -295,7 +302,7 @@ class Link(Generic[User]):
         return command(*arguments)
 
     def ping_succeeded(self) -> None:
-        """A PING got a valid reply."""
+        """Record a valid reply to PING."""
         self.last_ok_at = self.now()
         self.ping_since = 0
         if self._commands is not None:
@@ -309,10 +316,10 @@ class Link(Generic[User]):
         if self._commands is not None:
             self._commands.flush()
 
-    # ---- connections
+    # ---- Connections
 
     def open(self) -> None:
-        """Begin to connect what is missing. A host name is looked up again, but its last address is used meanwhile."""
+        """Open the missing connections. A host name is resolved again, and its last address is used meanwhile."""
         address = self.users[0].address
         if self.ended or address.port == 0:
             return
@@ -336,8 +343,8 @@ class Link(Generic[User]):
         if found is not None and (self.unresolved or (found and not is_address(address.ip))):
             self.unresolved = False
             if not self.suspected:
-                self.ping_since = self.now()  # the wait for the first address is not down time
-        # a name with several addresses may list them in any order: a working one is kept
+                self.ping_since = self.now()  # The wait for the first address is not downtime.
+        # A name with several addresses may list them in any order, so a working address is kept.
         if found and address.ip != found[0] and not (self.usable and address.ip in found):
             first = not is_address(address.ip)
             address.ip = found[0]
@@ -352,7 +359,7 @@ class Link(Generic[User]):
             self._owner.lost(self, f"the host name {address.host} {error}")
             return
         if not found:
-            # the last address may be outdated even if it accepts connections
+            # The last address may be outdated even if it accepts connections.
             self._owner.watch(self, self._parameters.ping_period * MILLISECOND)
         self._connect()
         self._owner.arm(self)
@@ -371,7 +378,7 @@ class Link(Generic[User]):
             env.connect(address.ip, address.port, self._subscription, timeout)
 
     def authenticate(self, channel: LinkConnection[User], subscribing: bool) -> bool:
-        """Log in on a new connection; False if nobody wants it any more."""
+        """Authenticate and name a new connection. Return False if it is no longer needed."""
         if self.ended or channel not in (self._commands, self._subscription):
             return False
         login = self._login()
@@ -419,7 +426,7 @@ class Link(Generic[User]):
                 self._owner.hello_received(self, payload)
 
     def closed(self, channel: LinkConnection[User], reason: str) -> None:
-        """Called once for each channel that is in use."""
+        """Handle the end of a connection. Connections that were already replaced are ignored."""
         lasted = channel.opened_at and self.now() - channel.opened_at >= STABLE_AFTER
         if channel is self._commands:
             self._commands = None
@@ -435,7 +442,7 @@ class Link(Generic[User]):
             self._owner.lost(self, reason)
 
     def drop(self) -> None:
-        """Replace the connections by new ones, for example after a change of the password."""
+        """Close both connections so that they are reopened, for example after a password change."""
         self.drop_commands()
         self.drop_subscription()
 
@@ -451,11 +458,11 @@ class Link(Generic[User]):
         if channel.opened_at:
             channel.abort()
         else:
-            # it is still being made, perhaps to an address that no longer holds
+            # The connection is still being opened, possibly to an outdated address.
             self.closed(channel, "no longer wanted")
 
     def commands_age_ms(self) -> int:
-        """For how long the connection for commands has been established."""
+        """Return the age of the command connection, or 0 if there is none."""
         channel = self._commands
         return 0 if channel is None or not channel.opened_at else (self.now() - channel.opened_at) // MILLISECOND
 
@@ -464,7 +471,7 @@ class Link(Generic[User]):
         return 0 if channel is None or not channel.opened_at else (self.now() - channel.opened_at) // MILLISECOND
 
     def end(self) -> None:
-        """Close it for good."""
+        """Close the link permanently."""
         self.ended = True
         if self.timer is not None:
             self.timer.cancel()

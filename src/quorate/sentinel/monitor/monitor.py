@@ -1,9 +1,10 @@
-"""The sentinel itself: all masters, and every question and order about them that commands, process and simulation have.
+"""The monitor: the entry point for commands, the process and the simulation.
 
-Errors go back as text that starts with its code (``ERR …``): the commands layer sends it as the reply; an empty text is success. Where state has to reach the disk
-first the answer comes through a callable, once, possibly before the method returns.
+It creates the shared services and one ``MasterStateMachine`` per master, and routes link events to them. It reads and
+updates a ``SentinelConfig``, which holds the settings and the saved state (epochs, known replicas and sentinels).
 
-It reads and writes a ``sentinel.config.model.SentinelConfig``: settings, and the state that the file keeps (epochs, known replicas and sentinels).
+An error is a string that starts with its code (``ERR …``), which the command layer sends as the reply. An empty string
+means success. A method that must save state first calls its ``reply`` callback once, possibly before it returns.
 """
 
 from collections.abc import Callable, Sequence
@@ -36,11 +37,11 @@ from quorate.sentinel.protocol.glob import GlobPattern
 
 NOT_SAVED = "ERR Failed to save config file. Check server logs."
 STAGGER = MILLISECOND // 4
-"""Between the first connections to one master and the next when a sentinel starts."""
+"""The delay between the first connections to consecutive masters at startup."""
 
 
 class Monitor:
-    """Watches masters and fails them over."""
+    """Monitors masters and fails them over."""
 
     def __init__(
         self,
@@ -53,8 +54,18 @@ class Monitor:
         crash: Callable[[], None],
         executable: Callable[[str], bool] = lambda _path: True,
     ) -> None:
-        """``run_script`` is called for notification scripts (event, text) and reconfiguration scripts alike. ``crash`` ends the process at once with status 99
-        (SENTINEL SIMULATE-FAILURE). ``executable`` tells whether a script given to SENTINEL SET can be run."""
+        """Create a monitor. It does nothing until ``start``.
+
+        Args:
+            env: The source of time, timers, random numbers and connections.
+            config: The settings and the saved state. The monitor updates it.
+            save: Writes ``config`` to disk.
+            resolve: Looks up a host name.
+            publish: Receives every event.
+            run_script: Queues a notification or reconfiguration script.
+            crash: Ends the process at once with status 99, for SENTINEL SIMULATE-FAILURE.
+            executable: Checks whether a script given to SENTINEL SET can be run.
+        """
         self.env = env
         self.config = config
         self.executable = executable
@@ -95,11 +106,11 @@ class Monitor:
         )
         self._eviction = Eviction(env, tilt, topology)
 
-    # ---- life
+    # ---- Lifecycle
 
     def start(self) -> None:
-        """Connect to everything that the configuration knows."""
-        # only a warning: the clock may be wrong, and a lower epoch could lead to a second vote
+        """Connect to all instances in the configuration."""
+        # This only warns: the clock may be wrong, and lowering the epoch could lead to a second vote.
         self.epochs.check(self.config.current_epoch, "saved state", self.config.my_id)
         self.tilt.start()
         self._eviction.start()
@@ -110,7 +121,7 @@ class Monitor:
             delay += STAGGER
 
     def stop(self) -> None:
-        """Close all links and timers."""
+        """Close all links and cancel all timers."""
         self.tilt.stop()
         self._eviction.stop()
         self.persistence.stop()
@@ -126,10 +137,10 @@ class Monitor:
         self._machines.pop(master).reset()
         self.topology.remove_master(master)
 
-    # ---- SENTINEL MONITOR, REMOVE, RESET, SET, CONFIG
+    # ---- SENTINEL MONITOR, REMOVE, RESET and FLUSHCONFIG
 
     def monitor(self, name: str, host: str, port: int, quorum: int, reply: Callable[[str], None]) -> None:
-        """Watch one more master."""
+        """Start monitoring a master."""
         if quorum < 1:
             reply("ERR Quorum must be 1 or greater.")
             return
@@ -153,7 +164,7 @@ class Monitor:
         self._resolver.find(host, port, found)
 
     def remove(self, name: str, reply: Callable[[str], None]) -> None:
-        """Forget a master that is known."""
+        """Stop monitoring a master. ``name`` must be known."""
         master = self.masters[name]
         self.events.emit_for(WARNING, "-monitor", master)
         self._remove_master(master)
@@ -161,7 +172,7 @@ class Monitor:
         self.flush_config(reply)
 
     def reset(self, pattern: str) -> int:
-        """Forget replicas, sentinels and failover of all masters whose name matches the glob; how many did."""
+        """Forget the replicas, sentinels and failover of each master that matches the glob. Return their number."""
         glob = GlobPattern(pattern.encode("utf-8", "surrogateescape"))
         found = [
             master for name, master in self.masters.items() if glob.matches(name.encode("utf-8", "surrogateescape"))
@@ -172,28 +183,34 @@ class Monitor:
         return len(found)
 
     def flush_config(self, reply: Callable[[str], None]) -> None:
+        """Write the configuration file, even if nothing has changed."""
         self.persistence.save(lambda error: reply(NOT_SAVED if error else ""))
 
-    # ---- questions
+    # ---- Queries
 
     def master_address(self, name: str) -> Endpoint | None:
-        """SENTINEL GET-MASTER-ADDR-BY-NAME."""
+        """Return the address for SENTINEL GET-MASTER-ADDR-BY-NAME, or None if the name is unknown."""
         master = self.masters.get(name)
         return None if master is None else master.current
 
     def check_quorum(self, master: Master) -> tuple[int, bool, bool]:
-        """SENTINEL CKQUORUM: usable sentinels with us, whether they reach the quorum, whether they are a majority."""
+        """Return the result of SENTINEL CKQUORUM.
+
+        Returns:
+            The number of usable sentinels including this one, whether they reach the quorum, and whether they are a
+            majority.
+        """
         usable = 1 + sum([1 for sentinel in master.sentinels.values() if not sentinel.flags & (S_DOWN | O_DOWN)])
         return usable, usable >= master.config.quorum, usable > (len(master.sentinels) + 1) // 2
 
     def debug_parameters(self) -> dict[str, int]:
-        """SENTINEL DEBUG: the timers by their names in upper case, in the original's order."""
+        """Return the timers of SENTINEL DEBUG by upper-case name, in Redis Sentinel's order."""
         return self.parameters.as_dict()
 
-    # ---- orders
+    # ---- Actions
 
     def set_debug_parameters(self, arguments: Sequence[str]) -> str:
-        """SENTINEL DEBUG with ``name value …``."""
+        """Apply the ``name value …`` arguments of SENTINEL DEBUG. Return the error, or an empty string."""
         error = self.parameters.change(arguments)
         for master in self.masters.values():
             for instance in (master, *master.replicas.values(), *master.sentinels.values()):
@@ -201,13 +218,19 @@ class Monitor:
         return error
 
     def failover(self, master: Master, coordinated: bool = False) -> str:
-        """SENTINEL FAILOVER. ``coordinated`` makes no difference: the old master always hands over in an orderly way if it can."""
+        """Start the failover for SENTINEL FAILOVER. Return the error, or an empty string.
+
+        ``coordinated`` has no effect, because the old master always hands over gracefully if it can.
+        """
         return self._machines[master].force_failover()
 
     def is_master_down(
         self, ip: str, port: int, epoch: int, runid: str, reply: Callable[[int, str, int], None]
     ) -> None:
-        """SENTINEL IS-MASTER-DOWN-BY-ADDR: ``answer(down, leader or "*", leader epoch)``, after a vote is durable."""
+        """Handle SENTINEL IS-MASTER-DOWN-BY-ADDR.
+
+        ``reply`` receives the down state, the leader (or ``*``) and the leader's epoch, after any vote is durable.
+        """
         master = self.topology.master_at(ip, port)
         if master is None:
             reply(0, "*", 0)
@@ -215,7 +238,7 @@ class Monitor:
             self._machines[master].is_master_down(epoch, runid, reply)
 
     def down_after_changed(self, master: Master) -> None:
-        """It holds for the master's replicas and sentinels as well."""
+        """Apply a new down-after-milliseconds to the master, its replicas and its sentinels."""
         for instance in (master, *master.replicas.values(), *master.sentinels.values()):
             instance.down_after_ms = master.config.down_after_ms
             self.heartbeat.reschedule(instance.link)
@@ -223,7 +246,7 @@ class Monitor:
     # ---- Input from links (HeartbeatListener and SdownListener)
 
     def hello(self, payload: bytes) -> None:
-        """A hello came by PUBLISH; what is not a hello is ignored."""
+        """Process a hello from a subscription or from PUBLISH. Other payloads are ignored."""
         self._hello_handler.process(payload)
 
     def info(self, instance: Instance, data: bytes, info_requested_at: int) -> None:

@@ -1,13 +1,18 @@
-"""What the other sentinels say of a master that seems down: SENTINEL IS-MASTER-DOWN-BY-ADDR, the one question that they answer each other.
+"""ODOWN (objectively down) detection with SENTINEL IS-MASTER-DOWN-BY-ADDR (``sentinelCheckObjectivelyDown`` in Redis).
 
-The question doubles as the request for a vote when it carries a run id. While a master is down the others are asked again and again: soon at first, because
-they notice the failure within milliseconds of us, then once in each ask-period.
+A master is in ODOWN while ``quorum`` sentinels, including this one, have it in SDOWN. This is a weak agreement, because
+replies can be five ask-periods old. The election that follows makes the failover safe.
 
-An answer counts only for the address that it was asked about. After a switch all answers about the old master are void; the original keeps them for five
-seconds, and can take the healthy new master for down because of them.
+While the master is in SDOWN, the other sentinels are queried repeatedly. The interval is short at first, because they
+notice the failure within milliseconds of each other, and grows to the ask-period. A query that carries a run id is also
+a vote request.
 
-**An addition that originals can live with**: a sentinel that leads a failover of this master, or tries to, answers the plain question with its own run id and
-epoch. That is the vote it has given, as an original would answer it to a request for a vote. Ours then knows that somebody is at work, and waits.
+A reply counts only for the address in its query, so a switch discards all replies about the old master. Redis Sentinel
+keeps them for five seconds, which can put the healthy new master in ODOWN.
+
+**Compatible extension.** A sentinel that is the leader or a candidate replies to a plain query with its own run id and
+epoch. That is its vote, as Redis Sentinel would report it to a vote request. Other Quorate sentinels then know that a
+failover is in progress, and wait.
 """
 
 from collections.abc import Sized
@@ -25,12 +30,12 @@ from quorate.sentinel.monitor.tilt import Tilt
 from quorate.sentinel.protocol.resp import Value
 
 QUERY_INTERVAL_MIN = 10
-"""Milliseconds until the others are asked for the second time; doubles from there."""
+"""The delay before the second round of queries, in milliseconds. It doubles with each round."""
 QUERY_INTERVAL_EAGER = 100
-"""While a failover may start any moment."""
+"""The longest interval, in milliseconds, while a failover may start at any moment."""
 EAGER_FOR = 10_000
 REPLY_VALIDITY = 5
-"""Ask-periods after which an answer counts no more."""
+"""The number of ask-periods after which a reply expires."""
 
 
 class OdownListener(Protocol):
@@ -44,6 +49,8 @@ class OdownListener(Protocol):
 
 
 class OdownDetector:
+    """Queries the other sentinels about one master, and sets its ODOWN flag. The queries also carry vote requests."""
+
     def __init__(
         self,
         master: Master,
@@ -71,12 +78,12 @@ class OdownDetector:
         self._timer: Timer | None = None
 
     def start_querying(self) -> None:
-        """The master has just become subjectively down."""
+        """Start the queries. The master has just entered SDOWN."""
         self._interval_ms = QUERY_INTERVAL_MIN
         self.query()
 
     def update(self) -> None:
-        """Count the sentinels that take the master for down, and act on the outcome."""
+        """Count the sentinels that have the master in SDOWN, and update the ODOWN flag."""
         master = self._master
         if self._tilt.active:
             return
@@ -90,7 +97,7 @@ class OdownDetector:
                 tail = f" #quorum {count}/{master.config.quorum}"
                 self._events.emit_for(WARNING, "+odown", master, tail)
                 for replica in master.replicas.values():
-                    self._heartbeat.request_info(replica)  # the choice among them needs fresh offsets
+                    self._heartbeat.request_info(replica)  # The replica selection needs fresh offsets.
             self._listener.objectively_down()
         elif master.flags & O_DOWN:
             master.flags &= ~O_DOWN
@@ -98,7 +105,7 @@ class OdownDetector:
             self._events.emit_for(WARNING, "-odown", master)
 
     def query(self) -> None:
-        """Ask all others now, and again as long as the master is down."""
+        """Query all other sentinels now, and repeat while the master is down."""
         master = self._master
         self.stop()
         if not master.flags & S_DOWN and master.failover_state != WAIT_START:
@@ -112,7 +119,7 @@ class OdownDetector:
                 sentinel.leader = ""
             self._query_one(sentinel)
         eager = now - master.s_down_at < EAGER_FOR * MILLISECOND
-        # a thousand masters that are down at once may not cost more than a sentinel can do
+        # Limit the total query rate when a thousand masters are down at once.
         longest = max(QUERY_INTERVAL_EAGER, len(self._masters)) if eager else parameters.ask_period
         interval = min(max(self._interval_ms, QUERY_INTERVAL_MIN), longest, parameters.ask_period)
         self._interval_ms = min(interval * 2, parameters.ask_period)
@@ -131,7 +138,7 @@ class OdownDetector:
         self.query()
 
     def _query_one(self, sentinel: Sentinel) -> None:
-        """Without a vote for the epoch of our failover the question is a request for one."""
+        """Send one query. During our candidacy it is a vote request, unless the sentinel has already replied to one."""
         master = self._master
         epoch = self._config.current_epoch
         candidate = "*"
@@ -160,7 +167,7 @@ class OdownDetector:
         down, leader, leader_epoch = reply
         if not isinstance(down, int) or not isinstance(leader, bytes) or not isinstance(leader_epoch, int):
             return
-        if not self._epochs.check(leader_epoch, "answer", str(sentinel.address)):
+        if not self._epochs.check(leader_epoch, "reply", str(sentinel.address)):
             leader, leader_epoch = b"*", 0
         sentinel.master_down_reply_at = self._env.now()
         if down:

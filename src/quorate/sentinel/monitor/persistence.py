@@ -1,7 +1,7 @@
-"""State that has to outlive the process: epochs, votes, known replicas and sentinels.
+"""The saving of state that must survive a restart: epochs, votes, known replicas and sentinels.
 
-The rule: a vote or a new epoch leaves this sentinel only after it is on disk, so that a restart cannot make it vote twice in one epoch.
-One save is under way at a time and covers everything that was changed before it began.
+A vote or a new epoch is sent only after it is on disk, so that a restart cannot lead to two votes in one epoch. One
+save runs at a time, and it covers all changes made before it started.
 """
 
 from collections import deque
@@ -16,36 +16,38 @@ from quorate.sentinel.monitor.instances import RECONF_SLAVES, UPDATE_CONFIG, Mas
 log = getLogger(__name__)
 
 SAVE_DELAY = 50 * MILLISECOND
-"""Changes that nothing waits for are collected for so long."""
+"""The time for which changes are batched if no caller waits for them."""
 
 
 class WriteConfig(Protocol):
-    """Writes the configuration with its state to disk."""
+    """The callback that writes the configuration and its state to disk."""
 
     def __call__(self, done: Callable[[str], None]) -> None:
-        """``done("")`` once it is durable, else ``done(why not)``. What is changed after the call need not be in it."""
+        """Call ``done`` with an empty string once the file is durable, or with the error. Later changes may be
+        missing.
+        """
 
 
 class Persistence:
-    """What was changed, and who waits until it is saved."""
+    """Tracks unsaved changes and the callbacks that wait for them."""
 
     def __init__(self, env: Environment, write: WriteConfig) -> None:
         self._env = env
         self._write = write
         self._changed: dict[str, Master] = {}
-        """Masters whose part of the configuration is out of date."""
+        """The masters whose part of the configuration is out of date."""
         self._recorded: dict[Master, int] = {}
-        """The ``config_epoch`` of each master that is in the configuration, and not yet on disk."""
+        """The ``config_epoch`` of each master that is in the configuration but not yet on disk."""
         self._changes = 0
         self._saved = 0
         self._saving = False
         self._waiting: deque[tuple[int, Callable[[str], None]]] = deque()
         self._timer: Timer | None = None
         self.save_time = 0
-        """Nanoseconds that the last save took."""
+        """The duration of the last save, in nanoseconds."""
 
     def changed(self, master: Master | None = None) -> None:
-        """Something that the file keeps is different now. It is saved soon."""
+        """Record a change of the saved state, and schedule a save."""
         self._changes += 1
         if master is not None:
             self._changed[master.name] = master
@@ -57,7 +59,9 @@ class Persistence:
             self._timer = env.call_at(env.now() + SAVE_DELAY, self._save)
 
     def when_durable(self, done: Callable[[str], None]) -> None:
-        """Call ``done("")`` once all changes so far are on disk, or ``done(why not)``. At once if they are."""
+        """Call ``done("")`` once all changes so far are on disk, possibly at once. If the save fails, pass the
+        error.
+        """
         if self._saved == self._changes:
             done("")
             return
@@ -66,7 +70,7 @@ class Persistence:
             self._save()
 
     def save(self, done: Callable[[str], None]) -> None:
-        """Write the file, changed or not."""
+        """Write the file, even if nothing has changed."""
         self._changes += 1
         self.when_durable(done)
 
@@ -112,13 +116,13 @@ class Persistence:
 
 
 def record(master: Master) -> None:
-    """Bring the configuration of ``master`` up to date."""
+    """Copy the state of ``master`` into its configuration."""
     config = master.config
     current = master.current
     config.host, config.port = current.host, current.port
     config.config_epoch = master.config_epoch
     config.leader_epoch = master.leader_epoch
-    # while a failover is being finished the promoted replica is the master, and the old master a replica
+    # At the end of a failover, the promoted replica is saved as the master, and the old master as a replica.
     switching = master.promoted is not None and master.failover_state in (RECONF_SLAVES, UPDATE_CONFIG)
     config.replicas = [
         model.Address(address.host, address.port)

@@ -1,13 +1,14 @@
-"""Which replica becomes the master.
+"""The selection of the replica to promote (``sentinelSelectSlave`` in Redis).
 
-Left out are replicas that
+A replica is excluded if:
 
-1. are down, disconnected, or have not answered a PING for five ping-periods;
-2. have priority 0;
-3. sent their last INFO too long ago: five ping-periods if the master is down, else three info-periods;
-4. lost the master long before it was taken for down: more than ten times down-after-milliseconds earlier.
+1. it is down or disconnected, or has not replied to PING for five ping-periods;
+2. it has priority 0;
+3. its last INFO is older than five ping-periods if the master is down, or three info-periods otherwise;
+4. it lost its master more than ten times down-after-milliseconds before the master entered SDOWN.
 
-Of the rest, those come last that have never been seen with the master's data, for example an old master that came back. Then the best has the lowest priority number, then the highest offset, then the smallest run id. Apart from the first rule that is the original's order; ``strict`` has another.
+Replicas that have never been seen with the master's data, such as a returning old master, rank last. The further order
+is that of Redis Sentinel: lowest priority number, highest offset, smallest run id. ``strict`` uses a different order.
 """
 
 from quorate.common.environment import MILLISECOND
@@ -16,7 +17,7 @@ from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN, Master, RedisRepl
 
 
 def candidates(master: Master, parameters: DebugParameters, now: int) -> list[RedisReplica]:
-    """The replicas that may be promoted, the best one first."""
+    """Return the replicas that may be promoted, best first."""
     down = master.flags & S_DOWN
     separated_ms = 10 * master.down_after_ms + ((now - master.s_down_at) // MILLISECOND if down else 0)
     info_age = (5 * parameters.ping_period if down else 3 * parameters.info_period) * MILLISECOND

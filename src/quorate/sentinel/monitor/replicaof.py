@@ -1,9 +1,10 @@
-"""What a sentinel tells a Redis server to do: whom to follow.
+"""The SLAVEOF transaction that changes a Redis server's role (``sentinelSendSlaveOf`` in Redis).
 
-The order is one transaction: the new role, CONFIG REWRITE so that it outlives a restart, and the end of all client connections, so that clients ask a sentinel
-for the master again. Where the user that sentinels log in as may not run a part of it, the server refuses the whole; then SLAVEOF is sent alone.
+The transaction sets the role, runs CONFIG REWRITE so that the role survives a restart, and closes all client
+connections so that clients look up the master again. If the sentinel's user may not run one of these commands, the
+server rejects the whole transaction. SLAVEOF is then sent alone.
 
-Strict mode depends on CONFIG REWRITE. There it also follows a SLAVEOF that is sent alone, and each failure is logged.
+Strict mode depends on CONFIG REWRITE. It therefore also sends it after a lone SLAVEOF, and logs each failure.
 """
 
 from collections.abc import Callable
@@ -24,11 +25,11 @@ PERMANENT_REWRITE_ERRORS = (
     "permission denied",
     "operation not permitted",
     "read-only file system",
-    "resource busy",  # a container has the file itself mounted
+    "resource busy",  # The file itself is mounted into a container.
     "noperm",
     "unknown command",
 )
-"""Parts of the errors of CONFIG REWRITE that come from a server's setup. A later attempt would fail, too."""
+"""Fragments of the CONFIG REWRITE errors that a server's setup causes. A retry would also fail."""
 
 
 def warn_unsaved(instance: Instance, reason: str) -> None:
@@ -42,7 +43,7 @@ def warn_unsaved(instance: Instance, reason: str) -> None:
 
 
 def write_error(instance: Instance, reply: Value) -> str:
-    """Take in the answer to CONFIG REWRITE in strict mode. Its error, unless the server is set up never to save."""
+    """Process the reply to CONFIG REWRITE in strict mode. Return its error, unless the server can never save."""
     if not isinstance(reply, ReplyError):
         return ""
     if reply is not LOST:
@@ -57,16 +58,24 @@ def follow(
     done: Callable[[str], None] | None = None,
     unsaved: Callable[[str], None] | None = None,
 ) -> bool:
-    """Make ``instance`` a replica of ``master``, or a master if that is None. ``done`` gets why it was refused, or an empty text.
+    """Make ``instance`` a replica of ``master``, or a master if ``master`` is None.
 
-    In strict mode ``unsaved`` gets a ``write_error``, before any command that ``done`` sends is answered. False if there is no connection.
+    Args:
+        config: The sentinel's settings, which select host names or IP addresses.
+        instance: The server to reconfigure.
+        master: The address to replicate from.
+        done: Receives the error of SLAVEOF, or an empty string.
+        unsaved: In strict mode, receives a ``write_error`` before any command that ``done`` sends gets its reply.
+
+    Returns:
+        False if there is no connection.
     """
     strict = instance.master_config.strict
     role = ("SLAVEOF", "NO", "ONE") if master is None else ("SLAVEOF", master.announced_host(config), str(master.port))
 
     def on_slaveof(reply: Value) -> None:
         if isinstance(reply, ReplyError):
-            log.warning("%s refuses %s: %s", instance.address, " ".join(role), reply)
+            log.warning("%s rejected %s: %s", instance.address, " ".join(role), reply)
         if done is not None:
             done(reply if isinstance(reply, ReplyError) else "")
 
@@ -77,7 +86,7 @@ def follow(
 
     def on_exec(reply: Value) -> None:
         if isinstance(reply, ReplyError) and reply is not LOST:
-            log.warning("%s refuses a part of the transaction for %s: %s", instance.address, " ".join(role), reply)
+            log.warning("%s rejected a command in the transaction for %s: %s", instance.address, " ".join(role), reply)
             if not instance.link.send(on_slaveof, *role) and done is not None:
                 done(LOST)
             if strict:

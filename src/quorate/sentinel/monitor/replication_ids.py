@@ -1,9 +1,10 @@
-"""Which server holds every acknowledged write, by the replication ids and offsets that all have reported.
+"""The comparison of replication ids and offsets, to find a server that has every acknowledged write.
 
-A history is a stream of writes under one replication id. A promoted server begins a new one, and remembers the id and the offset from which it branched.
-Offsets are comparable within a history, and up to such a branch. A write that WAIT acknowledged reached two servers at least: its master and a replica.
+A history is a replication stream under one replication id. A promoted server starts a new history, and remembers the id
+and offset from which it branched. Offsets are comparable within a history, and up to such a branch.
 
-The master may be out of reach. So whatever a replica has of the master's history counts as acknowledged.
+A write that WAIT acknowledged has reached at least the master and one replica. The master may be unreachable, so
+everything that a replica has of the master's history counts as acknowledged.
 """
 
 from quorate.sentinel.monitor.instances import MASTER, SLAVE, Instance, Master, RedisReplica
@@ -14,18 +15,18 @@ EMPTY = 1
 
 
 def record_info(server: Instance, info: ParsedInfo) -> None:
-    """Keep what an INFO says of the server's history, before its run id is taken over."""
+    """Record the replication state from an INFO. Call this before the run id is updated."""
     if isinstance(server, Master):
         server.restarted = info.role == SLAVE and info.offset <= EMPTY
         if server.restarted:
-            return  # its replicas still have the history that it had
+            return  # Its replicas still have its previous history.
         for replica in server.replicas.values():
             if 0 < replica.history_at < server.info_requested_at and replica.acknowledged_bound[0] != info.replid:
                 replica.acknowledged_bound = (info.replid, info.offset)
     elif isinstance(server, RedisReplica):
-        # from a snapshot it comes back with its id, and an earlier offset
+        # A server that restarts from an RDB file keeps its replication id, but has an earlier offset.
         rebooted = server.runid not in ("", info.runid)
-        # the bound stays if it has only gone over to the master's history
+        # The bound stays valid if the replica has only moved to the master's history.
         if rebooted or info.replid not in (server.replid, server.acknowledged_bound[0]):
             server.history_at, server.acknowledged_bound = server.info_at, ("", 0)
         replid, offset = server.acknowledged_bound
@@ -38,14 +39,17 @@ def record_info(server: Instance, info: ParsedInfo) -> None:
 
 
 def offset_in(server: Instance, replid: str) -> int:
-    """Up to which offset ``server`` has the history ``replid``; -1 if it is not known to have any of it."""
+    """Return the offset up to which ``server`` has the history ``replid``, or -1 if it is not known to have any."""
     if replid and server.replid == replid:
         return server.offset
     return server.branched_at - 1 if replid and server.branched_from == replid else -1
 
 
 def successors(master: Master) -> list[RedisReplica]:
-    """The replicas that have the master's data, at least as it was promoted. The one with the most comes first; the priority decides among equals."""
+    """Return the replicas that have the master's data at least up to its promotion.
+
+    They are sorted by the amount of data, most first, and then by priority.
+    """
     replid = _history(master)
     found = [
         replica
@@ -57,12 +61,12 @@ def successors(master: Master) -> list[RedisReplica]:
 
 
 def ahead_of(server: Instance, master: Master) -> RedisReplica | None:
-    """A replica that may hold an acknowledged write which ``server`` lacks. None if there is no such replica."""
+    """Return a replica that may have an acknowledged write that ``server`` lacks, or None."""
     return next((replica for replica in master.replicas.values() if _may_hold_more(replica, server)), None)
 
 
 def _history(master: Master) -> str:
-    """The master's replication id. If it has never told us, all replicas must agree on one."""
+    """Return the master's replication id. If the master never reported one, all replicas must agree on it."""
     ids = {replica.replid for replica in master.replicas.values()}
     return master.replid or (ids.pop() if len(ids) == 1 else "")
 
@@ -80,11 +84,12 @@ def _may_hold_more(replica: RedisReplica, server: Instance) -> bool:
         if any(offset_in(other, replica.replid) > has for other in master.replicas.values() if other is not replica):
             return True
         if replica.replid_as_master == replica.replid:
-            return False  # an old master, or one that a lost leader promoted: what it has alone was never acknowledged
+            # It is an old master, or a failed leader promoted it. Writes that only it has were never acknowledged.
+            return False
     return _may_have_had_more(replica, server)
 
 
 def _may_have_had_more(replica: RedisReplica, server: Instance) -> bool:
-    """Its own offset does not tell. But it has acknowledged nothing that the master lacked when that was asked next."""
+    """Decide by ``acknowledged_bound``, for a replica whose own offset is inconclusive."""
     replid, offset = replica.acknowledged_bound
     return not replid or offset > offset_in(server, replid)

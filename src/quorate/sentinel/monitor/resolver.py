@@ -1,7 +1,8 @@
-"""Host names and IP addresses. Names are allowed only with ``resolve-hostnames yes``; looking one up never blocks.
+"""Addresses and non-blocking host name resolution. Host names require ``resolve-hostnames yes``.
 
-What a name resolved to last is kept, so that an address in INFO or in a hello can be compared at once. A link looks its name up again
-whenever it reconnects, because a server may come back with another address (``links.Link.open``).
+The last address of each name is cached, so that addresses in INFO and hellos can be compared without a lookup. A link
+resolves its name again on every reconnection, because a server may come back with another address
+(``links.Link.open``).
 """
 
 from collections.abc import Callable
@@ -11,11 +12,15 @@ from quorate.common.address import is_address
 from quorate.sentinel.config.model import SentinelConfig
 
 NAMES_MAX = 10_000
-"""Names kept; the oldest is forgotten first."""
+"""The size of the cache. The oldest name is evicted first."""
 
 
 class Endpoint:
-    """Where an instance is. ``host`` is the name it was given with, ``ip`` what that resolved to (the same for a plain address)."""
+    """The address of an instance (``sentinelAddr`` in Redis).
+
+    ``host`` is the name or address as given. ``ip`` is the result of resolving it, which equals ``host`` for an
+    address.
+    """
 
     __slots__ = ("host", "ip", "port")
 
@@ -39,30 +44,32 @@ class Endpoint:
 
 
 class Lookup(Protocol):
-    """Finds the IP addresses of a host name."""
+    """The callback that finds the IP addresses of a host name."""
 
     def __call__(self, host: str, done: Callable[[list[str] | None], None]) -> None:
-        """Never blocks. Called only for names, never for addresses.
+        """Start a lookup without blocking. ``host`` is always a name, never an address.
 
-        ``done`` gets the addresses, an empty list if the name does not exist, or None if the look-up failed.
+        ``done`` receives the addresses, an empty list if the name does not exist, or None if the lookup failed.
         """
 
 
 class HostResolver:
+    """Resolves host names and caches their last addresses."""
+
     def __init__(self, config: SentinelConfig, lookup: Lookup) -> None:
         self._config = config
         self._lookup = lookup
         self._known: dict[str, str] = {}
 
     def find(self, host: str, port: int, done: Callable[[Endpoint | None], None]) -> None:
-        """An endpoint for ``host``; None if it is neither an address nor a name that can be resolved."""
+        """Pass ``done`` an endpoint for ``host``, or None if it is neither an address nor a resolvable name."""
         if is_address(host):
             done(Endpoint(host, port))
         else:
             self.resolve(host, lambda found: done(Endpoint(host, port, found[0]) if found else None))
 
     def resolve(self, host: str, done: Callable[[list[str] | None], None]) -> None:
-        """Look up a name. ``done`` gets the result as ``monitor.Resolver`` describes it."""
+        """Look up a name. ``done`` receives the result as ``Lookup`` describes it."""
         if not self._config.resolve_hostnames or not is_name(host):
             done([])
             return
@@ -75,11 +82,11 @@ class HostResolver:
         self._lookup(host, resolved)
 
     def known(self, host: str, port: int) -> Endpoint:
-        """An endpoint made of what is known now; for a name that was never resolved its IP address is the name itself."""
+        """Return an endpoint from the cache. The ``ip`` of a name that was never resolved is the name itself."""
         return Endpoint(host, port, self._known.get(host.lower(), host))
 
     def same(self, address: Endpoint, host: str, port: int) -> bool:
-        """Whether ``host`` and ``port``, as a server or another sentinel gave them, are ``address``."""
+        """Return whether ``host`` and ``port``, as a server or another sentinel reported them, denote ``address``."""
         if port != address.port or not host:
             return False
         return host.lower() == address.host.lower() or self._known.get(host.lower(), host) == address.ip
@@ -92,5 +99,5 @@ class HostResolver:
 
 
 def is_name(host: str) -> bool:
-    """Whether it can be a host name; what comes from the network also goes into the configuration file."""
+    """Return whether ``host`` is a valid host name. Names from the network end up in the configuration file."""
     return 0 < len(host) <= 253 and host.isascii() and all(char.isalnum() or char in "-._" for char in host)

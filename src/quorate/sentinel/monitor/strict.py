@@ -1,16 +1,21 @@
-"""``sentinel consistency strict NAME``: a failover loses nothing that ``WAIT 1`` acknowledged, or it does not take place.
+"""Strict mode (``sentinel consistency strict NAME``): a failover never loses a write that ``WAIT 1`` acknowledged.
 
-The original promotes by priority first, and by offsets that are up to a second old: a write that WAIT acknowledged may be missing on the replica that it picks. And an
-old master collects acknowledgements from any replica that still follows it. One replica is enough for WAIT 1, so the leader needs all of them (decision 35):
+Redis Sentinel promotes by priority first, and then by offsets that are up to a second old. The promoted replica can
+therefore lack an acknowledged write. The old master also collects acknowledgements from any replica that still follows
+it. One replica is enough for ``WAIT 1``, so the leader needs all of them (decision 35):
 
-1. It **fences** every replica: each is told to follow an address where nothing answers, and to write that into its file. The replicas keep their data and their place in
-   the stream, so that they continue without a full copy later. The order closes their other connections, and with them all orders of earlier leaders.
-2. It reads their offsets after that, and promotes the highest one, whatever its priority (``replication_ids``).
-3. It gives up if a replica is not fenced, has a write error at its file, or has another history and may hold more. Then it undoes its own fences, and no others.
-4. It points the others to the new master once a majority of the sentinels has saved that. Before, the new master gets no acknowledgement.
+1. It **fences** every replica: it points the replica at an address where nothing listens, and has it rewrite its
+   configuration file. The replica keeps its data and offset, so it can later resynchronize partially. The transaction
+   closes the replica's other connections, and with them all pending commands of earlier leaders.
+2. It then reads the offsets, and promotes the replica with the highest one regardless of priority
+   (``replication_ids``).
+3. It aborts if a replica is not fenced, cannot write its file, or has another history and may hold more data. It then
+   removes its own fences, and no others.
+4. It reconfigures the other replicas once a majority of the sentinels has saved the new master. Until then, the new
+   master gets no acknowledgements.
 
-``may_follow`` keeps any other sentinel from undoing the fences of a failover that it has not heard of. docs/sentinel.md has the limits of the promise.
-A real redis-sentinel applies its own rules if it is elected; this sentinel does not vote for one in strict mode.
+``FenceGuard`` keeps other sentinels from removing the fences. docs/sentinel.md describes the limits of the guarantee.
+Redis Sentinel applies its own rules if it is elected, so this sentinel does not vote for one in strict mode.
 """
 
 from collections.abc import Callable
@@ -28,10 +33,10 @@ from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
 log = getLogger(__name__)
 
 FENCE_ADDRESS = Endpoint("127.0.0.1", 1)
-"""Whom a fenced replica follows."""
+"""The master address of a fenced replica."""
 FENCE_TIMEOUT = 1000 * MILLISECOND
 FENCE_DURATION_MAX = 3000 * MILLISECOND
-"""A leader that has fenced a replica has promoted one by then, or has given up."""
+"""The time within which a leader that has fenced a replica has promoted one or aborted."""
 WARNING_INTERVAL = 60_000 * MILLISECOND
 
 
@@ -45,13 +50,13 @@ class FencingAttempt:
         self.epoch = master.failover_epoch
         self.began = now
         self.waiting = waiting
-        """For so many replicas."""
+        """The number of replicas that have not finished yet."""
         self.followed: list[RedisReplica] = []
-        """Those that followed the master until this attempt."""
+        """The replicas that followed the master before this attempt."""
         self.replied: list[RedisReplica] = []
-        """Those that have reported since their order."""
+        """The replicas that have sent an INFO since they were fenced."""
         self.unsaved: list[str] = []
-        """The write error of each replica that has its fence in memory only."""
+        """The write error of each replica whose fence is only in memory."""
 
     @property
     def in_progress(self) -> bool:
@@ -59,6 +64,8 @@ class FencingAttempt:
 
 
 class StrictSelection:
+    """The ``select_slave`` step of a strict failover."""
+
     def __init__(
         self,
         master: Master,
@@ -80,7 +87,7 @@ class StrictSelection:
         self._abort = abort
 
     def begin(self) -> None:
-        """Fence, compare and choose; the failover is in ``select_slave``."""
+        """Fence all replicas, compare their offsets and select one."""
         reached = [one for one in self._master.replicas.values() if one.link.usable and not one.flags & S_DOWN]
         fencing = FencingAttempt(self._master, self._env.now(), len(reached))
         missing = self._missing(reached)
@@ -118,12 +125,17 @@ class StrictSelection:
             self._choose(fencing)
 
     def _is_fenced(self, fencing: FencingAttempt, replica: RedisReplica) -> bool:
-        """Whether our fence is the replica's last order. Another sentinel's order would have closed our connection."""
+        """Return whether our fence is the replica's last SLAVEOF. That of another sentinel would close our
+        connection.
+        """
         unbroken = replica.link.connected_since(fencing.began)
         return unbroken and replica in fencing.replied and replica.follows(FENCE_ADDRESS, self._resolver)
 
     def _missing(self, reached: list[RedisReplica]) -> str:
-        """The replicas that are not among ``reached``. Each may hold acknowledged writes, or go back to the old master and acknowledge more."""
+        """Describe the replicas that are not in ``reached``.
+
+        Each one may hold acknowledged writes, or return to the old master and acknowledge more.
+        """
         absent = [replica for replica in self._master.replicas.values() if replica not in reached]
         return ", ".join([f"{replica.address} cannot be fenced" for replica in absent])
 
@@ -140,28 +152,32 @@ class StrictSelection:
             (successor for successor in successors if replication_ids.ahead_of(successor, master) is None), None
         )
         if best is not None:
-            log.info("%s has the highest offset of %s, %d", best.address, master.name, best.offset)
+            log.info("%s is the replica of %s with the highest offset, %d", best.address, master.name, best.offset)
             self._choose_replica(best)
             return
         ahead = replication_ids.ahead_of(successors[0], master) if successors else None
         reason = "no replica has the master's data"
-        self._give_up(fencing, reason if ahead is None else f"{ahead.address} may have acknowledged more than any has")
+        self._give_up(
+            fencing, reason if ahead is None else f"{ahead.address} may have acknowledged writes that no candidate has"
+        )
         self._reinstate()
 
     def _reinstate(self) -> None:
-        """A leader that had not heard of the master's promotion may have fenced it. If it lacks nothing, it becomes a master again.
+        """Restore the role of a master that was fenced by a leader that had not heard of its promotion.
 
-        So it does if it has restarted: without the fence it would have come back as the master.
+        The master must lack no write, or must have restarted: without the fence, it would have restarted as a master.
         """
         master = self._master
         responsive = self._env.now() - master.info_requested_at <= 2 * FENCE_TIMEOUT
         complete = master.restarted or replication_ids.ahead_of(master, master) is None
         if responsive and master.role_reported == SLAVE and complete:
-            log.warning("%s was left a replica: it becomes the master of %s again", master.address, master.name)
+            log.warning("%s was left as a replica; restoring it as the master of %s", master.address, master.name)
             replicaof.follow(self._config, master, None)
 
     def _give_up(self, fencing: FencingAttempt, reason: str) -> None:
-        log.warning("no failover of %s, which could lose acknowledged writes: %s", self._master.name, reason)
+        log.warning(
+            "aborted the failover of %s because it could lose acknowledged writes: %s", self._master.name, reason
+        )
         for replica in fencing.followed:
             if self._is_fenced(fencing, replica):
                 replicaof.follow(self._config, replica, self._master.address)
@@ -178,17 +194,20 @@ class FenceGuard:
         self._quiet_until = 0
 
     def current(self, master: Master) -> bool:
-        """Whether a majority of the sentinels has lately named our master. A sentinel that is alone may have missed a failover."""
+        """Return whether a majority has recently confirmed our master. An isolated sentinel may have missed a
+        failover.
+        """
         return master.failover_state == NO_FAILOVER and master.confirmed(self._env.now() - FENCE_DURATION_MAX)
 
     def may_follow(self, replica: RedisReplica) -> bool:
-        """Whether ``replica`` may be given to our master. Its fence may belong to a later failover that we have not heard of.
+        """Return whether ``replica`` may be pointed at our master.
 
-        There is none if the majority knows no later epoch. Otherwise all other servers must have just reported to be replicas:
-        such a failover would have left one a master. Those that have not reported are asked.
+        Its fence may belong to a later failover that this sentinel has not heard of. There is no such failover if the
+        majority knows no later epoch. Otherwise all other servers must have just reported the replica role, because
+        such a failover would have left one of them a master. This method requests INFO from those that have not.
         """
         master, now = replica.master, self._env.now()
-        # a leader's order would have closed our connection
+        # A leader's SLAVEOF transaction would have closed our connection.
         if not self.current(master) or not replica.link.connected_since(now - FENCE_DURATION_MAX):
             return False
         if self._config.current_epoch == master.config_epoch:
@@ -202,7 +221,7 @@ class FenceGuard:
         if unconfirmed and unconfirmed[0].flags & S_DOWN and now >= self._quiet_until:
             self._quiet_until = now + WARNING_INTERVAL
             log.warning(
-                "%s does not get its master back while %s cannot be reached, which may have been promoted",
+                "not reconfiguring replica %s: %s is unreachable and may have been promoted",
                 replica.address,
                 unconfirmed[0].address,
             )

@@ -1,17 +1,20 @@
-"""The planned failover: SENTINEL FAILOVER while the master is well. No acknowledged write is lost, and no data set is copied again.
+"""The switchover: SENTINEL FAILOVER with a healthy master. It loses no acknowledged write and needs no full resync.
 
-The original promotes a replica and leaves the old master alone until it has claimed to be one for eight seconds. Clients go on writing to it for 11 s, and lose that.
-Here the old master stops taking writes before the new one begins:
+Redis Sentinel promotes a replica, and demotes the old master only after it has reported the master role for eight
+seconds. Clients keep writing to it for 11 s, and lose those writes. Quorate stops writes on the old master before the
+promotion, in one of two ways:
 
-* **Paused**, where the rights of our user allow CLIENT PAUSE (Redis 6.2): writes wait, the replica reaches the old master's offset, and is promoted; the old master
-  becomes its replica, closes its clients, and ends the pause.
-* **Demoted first** else, with nothing but SLAVEOF: the old master is fenced as in ``strict``, and refuses writes. It follows the replica only after the promotion,
-  because a copy of a replica that lags would replace its own data.
+* **Pause**, if the sentinel's user may run CLIENT PAUSE (Redis 6.2). Writes wait while the replica catches up and is
+  promoted. The old master then becomes its replica, closes its clients and ends the pause.
+* **Demote first**, which needs only SLAVEOF. The old master is fenced as in ``strict``, and rejects writes. It follows
+  the replica only after the promotion, because a full resync from a lagging replica would replace its data.
 
-In strict mode a paused master is demoted before the promotion, too: a pause ends by itself, and with a restart. If the replica does not catch up in time, the old master takes writes again.
+In strict mode, a paused master is also demoted before the promotion, because a pause ends on a timeout or a restart. If
+the replica does not catch up in time, the old master accepts writes again.
 
-Both take some ten milliseconds. Redis's own FAILOVER, which Valkey 9 uses for ``COORDINATED``, takes up to a second with writes paused (it waits for an acknowledgement that
-replicas send once a second), and needs rights that minimal access lists lack; so ``COORDINATED`` is the same here. The rest, and all events, are those of any failover.
+Both ways take about ten milliseconds. Valkey 9 uses Redis's FAILOVER command for ``COORDINATED``. That pauses writes
+for up to a second, because replicas acknowledge once a second, and it needs permissions that minimal ACLs lack.
+``COORDINATED`` therefore changes nothing here. The remaining steps and all events are those of any failover.
 """
 
 from collections.abc import Callable
@@ -43,16 +46,21 @@ log = getLogger(__name__)
 
 PAUSED, DEMOTED = "with its writes paused", "after it was made a replica"
 FENCED = "with its writes paused, and after it was made a replica"
-"""How an old master hands over, in the words of the log."""
+"""The ways of handing over, as the log describes them."""
 PAUSE_MAX_MS = 5000
-"""For so long writes may wait for a replica that lags; half of down-after-milliseconds if that is shorter, because a paused server does not answer hellos."""
+"""The longest wait of writes for a lagging replica.
+
+Half of down-after-milliseconds applies if that is shorter, because a paused server does not reply to hellos.
+"""
 HELLO_PROPAGATION = 5 * MILLISECOND
-"""Until the old master's clients are closed: the other sentinels know the new master by then."""
+"""The delay before the old master's clients are closed. The other sentinels know the new master by then."""
 POLL_INTERVAL = 2 * MILLISECOND
 RELEASE_TRIES = 200
 
 
 class Switchover:
+    """The handover from a healthy master to the selected replica."""
+
     def __init__(
         self,
         master: Master,
@@ -78,17 +86,20 @@ class Switchover:
         self._abort = abort
 
     def possible(self) -> bool:
-        """Whether this failover was asked for, and the old master can take part."""
+        """Return whether the failover was requested by SENTINEL FAILOVER and the old master can take part."""
         master = self._master
         return bool(master.flags & FORCE_FAILOVER) and not master.flags & S_DOWN and master.link.usable
 
     def prefer(self, found: list[RedisReplica]) -> RedisReplica | None:
-        """The best candidate that is connected to the master; of those with its priority the one that most others can copy. The offset does not matter:
-        the new master will have everything."""
+        """Return the best candidate that is connected to the master.
+
+        Among equal priorities, it is the one whose RDB format most other servers can load. The offset does not matter,
+        because the replica will catch up.
+        """
         connected = [
             replica
             for replica in found
-            # a server that has become a master keeps the link's last state, and another one's replica has other data
+            # A promoted server keeps its last link status, and a replica of another master has other data.
             if replica.role_reported == SLAVE
             and replica.master_link_up
             and replica.follows(self._master.address, self._resolver)
@@ -103,11 +114,11 @@ class Switchover:
         ]
 
     def warn(self, replica: RedisReplica) -> None:
-        """Say in the log who could not copy the data of the next master."""
+        """Log the servers that could not load an RDB file from the next master."""
         incompatible = self._incompatible(replica)
         if incompatible:
             log.warning(
-                "%s becomes the master of %s and has %s: %s cannot load its snapshots, and will lose all data if one is ever needed; upgrade soon",
+                "%s becomes the master of %s and runs %s: %s cannot load its snapshots, and will lose all data in a full resync; upgrade soon",
                 replica.address,
                 self._master.name,
                 replica.version,
@@ -115,7 +126,7 @@ class Switchover:
             )
 
     def begin(self) -> None:
-        """Hand over from ``master`` to its chosen replica."""
+        """Start the handover from the master to the selected replica."""
         master = self._master
         replica = master.promoted
         assert replica is not None
@@ -129,13 +140,13 @@ class Switchover:
             if reply is LOST:
                 self._abort("-failover-abort-slave-timeout")
             elif isinstance(reply, ReplyError):
-                log.info("%s cannot pause its writes (%s): it becomes a replica first", master.address, reply)
+                log.info("%s cannot pause its writes (%s); demoting it first", master.address, reply)
                 self._demote(DEMOTED)
             else:
                 master.handover = PAUSED
                 self._heartbeat.request_info(master, lambda _received: self._catch_up())
 
-        master.link.muted = True  # a hello would wait for the end of the pause, and all other commands behind it
+        master.link.muted = True  # A hello would block until the pause ends, and so would all commands after it.
         master.link.send(on_reply, "CLIENT", "PAUSE", 2 * self._pause_limit_ms(), "WRITE")
 
     def _pause_limit_ms(self) -> int:
@@ -153,7 +164,7 @@ class Switchover:
                 return
             if isinstance(reply, ReplyError) and reply is not LOST:
                 master.handover = PAUSED if handover == FENCED else ""
-                self._give_up(f"it refuses to become a replica ({reply})")
+                self._give_up(f"it rejected SLAVEOF ({reply})")
             elif not strict and not self._heartbeat.request_info(master, lambda _received: self._catch_up()):
                 self._catch_up()
 
@@ -165,7 +176,7 @@ class Switchover:
             self._save_fence()
 
     def _save_fence(self) -> None:
-        """Without the fence in its file, the old master would restart as a master."""
+        """Run CONFIG REWRITE. Without the fence in its file, the old master would restart as a master."""
         master = self._master
         epoch = master.failover_epoch
 
@@ -181,19 +192,19 @@ class Switchover:
             else:
                 self._catch_up()
 
-        self._heartbeat.request_info(master)  # shows the role that the file gets
+        self._heartbeat.request_info(master)  # This shows the role that is written to the file.
         if not master.link.send(on_reply, *replicaof.REWRITE):
             on_reply(LOST)
 
     def _catch_up(self) -> None:
-        """The old master takes no more writes: promote the replica when it has everything."""
+        """Promote the replica once it has caught up with the old master, which no longer accepts writes."""
         master = self._master
         replica = master.promoted
         if replica is None or master.failover_state != WAIT_PROMOTION:
             return
         demoted = master.handover != PAUSED
-        final = not demoted or master.role_reported == SLAVE  # whether its offset is the last one
-        # a master that has started anew counts from the beginning, under another id
+        final = not demoted or master.role_reported == SLAVE  # True if the master's offset can no longer grow.
+        # A restarted master counts from zero, under another replication id.
         comparable = final and replica.replid == master.replid and not master.restarted
         fresh = comparable and (master.handover == FENCED or replica.info_at > master.info_at)
         drained = not replica.master_link_up and drops_replicas(master.version) and not master.config.strict
@@ -211,7 +222,7 @@ class Switchover:
             self._state.step_at(self._env.now() + POLL_INTERVAL, self._catch_up)
 
     def _confirm(self, replid: str, offset: int) -> None:
-        """Anybody can end a pause: make sure that nothing was written since."""
+        """Check that nothing was written since ``offset``, because any client can end a pause."""
         master = self._master
 
         def on_info(received: bool) -> None:
@@ -230,31 +241,31 @@ class Switchover:
         self._abort("-failover-abort-slave-timeout")
 
     def cancel(self) -> None:
-        """The failover ends before the promotion."""
+        """Restore the old master, because the failover is aborted before the promotion."""
         master = self._master
         master.link.muted = False
         if master.handover in (DEMOTED, FENCED):
-            replicaof.follow(self._config, master, None, lambda _problem: self._refresh_master())
+            replicaof.follow(self._config, master, None, lambda _error: self._refresh_master())
         if master.handover in (PAUSED, FENCED):
             master.link.send(None, "CLIENT", "UNPAUSE")
 
     def _refresh_master(self) -> None:
-        """The next attempt must not start from the role and the offset that this one saw."""
+        """Request INFO, so that the next attempt does not use the role and offset that this one saw."""
         self._heartbeat.request_info(self._master)
 
     def release(self, replica: RedisReplica) -> None:
-        """The replica is a master: make the old one follow it, and send the clients there as soon as the other sentinels know."""
+        """Point the old master at the promoted replica, and close its clients once the other sentinels know."""
         master = self._master
         log.info("%s handed %s over to %s %s", master.address, master.name, replica.address, master.handover)
         link, paused = master.link, master.handover != DEMOTED
-        # no transaction: the server would refuse all of it if our user may not rewrite the file
+        # This is not a transaction, because the server would reject all of it if our user may not run CONFIG REWRITE.
         role = ("SLAVEOF", replica.address.announced_host(self._config), replica.address.port)
         link.send_all(None, role, replicaof.REWRITE)
-        # hellos leave when the new configuration is on disk
-        self._persistence.when_durable(lambda _problem: self._close_clients(link, paused, RELEASE_TRIES))
+        # Hellos are sent once the new configuration is on disk.
+        self._persistence.when_durable(lambda _error: self._close_clients(link, paused, RELEASE_TRIES))
 
     def _close_clients(self, link: InstanceLink, paused: bool, tries: int) -> None:
-        """Where the connection has just been lost, the next one does it."""
+        """Close the old master's clients and end the pause. If the link is down, retry on the next connection."""
 
         def close() -> None:
             if link.usable:

@@ -1,7 +1,9 @@
-"""TILT: after a pause of this process, or of the whole machine, everything looks as if it had not answered for long.
+"""TILT mode (``sentinelCheckTiltCondition`` in Redis).
 
-A sentinel that wakes up so must not start a failover. It watches for 30 seconds without acting, and says of no master that it is down.
-Every timer tells the time here before it does anything else; a clock of its own makes sure that there is a timer ten times a second.
+After the process or the machine was paused, every instance appears to have been silent for a long time. A sentinel must
+not start a failover then. In TILT mode, it monitors for 30 seconds without acting, and reports no master as down.
+
+Every timer calls ``Tilt.beat`` before it acts. A separate timer ensures at least ten calls per second.
 """
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
@@ -12,6 +14,8 @@ CHECK_INTERVAL = 100 * MILLISECOND
 
 
 class Tilt:
+    """Detects pauses of the process, and tracks TILT mode."""
+
     def __init__(self, env: Environment, parameters: DebugParameters, events: Events) -> None:
         self._env = env
         self._parameters = parameters
@@ -20,9 +24,9 @@ class Tilt:
         self._last = 0
         self.active = False
         self.at = 0
-        """When it began."""
+        """The time at which TILT mode was last entered."""
         self.total = 0
-        """How often it began."""
+        """The number of times that TILT mode was entered."""
 
     def start(self) -> None:
         self._last = self._env.now()
@@ -38,7 +42,7 @@ class Tilt:
         self._timer = env.call_at(env.now() + CHECK_INTERVAL, self._on_timer)
 
     def beat(self) -> bool:
-        """Whether this sentinel may act now."""
+        """Enter or leave TILT mode, based on the time since the last call. Return whether this sentinel may act."""
         now = self._env.now()
         parameters = self._parameters
         if now - self._last > parameters.tilt_trigger * MILLISECOND:

@@ -1,7 +1,8 @@
-"""Which instances there are: masters, replicas and sentinels come, go, and change places.
+"""The set of monitored instances: adding and removing them, and switching a master's address.
 
-A switch keeps all connections: the promoted replica's become the master's. So the new master is never taken for down because nobody had connected to it, and the
-next failover can follow at once. What the other sentinels said of the old master is forgotten.
+A switch keeps all connections, and the promoted replica's link becomes the master's. The new master therefore never
+enters SDOWN for lack of a connection, and another failover can follow at once. A switch discards the other sentinels'
+replies about the old master.
 """
 
 from quorate.common.environment import Environment
@@ -26,10 +27,12 @@ from quorate.sentinel.monitor.resolver import Endpoint, HostResolver
 
 REPLICAS_MAX = 10_000
 SENTINELS_MAX = 1000
-"""Known for one master; more are ignored, for anybody who can publish a hello can invent them."""
+"""The limits per master. Further instances are ignored, because any client that can publish a hello can invent them."""
 
 
 class Topology:
+    """Owns the instance records, and assigns their links."""
+
     def __init__(
         self,
         env: Environment,
@@ -52,12 +55,12 @@ class Topology:
         self._sentinel_links: dict[str, InstanceLink] = {}
         """The links to other sentinels by run id."""
         self._masters_by_address: dict[tuple[str, int], Master] = {}
-        """Masters by the address that they were last asked about with."""
+        """The cache of ``master_at``."""
 
-    # ---- masters
+    # ---- Masters
 
     def add_master(self, config: MasterConfig, address: Endpoint, delay: int = 0) -> Master:
-        """Watch a master, and the replicas and sentinels that its configuration knows."""
+        """Add a master with the replicas and sentinels of its configuration. They connect in ``delay`` nanoseconds."""
         now = self._env.now()
         link = self._heartbeat.new_link()
         master = Master(config, address, link, now)
@@ -72,7 +75,7 @@ class Topology:
         return master
 
     def master_at(self, host: str, port: int) -> Master | None:
-        """The first master at an address. Where hundreds are down at once, others ask for each of them again and again."""
+        """Return the first master at an address. The result is cached, because hundreds may be queried repeatedly."""
         same = self._resolver.same
         found = self._masters_by_address.get((host, port))
         if found is None or not same(found.address, host, port):
@@ -90,7 +93,7 @@ class Topology:
         self._masters_by_address.clear()
 
     def forget_all(self, master: Master) -> None:
-        """Stop everything that is under way for a master, and forget its replicas and sentinels."""
+        """Remove all replicas and sentinels of a master."""
         for replica in master.replicas.values():
             self._release(replica)
         master.replicas.clear()
@@ -100,15 +103,15 @@ class Topology:
         self.hello_cache.clear()
 
     def _release(self, instance: Instance) -> None:
-        """Its link ends with the last record that uses it."""
+        """Detach an instance from its link, and close the link if it has no other user."""
         link = instance.link
         link.users.remove(instance)
         if not link.users:
-            link.users.append(instance)  # for what is still on its way
+            link.users.append(instance)  # Callbacks that are still pending read ``users[0]``.
             link.end()
 
     def reset(self, master: Master) -> None:
-        """SENTINEL RESET: as if the master had just been added."""
+        """Reset a master as if it had just been added (SENTINEL RESET)."""
         self.forget_all(master)
         self._reset_address_state(master)
         master.runid = ""
@@ -117,7 +120,7 @@ class Topology:
         self._events.emit_for(WARNING, "+reset-master", master)
 
     def _reset_address_state(self, master: Master) -> None:
-        """What holds for one address only."""
+        """Clear the state that is valid for only one address of the master."""
         now = self._env.now()
         master.flags &= FAILOVER_IN_PROGRESS
         master.leader = ""
@@ -131,10 +134,10 @@ class Topology:
             sentinel.leader = ""
             sentinel.leading_epoch = 0
 
-    # ---- replicas
+    # ---- Replicas
 
     def add_replica(self, master: Master, address: Endpoint, delay: int = 0) -> RedisReplica | None:
-        """A replica that was not known yet; None if there are too many."""
+        """Add a new replica. Return None if the master has too many."""
         if len(master.replicas) >= REPLICAS_MAX:
             return None
         link = self._heartbeat.new_link()
@@ -160,7 +163,7 @@ class Topology:
         self._persistence.changed(replica.master)
 
     def remove_if_duplicate(self, instance: Instance) -> bool:
-        """Remove a replica whose name has resolved, for the first time, to a server that has a record already."""
+        """Remove a replica whose name has just resolved to a server that already has a record. Return True if so."""
         if not isinstance(instance, RedisReplica):
             return False
         records = (instance.master, *instance.master.replicas.values())
@@ -169,12 +172,16 @@ class Topology:
             self.remove_replica(instance)
         return duplicate
 
-    # ---- the switch
+    # ---- Switching the master
 
     def switch(self, master: Master, address: Endpoint, finished: bool = True) -> None:
-        """The master is at ``address`` now, and its old address is that of a replica.
+        """Move the master to ``address``, and keep its old address as a replica.
 
-        ``finished``: no failover is under way any more; else this sentinel still points replicas to the new master.
+        Args:
+            master: The record to update.
+            address: The new address.
+            finished: False if this sentinel is still reconfiguring replicas. If True, the caller must have cleared the
+                failover state.
         """
         now = self._env.now()
         old_address, old_link, old_replid = master.address, master.link, master.replid
@@ -218,10 +225,10 @@ class Topology:
         for instance in (master, *master.replicas.values()):
             self._heartbeat.refresh_now(instance.link)
 
-    # ---- sentinels
+    # ---- Sentinels
 
     def add_sentinel(self, master: Master, runid: str, address: Endpoint, delay: int = 0) -> Sentinel | None:
-        """Another sentinel of this master; it shares the link that other masters' records of it have."""
+        """Add a sentinel, sharing the link of other masters' records of it. Return None if the master has too many."""
         if len(master.sentinels) >= SENTINELS_MAX:
             return None
         link = self._sentinel_links.get(runid)
@@ -236,7 +243,7 @@ class Topology:
         return sentinel
 
     def records(self, runid: str) -> list[Sentinel]:
-        """What the masters know of one sentinel."""
+        """Return each master's record of the sentinel ``runid``."""
         masters = self.masters.values()
         return [master.sentinels[runid] for master in masters if runid in master.sentinels]
 
@@ -247,7 +254,7 @@ class Topology:
         self._persistence.changed(sentinel.master)
 
     def move_sentinel(self, runid: str, address: Endpoint) -> int:
-        """A sentinel has another address now; for how many masters that is news."""
+        """Update the address of a sentinel. Return the number of records that changed."""
         moved = 0
         for sentinel in self.records(runid):
             if sentinel.address != address:
@@ -260,5 +267,5 @@ class Topology:
         return moved
 
     def peer_links(self) -> list[InstanceLink]:
-        """To all other sentinels."""
+        """Return the links to all other sentinels."""
         return [link for link in self._sentinel_links.values() if not link.ended]
