@@ -10,7 +10,7 @@ from random import Random
 from quorate.kafka.config.replication import ReplicationSettings
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
-from quorate.kafka.replication.contract import Action, Diverging, FetchPosition, ProposeIsr
+from quorate.kafka.replication.contract import DivergingEpoch, FetchPosition, FollowerAction, ProposeIsr
 from quorate.kafka.replication.partition import Partition
 
 Record = tuple[int, int]
@@ -254,7 +254,7 @@ class Fetch:
         self.follower, self.leader, self.position = follower, leader, position
         self.epoch, self.log_start = follower.epoch, follower.log.start_offset
         self.partition = follower.partition
-        self.answer: tuple[ErrorCode, int, int, Diverging | None, list[Record]] | None = None
+        self.answer: tuple[ErrorCode, int, int, DivergingEpoch | None, list[Record]] | None = None
 
 
 class Cluster:
@@ -294,7 +294,7 @@ class Cluster:
         diverging = None
         error = ErrorCode.NONE
         try:
-            diverging = leader.partition.fetched(
+            diverging = leader.partition.on_fetch(
                 self.time,
                 fetch.follower.id,
                 fetch.epoch,
@@ -319,13 +319,15 @@ class Cluster:
             return
         assert fetch.answer is not None
         error, high_watermark, log_start, diverging, records = fetch.answer
-        action, offset = follower.partition.answered(fetch.position, error, high_watermark, log_start, diverging)
-        if action == Action.APPEND:
+        action, offset = follower.partition.on_fetch_response(
+            fetch.position, error, high_watermark, log_start, diverging
+        )
+        if action == FollowerAction.APPEND:
             follower.log.append(records)
             follower.log.delete_before(offset)
-        elif action == Action.TRUNCATE:
+        elif action == FollowerAction.TRUNCATE:
             follower.log.truncate(offset)
-        elif action == Action.TRUNCATE_FULLY:
+        elif action == FollowerAction.TRUNCATE_FULLY:
             follower.log.truncate_fully(offset)
         follower.partition.stored(self.time)
         follower.settle()
@@ -333,7 +335,7 @@ class Cluster:
     def alter(self, broker: Broker, lost: bool) -> None:
         proposal = broker.proposals.pop(0)
         answer = self.controller.alter(broker.id, proposal)
-        broker.partition.altered(self.time, proposal, ErrorCode.REQUEST_TIMED_OUT if lost else answer)
+        broker.partition.on_alter_partition(self.time, proposal, ErrorCode.REQUEST_TIMED_OUT if lost else answer)
         broker.settle()
 
     # ---- judgement

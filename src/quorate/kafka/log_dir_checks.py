@@ -29,7 +29,7 @@ Disks = Callable[[str], LogDisk]
 """Returns a disk on a folder, which is made if it is missing. Each call returns a new disk with its own queue."""
 
 
-class Folder(NamedTuple):
+class StorageDirectory(NamedTuple):
     """``identity`` is new if the folder has no ``meta.properties``. ``failure``: why it is unusable, else empty."""
 
     path: str
@@ -38,7 +38,7 @@ class Folder(NamedTuple):
     failure: str
 
 
-class Folders:
+class StorageDirectories:
     """``logs``: the entries of ``log.dirs``, in order. ``metadata``: a controller's ``metadata.log.dir``, else None.
 
     Args:
@@ -77,7 +77,7 @@ class Folders:
         if config.controller and list(config.voters) == [config.node_id]:
             self._require_metadata(disks)
         folders = {
-            path: Folder(path, disk, self._found.get(path) or self._new_identity(), failures.get(path, ""))
+            path: StorageDirectory(path, disk, self._found.get(path) or self._new_identity(), failures.get(path, ""))
             for path, disk in opened.items()
         }
         self.logs = [folders[path] for path in config.log_dirs]

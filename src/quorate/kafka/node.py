@@ -10,36 +10,36 @@ from typing import TYPE_CHECKING
 
 from quorate.common.environment import MILLISECOND, Environment, Listener
 from quorate.errors import QuorateError, StorageError
-from quorate.kafka.apis.admin.acls import AccessApis
-from quorate.kafka.apis.admin.alter_configs import AlteringApis
-from quorate.kafka.apis.admin.describe_configs import DescribingApis
-from quorate.kafka.apis.admin.log_dirs import StorageApis
-from quorate.kafka.apis.admin.quotas_and_credentials import ClientApis
-from quorate.kafka.apis.auto_topic_creation import Creator
-from quorate.kafka.apis.describe_producers import ProducerApis
+from quorate.kafka.apis.admin.acls import AclApis
+from quorate.kafka.apis.admin.alter_configs import AlterConfigsApis
+from quorate.kafka.apis.admin.describe_configs import DescribeConfigsApis
+from quorate.kafka.apis.admin.log_dirs import LogDirApis
+from quorate.kafka.apis.admin.quotas_and_credentials import QuotaAndCredentialApis
+from quorate.kafka.apis.auto_topic_creation import AutoTopicCreationManager
+from quorate.kafka.apis.describe_producers import DescribeProducersApi
 from quorate.kafka.apis.fetch import FetchApi
-from quorate.kafka.apis.forwarding import Forwarding
-from quorate.kafka.apis.list_offsets import OffsetApis
+from quorate.kafka.apis.forwarding import ForwardingManager
+from quorate.kafka.apis.list_offsets import ListOffsetsApis
 from quorate.kafka.apis.metadata import MetadataApis
 from quorate.kafka.apis.produce import ProduceApi
 from quorate.kafka.config.topic_configs import TopicConfigs
 from quorate.kafka.controller.bootstrap import SUPPORTED
 from quorate.kafka.controller.result_builder import MIN_ISR
-from quorate.kafka.coordinator.service import Coordinators
+from quorate.kafka.coordinator.service import CoordinatorService
 from quorate.kafka.log import LogDirectory
 from quorate.kafka.log.schedule import schedule_of
-from quorate.kafka.log_dir_checks import Disks, Folder, Folders
+from quorate.kafka.log_dir_checks import Disks, StorageDirectories, StorageDirectory
 from quorate.kafka.metadata.image import BROKER, Endpoint
 from quorate.kafka.network.dispatch import Dispatcher
 from quorate.kafka.network.quotas import ClientQuotaManager
 from quorate.kafka.network.sasl_server import SaslServerAuthenticator
 from quorate.kafka.network.socket_server import SocketServer
 from quorate.kafka.network.transports import Transports
-from quorate.kafka.quorum.broker_lifecycle import Lifecycle, Registration
+from quorate.kafka.quorum.broker_lifecycle import BrokerLifecycleManager, RegistrationData
 from quorate.kafka.quorum.member import ControllerMember
-from quorate.kafka.quorum.observer import Observer
-from quorate.kafka.replication.replica_fetcher import Fetchers
-from quorate.kafka.replication.replica_manager import Replicas
+from quorate.kafka.quorum.observer import MetadataObserver
+from quorate.kafka.replication.replica_fetcher import ReplicaFetcherManager
+from quorate.kafka.replication.replica_manager import ReplicaManager
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
@@ -75,10 +75,10 @@ class KafkaNode:
         self.config = config
         self._failed = failed
         self._ready = ready
-        self.folders = Folders(env, disks, config, unusable or {})
+        self.folders = StorageDirectories(env, disks, config, unusable or {})
         cluster_id = self.folders.cluster_id
         self.broker: Broker | None = None
-        self.metadata: ControllerMember | Observer
+        self.metadata: ControllerMember | MetadataObserver
         if self.folders.metadata is not None:
             self.metadata = ControllerMember(
                 self.worlds.controllers,
@@ -90,7 +90,7 @@ class KafkaNode:
                 self._role_changed,
             )
         else:
-            self.metadata = Observer(self.worlds.controllers, config, cluster_id)
+            self.metadata = MetadataObserver(self.worlds.controllers, config, cluster_id)
         if config.broker:
             self.broker = Broker(self)
 
@@ -146,7 +146,7 @@ class Broker:
             )
             for folder in node.folders.logs
         ]
-        self.replicas = Replicas(
+        self.replicas = ReplicaManager(
             env,
             config.node_id,
             metadata,
@@ -154,30 +154,32 @@ class Broker:
             topics.of,
             config.get("replica.lag.time.max.ms") * MILLISECOND,
         )
-        self.fetchers = Fetchers(node.worlds.brokers, config, self.replicas)
-        creator = Creator(metadata, self.replicas.deadlines)
-        self.coordinators = Coordinators(node.worlds.brokers, config, metadata, self.replicas, self.epoch, creator)
-        self.lifecycle: Lifecycle | None = None
+        self.fetchers = ReplicaFetcherManager(node.worlds.brokers, config, self.replicas)
+        creator = AutoTopicCreationManager(metadata, self.replicas.deadlines)
+        self.coordinators = CoordinatorService(
+            node.worlds.brokers, config, metadata, self.replicas, self.epoch, creator
+        )
+        self.lifecycle: BrokerLifecycleManager | None = None
         quotas = ClientQuotaManager(env, config, metadata.image)
         clients = MetadataApis(config, metadata, creator)
-        forwarding = Forwarding(metadata.controllers)
+        forwarding = ForwardingManager(metadata.controllers)
         authorizing = bool(config.get("authorizer.class.name"))
         self.dispatcher = Dispatcher(config.node_id, metadata.image, SUPPORTED)
         for handlers in (
-            ProduceApi(self.replicas, self.coordinators.admission, quotas, config.trust_batch_headers).handlers(),
+            ProduceApi(self.replicas, self.coordinators.verifier, quotas, config.trust_batch_headers).handlers(),
             FetchApi(env, config, self.replicas, quotas).handlers(),
-            OffsetApis(self.replicas).handlers(),
-            ProducerApis(self.replicas).handlers(),
+            ListOffsetsApis(self.replicas).handlers(),
+            DescribeProducersApi(self.replicas).handlers(),
             clients.handlers(),
             forwarding.handlers(),
-            AccessApis(metadata.image, forwarding, authorizing).handlers(),
+            AclApis(metadata.image, forwarding, authorizing).handlers(),
             self.coordinators.handlers(),
-            DescribingApis(config, metadata.image).handlers(),
-            AlteringApis(config.node_id, metadata.image, metadata.controllers).handlers(),
-            StorageApis(
+            DescribeConfigsApis(config, metadata.image).handlers(),
+            AlterConfigsApis(config.node_id, metadata.image, metadata.controllers).handlers(),
+            LogDirApis(
                 self.replicas, config.log_dirs, lambda number: node.folders.logs[number].disk.free_bytes()
             ).handlers(),
-            ClientApis(metadata.image).handlers(),
+            QuotaAndCredentialApis(metadata.image).handlers(),
         ):
             self.dispatcher.add(handlers)
         sasl = SaslServerAuthenticator(env, config, config.listeners, metadata.image)
@@ -213,7 +215,7 @@ class Broker:
             if error is not None:
                 directory.fail(error)
             left -= 1
-            if not left and self.replicas.places.online():
+            if not left and self.replicas.log_dirs.online():
                 try:
                     self._serve()
                 except QuorateError as problem:
@@ -235,8 +237,8 @@ class Broker:
             self._listeners.append(bound)
             host, port = listener.advertised or (listener.host, listener.port)
             endpoints[listener.name] = Endpoint(host, port or bound.address[1], listener.protocol)
-        online = self.replicas.places.online()
-        registration = Registration(
+        online = self.replicas.log_dirs.online()
+        registration = RegistrationData(
             config.node_id,
             self._node.metadata.image.cluster_id,
             endpoints,
@@ -245,7 +247,7 @@ class Broker:
             min(directory.broker_epoch for directory in online),
             max(directory.metadata_offset for directory in online),
         )
-        self.lifecycle = Lifecycle(
+        self.lifecycle = BrokerLifecycleManager(
             self.env,
             self._node.metadata,
             registration,
@@ -276,9 +278,9 @@ class Broker:
         else:
             self.lifecycle.confirm(partial(self.replicas.when_settled, done))
 
-    def _directory_failed(self, folder: Folder, reason: str) -> None:
+    def _directory_failed(self, folder: StorageDirectory, reason: str) -> None:
         log.error("the log directory %s cannot be used any more: %s", folder.path, reason)
-        if not self.replicas.places.online():
+        if not self.replicas.log_dirs.online():
             self._node._failed(reason)
         elif self.lifecycle is not None:
             self.lifecycle.directory_failed(folder.identity.directory_id)
@@ -298,7 +300,7 @@ class Broker:
             listener.close()
         if self.lifecycle is not None:
             self.lifecycle.stop()
-        self.replicas.places.end_moves()
+        self.replicas.log_dirs.end_moves()
         self.coordinators.stop()
         self.fetchers.stop()
         self.replicas.stop()

@@ -111,12 +111,12 @@ class KafkaProcess:
     def _serve_metrics(self, host: str, port: int) -> None:
         """Raises UsageError if the port is unavailable."""
         # imported here because many nodes do without, and start sooner then
-        from quorate.kafka.metrics.endpoint import Endpoint
+        from quorate.kafka.metrics.endpoint import MetricsEndpoint
         from quorate.net.http.origin_check import OriginCheck
         from quorate.net.http.server import HttpServer
         from quorate.runtime.process.usage import usage
 
-        router = OriginCheck([host]).protect_monitoring(host, Endpoint(self.node, usage, time.thread_time))
+        router = OriginCheck([host]).protect_monitoring(host, MetricsEndpoint(self.node, usage, time.thread_time))
         server = HttpServer(self._env, router, max_connections=_SCRAPERS)
         self._metrics = self._env.listen(host, port, server.accept)
 

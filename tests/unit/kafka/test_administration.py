@@ -25,7 +25,7 @@ from quorate.kafka.controller.result_builder import ELR_FEATURE, MIN_ISR
 from quorate.kafka.metadata.image import BROKER, TOPIC
 from quorate.kafka.protocol import Api, ErrorCode, Message
 from quorate.kafka.protocol.batches import TRANSACTIONAL, Record, build
-from quorate.kafka.replication.log_dirs import Move
+from quorate.kafka.replication.log_dirs import ReplicaMove
 
 
 def move(nodes: Nodes, node: int, name: str, path: str, expected: ErrorCode = ErrorCode.NONE) -> None:
@@ -46,14 +46,16 @@ def set_elr(nodes: Nodes, level: int) -> None:
 
 
 @pytest.fixture
-def switches(monkeypatch: pytest.MonkeyPatch) -> list[Move]:
+def switches(monkeypatch: pytest.MonkeyPatch) -> list[ReplicaMove]:
     """Moves that wait before their last step, as they do while a slow disk syncs the copy."""
-    waiting: list[Move] = []
-    monkeypatch.setattr(Move, "_switch", lambda self: waiting.append(self))
+    waiting: list[ReplicaMove] = []
+    monkeypatch.setattr(ReplicaMove, "_switch", lambda self: waiting.append(self))
     return waiting
 
 
-def test_a_setting_that_changes_during_a_move_applies(switches: list[Move], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_setting_that_changes_during_a_move_applies(
+    switches: list[ReplicaMove], monkeypatch: pytest.MonkeyPatch
+) -> None:
     nodes = cluster(1, brokers=2, log_dirs=("one", "two"))
     topic(nodes, [2, 3])
     move(nodes, 2, "t", "two")
@@ -68,7 +70,7 @@ def test_a_setting_that_changes_during_a_move_applies(switches: list[Move], monk
     assert produce(Client(nodes, 2), "t", batch("new"))["error_code"] == ErrorCode.NOT_ENOUGH_REPLICAS
 
 
-def test_a_coordinator_continues_after_a_cancelled_move(switches: list[Move]) -> None:
+def test_a_coordinator_continues_after_a_cancelled_move(switches: list[ReplicaMove]) -> None:
     nodes = cluster(1, log_dirs=("one", "two"), offsets_topic_num_partitions=1, offsets_topic_replication_factor=1)
     topic(nodes, [1])
     Client(nodes, 1).ask(Api.FIND_COORDINATOR, 3, key="group", key_type=0)
@@ -167,15 +169,15 @@ def test_a_move_does_not_miss_a_tombstone(monkeypatch: pytest.MonkeyPatch) -> No
     nodes = cluster(1, log_dirs=("one", "two"))
     compact = {"cleanup.policy": "compact", "delete.retention.ms": "100", "min.cleanable.dirty.ratio": "0.01"}
     topic(nodes, [1], configs=compact)
-    waiting: list[Move] = []
-    monkeypatch.setattr(Move, "_harden", lambda self: self._go_on() if waiting else waiting.append(self))
+    waiting: list[ReplicaMove] = []
+    monkeypatch.setattr(ReplicaMove, "_harden", lambda self: self._continue() if waiting else waiting.append(self))
     move(nodes, 1, "t", "two")
     nodes.until(lambda: bool(waiting))
     client = Client(nodes, 1)
     for key, value in [(b"key", None), *[(b"other", b"value")] * 5]:
         assert produce(client, "t", bytes(build([Record(key, value, nodes.client_env.wall_ms())])))["error_code"] == 0
         nodes.go(1)
-    waiting[0]._go_on()
+    waiting[0]._continue()
     nodes.until(lambda: not folders(nodes, 1, "one"))
     nodes.go(3)
     found = {value for offset in range(10) for value in values(fetch(client, "t", offset)["records"])}
@@ -257,7 +259,7 @@ def test_a_log_that_moved_to_a_removed_directory_is_lost() -> None:
 def test_an_unfinished_copy_does_not_replace_a_removed_directory(monkeypatch: pytest.MonkeyPatch) -> None:
     nodes = cluster(1, brokers=2, log_dirs=("one", "two"))
     topic(nodes, [2, 3])
-    monkeypatch.setattr(Move, "_detach", lambda self: None)
+    monkeypatch.setattr(ReplicaMove, "_detach", lambda self: None)
     move(nodes, 2, "t", "two")
     nodes.go(1)
     assert produce(Client(nodes, 2), "t", batch("new"))["error_code"] == 0
@@ -267,7 +269,7 @@ def test_an_unfinished_copy_does_not_replace_a_removed_directory(monkeypatch: py
     assert records_without(nodes, "one") == [*RECORDS, "new"]
 
 
-def test_a_longer_copy_of_an_older_epoch_does_not_replace_the_log(switches: list[Move]) -> None:
+def test_a_longer_copy_of_an_older_epoch_does_not_replace_the_log(switches: list[ReplicaMove]) -> None:
     """The copy stays in a failed directory, with records that the log has truncated since."""
     nodes = cluster(1, brokers=2, log_dirs=("one", "two"))
     topic(nodes, [2, 3])
@@ -326,7 +328,7 @@ def test_a_broker_warns_if_the_cluster_overrides_its_min_isr(caplog: pytest.LogC
 
 @pytest.mark.parametrize("cancelled", [False, True])
 def test_writes_wait_for_the_last_step_of_a_move(
-    switches: list[Move], monkeypatch: pytest.MonkeyPatch, cancelled: bool
+    switches: list[ReplicaMove], monkeypatch: pytest.MonkeyPatch, cancelled: bool
 ) -> None:
     """After an error for a stored batch, and a gap in the sequence numbers, librdkafka would write that batch twice."""
     nodes = cluster(1, brokers=2, log_dirs=("one", "two"))
@@ -354,7 +356,7 @@ def test_writes_wait_for_the_last_step_of_a_move(
 
 
 def test_writes_that_wait_for_a_move_fail_if_the_leader_changes(
-    switches: list[Move], monkeypatch: pytest.MonkeyPatch
+    switches: list[ReplicaMove], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nodes = cluster(1, brokers=2, log_dirs=("one", "two"))
     topic(nodes, [2, 3])

@@ -8,7 +8,7 @@ from quorate.kafka.config.replication import ReplicationSettings
 from quorate.kafka.controller import alter_partition
 from quorate.kafka.metadata.partition_state import DAMAGED, PartitionState
 from quorate.kafka.protocol import ErrorCode, Message
-from quorate.kafka.replication.contract import Action
+from quorate.kafka.replication.contract import FollowerAction
 from quorate.kafka.replication.unclean_recovery import TIMEOUT
 
 # ---- the controller
@@ -75,17 +75,17 @@ def test_a_follower_truncates_only_after_it_has_left_and_the_leader_has_responde
     proposal = bench.proposal()
     assert (proposal.damaged, proposal.isr) == (True, ())
     assert partition.fetch_position() is None
-    assert partition.answered(before, ErrorCode.NONE, 10, 0)[0] == Action.WAIT
+    assert partition.on_fetch_response(before, ErrorCode.NONE, 10, 0)[0] == FollowerAction.WAIT
     assert refused(partition.check_readable, -1) == ErrorCode.NOT_LEADER_OR_FOLLOWER
     outside = PartitionState(2, 6, 8, (2, 3), (1, 2, 3))
-    partition.altered(0, proposal, outside)
+    partition.on_alter_partition(0, proposal, outside)
     assert partition.fetch_position() is None, "the leader of the old epoch still counts on it"
     bench.told(outside)
     position = partition.fetch_position()
     assert position is not None
     assert position.offset == 4
-    assert partition.answered(position, ErrorCode.KAFKA_STORAGE_ERROR, 10, 0)[0] == Action.WAIT
-    assert partition.answered(position, ErrorCode.NONE, 10, 0) == (Action.REPAIR, 4)
+    assert partition.on_fetch_response(position, ErrorCode.KAFKA_STORAGE_ERROR, 10, 0)[0] == FollowerAction.WAIT
+    assert partition.on_fetch_response(position, ErrorCode.NONE, 10, 0) == (FollowerAction.REPAIR, 4)
 
 
 # ---- unclean recovery

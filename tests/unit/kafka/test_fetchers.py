@@ -74,15 +74,15 @@ def test_a_follower_asks_for_nothing_while_all_its_partitions_rest() -> None:
 def test_records_for_an_offset_that_the_follower_has_left_are_ignored(caplog: pytest.LogCaptureFixture) -> None:
     """Two fetches are in flight and get the same records. The follower sends a third before the second response."""
     nodes, client = three_nodes()
-    answered, last = replica_fetcher.Fetcher._answered, dict[replica_fetcher.Fetcher, int]()
+    answered, last = replica_fetcher.ReplicaFetcher._on_response, dict[replica_fetcher.ReplicaFetcher, int]()
 
-    def slowly(fetcher: replica_fetcher.Fetcher, *arguments: Any) -> None:
-        env = fetcher._hub.env
+    def slowly(fetcher: replica_fetcher.ReplicaFetcher, *arguments: Any) -> None:
+        env = fetcher._manager.env
         last[fetcher] = max(last.get(fetcher, 0), env.now()) + 5 * MILLISECOND
         env.call_at(last[fetcher], lambda: answered(fetcher, *arguments))
 
     leader = Client(nodes, leader_of(nodes, "first"))
-    with patch.object(replica_fetcher.Fetcher, "_answered", slowly):
+    with patch.object(replica_fetcher.ReplicaFetcher, "_on_response", slowly):
         for number in range(10):
             # a new partition makes the follower send a second fetch
             wanted = {"name": f"new-{number}", "num_partitions": 3, "replication_factor": 3}

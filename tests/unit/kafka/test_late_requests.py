@@ -10,7 +10,7 @@ from tests.unit.kafka.test_transactions import Producer, read, serve
 
 from quorate.kafka.coordinator.transaction import transitions
 from quorate.kafka.coordinator.transaction.metadata import COMPLETE_ABORT, EPOCH_MAX
-from quorate.kafka.coordinator.transaction_verification import Admission
+from quorate.kafka.coordinator.transaction_verification import AddPartitionsToTxnManager
 from quorate.kafka.protocol import Api, ErrorCode
 from quorate.kafka.protocol.batches import TRANSACTIONAL
 
@@ -66,12 +66,12 @@ def test_a_marker_overtakes_the_verification_of_a_batch(monkeypatch: pytest.Monk
     producer, client = begun()
     held: list[Any] = []
     with monkeypatch.context() as patch:
-        patch.setattr(Admission, "_decide", lambda *arguments: held.extend(arguments))
+        patch.setattr(AddPartitionsToTxnManager, "_decide", lambda *arguments: held.extend(arguments))
         answer = begin_send(producer, client, producer.epoch)
         producer.nodes.until(lambda: bool(held))
     assert producer.end(False) == 0
     producer.nodes.go(1)
-    Admission._decide(*held)
+    AddPartitionsToTxnManager._decide(*held)
     producer.nodes.until(answer)
     produce(client, "t", batch("later"))
     assert read(client, "t") == ["later"]

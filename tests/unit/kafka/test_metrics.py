@@ -6,7 +6,7 @@ from tests.support.kafkanodes import Client, Nodes
 from tests.unit.kafka.asking import batch, create, leader_of, produce
 
 from quorate.common.process_usage import ProcessUsage
-from quorate.kafka.metrics.endpoint import Endpoint
+from quorate.kafka.metrics.endpoint import MetricsEndpoint
 from quorate.kafka.network.counters import BrokerTopicStats
 from quorate.kafka.protocol import Api
 from quorate.net.http.message import Pending, Request, Response
@@ -22,10 +22,10 @@ class Scraper:
         self._nodes = nodes
         self._node = nodes.nodes[number]
         self._machine = nodes.machines[number]
-        self._made: list[Endpoint] = []
+        self._made: list[MetricsEndpoint] = []
         self.busy = 0.0
         """Seconds of CPU time."""
-        self._run(lambda: self._made.append(Endpoint(self._node, usage, lambda: self.busy)))
+        self._run(lambda: self._made.append(MetricsEndpoint(self._node, usage, lambda: self.busy)))
 
     def _run(self, call: Callable[[], None]) -> None:
         self._machine.enter(self._node.env, call)  # type: ignore[arg-type]

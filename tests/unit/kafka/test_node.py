@@ -5,7 +5,7 @@ from tests.support.kafkanodes import Client, Nodes
 from tests.unit.kafka.asking import batch, create, fetch, leader_of, produce, values
 
 from quorate.kafka.protocol import Api, ErrorCode
-from quorate.kafka.replication.replica_manager import Replicas
+from quorate.kafka.replication.replica_manager import ReplicaManager
 
 
 def test_one_node_takes_records_and_gives_them_back() -> None:
@@ -106,14 +106,14 @@ def test_a_log_knows_its_topics_settings_also_after_a_restart() -> None:
 def test_many_partitions_are_made_a_few_at_a_time_and_serve_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """A request for thousands must hold up neither heartbeats nor other clients."""
     made: list[int] = []
-    go_on = Replicas._go_on
+    go_on = ReplicaManager._update_some
 
-    def watched(replicas: Replicas) -> None:
+    def watched(replicas: ReplicaManager) -> None:
         before = len(replicas.all)
         go_on(replicas)
         made.append(len(replicas.all) - before)
 
-    monkeypatch.setattr(Replicas, "_go_on", watched)
+    monkeypatch.setattr(ReplicaManager, "_update_some", watched)
     nodes = Nodes()
     nodes.serve()
     client = Client(nodes, 1)

@@ -7,10 +7,10 @@ from quorate.kafka.config.replication import ReplicationSettings
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
 from quorate.kafka.replication.contract import (
-    Action,
-    Diverging,
+    DivergingEpoch,
     Event,
     FetchPosition,
+    FollowerAction,
     HighWatermark,
     ProposeIsr,
 )
@@ -42,9 +42,11 @@ class Bench:
         self.log.append([(self.partition.leader_epoch, value) for value in range(records)])
         self.partition.stored(self.now)
 
-    def fetch(self, follower: int, offset: int, epoch: int = 5, broker_epoch: int | None = None) -> Diverging | None:
+    def fetch(
+        self, follower: int, offset: int, epoch: int = 5, broker_epoch: int | None = None
+    ) -> DivergingEpoch | None:
         known = self.alive.get(follower, -1) if broker_epoch is None else broker_epoch
-        return self.partition.fetched(self.now, follower, known, offset, epoch, 5, 0)
+        return self.partition.on_fetch(self.now, follower, known, offset, epoch, 5, 0)
 
     def proposal(self) -> ProposeIsr:
         (proposal,) = self.proposals()
@@ -138,7 +140,7 @@ def test_a_leader_that_stays_begins_anew_in_each_epoch() -> None:
     bench.write(3)
     bench.fetch(2, 3)
     assert bench.lead(leader_epoch=7, partition_epoch=9)
-    bench.partition.fetched(0, 3, 30, 3, 5, 7, 0)
+    bench.partition.on_fetch(0, 3, 30, 3, 5, 7, 0)
     assert bench.committed == 0
 
 
@@ -157,7 +159,7 @@ def test_a_follower_outside_that_is_close_behind_is_waited_for() -> None:
     bench.lead(isr=(1, 2))
     bench.write(2)
     bench.fetch(3, 2)
-    bench.partition.altered(0, bench.proposal(), ErrorCode.INELIGIBLE_REPLICA)
+    bench.partition.on_alter_partition(0, bench.proposal(), ErrorCode.INELIGIBLE_REPLICA)
     bench.write(1)
     bench.fetch(2, 3)
     assert bench.committed == 2
@@ -189,7 +191,7 @@ def test_a_follower_that_is_asked_for_counts_at_once() -> None:
     bench.write(3)
     bench.fetch(2, 3)
     assert bench.committed == 0
-    bench.partition.altered(0, proposal, ErrorCode.INVALID_UPDATE_VERSION)
+    bench.partition.on_alter_partition(0, proposal, ErrorCode.INVALID_UPDATE_VERSION)
     assert bench.committed == 0, "whether it was added comes with the metadata"
     bench.lead(isr=(1, 2), partition_epoch=8)
     bench.now = 2 * LAG
@@ -235,7 +237,7 @@ def test_a_follower_that_lags_leaves_and_counts_until_that_is_confirmed() -> Non
     proposal = bench.proposal()
     assert [id for id, _ in proposal.isr] == [1, 2]
     assert bench.committed == 0
-    bench.partition.altered(bench.now, proposal, PartitionState(1, 5, 8, (1, 2), ()))
+    bench.partition.on_alter_partition(bench.now, proposal, PartitionState(1, 5, 8, (1, 2), ()))
     assert bench.committed == 1
     assert bench.partition.state is not None
     assert bench.partition.state.replicas == (1, 2, 3)
@@ -258,7 +260,7 @@ def test_only_one_change_is_asked_for_at_a_time() -> None:
     bench.fetch(2, 0)
     bench.fetch(3, 0)
     proposal = bench.proposal()
-    bench.partition.altered(0, proposal, PartitionState(1, 5, 8, (1, 2), ()))
+    bench.partition.on_alter_partition(0, proposal, PartitionState(1, 5, 8, (1, 2), ()))
     bench.fetch(3, 0)
     assert [id for id, _ in bench.proposal().isr] == [1, 2, 3]
 
@@ -268,7 +270,7 @@ def test_a_change_without_an_answer_is_asked_for_again() -> None:
     bench.lead(isr=(1, 2))
     bench.fetch(3, 0)
     proposal = bench.proposal()
-    bench.partition.altered(0, proposal, ErrorCode.REQUEST_TIMED_OUT)
+    bench.partition.on_alter_partition(0, proposal, ErrorCode.REQUEST_TIMED_OUT)
     bench.partition.tick(0)
     assert bench.proposal() is proposal
     bench.partition.tick(0)
@@ -284,7 +286,7 @@ def test_metadata_of_the_same_partition_epoch_leaves_the_change_pending() -> Non
     bench.fetch(3, 0)
     assert bench.proposals() == []
     assert not bench.lead(partition_epoch=8)
-    bench.partition.altered(0, proposal, PartitionState(1, 5, 8, (1, 2), ()))
+    bench.partition.on_alter_partition(0, proposal, PartitionState(1, 5, 8, (1, 2), ()))
     assert bench.partition.state is not None
     assert bench.partition.state.isr == (1, 2, 3), "the answer is older than the metadata"
 
@@ -359,13 +361,13 @@ def test_only_replicas_are_followers_and_only_leaders_answer() -> None:
 
 
 def answered(
-    bench: Bench, high_watermark: int = 0, start: int = 0, diverging: Diverging | None = None
-) -> tuple[Action, int]:
+    bench: Bench, high_watermark: int = 0, start: int = 0, diverging: DivergingEpoch | None = None
+) -> tuple[FollowerAction, int]:
     position = bench.partition.fetch_position()
     assert position is not None
     out = diverging is not None and diverging.out_of_range
     error = ErrorCode.OFFSET_OUT_OF_RANGE if out else ErrorCode.NONE
-    return bench.partition.answered(position, error, high_watermark, start, diverging)
+    return bench.partition.on_fetch_response(position, error, high_watermark, start, diverging)
 
 
 def test_a_follower_asks_from_its_end_when_all_is_stored() -> None:
@@ -385,7 +387,7 @@ def test_a_follower_asks_from_its_end_when_all_is_stored() -> None:
 def test_a_follower_s_high_watermark_is_its_leader_s_as_far_as_its_log_goes() -> None:
     bench = Bench(records=5)
     bench.follow()
-    assert answered(bench, high_watermark=7, start=2) == (Action.APPEND, 2)
+    assert answered(bench, high_watermark=7, start=2) == (FollowerAction.APPEND, 2)
     assert bench.committed == 5
     bench.write(4)
     assert bench.committed == 7
@@ -409,14 +411,14 @@ def test_a_follower_cuts_where_the_logs_part(diverging: tuple[int, int], cut: in
     bench.log.append([(2, value) for value in range(3)])
     bench.log.append([(3, value) for value in range(2)])
     bench.follow()
-    assert answered(bench, diverging=Diverging(*diverging)) == (Action.TRUNCATE, cut)
+    assert answered(bench, diverging=DivergingEpoch(*diverging)) == (FollowerAction.TRUNCATE, cut)
 
 
 def test_what_an_unclean_election_cut_is_not_committed() -> None:
     bench = Bench(records=5)
     bench.log.high_watermark = 5
     bench.follow()
-    answered(bench, diverging=Diverging(0, 3))
+    answered(bench, diverging=DivergingEpoch(0, 3))
     bench.log.truncate(3)
     bench.log.append([(5, 9)])
     bench.partition.stored(0)
@@ -426,19 +428,25 @@ def test_what_an_unclean_election_cut_is_not_committed() -> None:
 def test_a_follower_out_of_range_goes_where_the_leader_s_log_is() -> None:
     bench = Bench(records=5)
     bench.follow()
-    assert answered(bench, start=8, diverging=Diverging(-1, 9, out_of_range=True)) == (Action.TRUNCATE_FULLY, 8)
+    assert answered(bench, start=8, diverging=DivergingEpoch(-1, 9, out_of_range=True)) == (
+        FollowerAction.TRUNCATE_FULLY,
+        8,
+    )
     assert bench.committed == 8
     bench = Bench(records=5)
     bench.follow()
-    assert answered(bench, diverging=Diverging(-1, 2, out_of_range=True)) == (Action.TRUNCATE, 2)
+    assert answered(bench, diverging=DivergingEpoch(-1, 2, out_of_range=True)) == (FollowerAction.TRUNCATE, 2)
 
 
 def test_late_and_refused_answers_are_left() -> None:
     bench = Bench(records=5)
     bench.follow()
     for position in (FetchPosition(5, 0, 4), FetchPosition(4, 0, 5)):
-        assert bench.partition.answered(position, ErrorCode.NONE, 5, 0)[0] == Action.WAIT
-    assert bench.partition.answered(FetchPosition(5, 0, 5), ErrorCode.NOT_LEADER_OR_FOLLOWER, 5, 0)[0] == Action.WAIT
+        assert bench.partition.on_fetch_response(position, ErrorCode.NONE, 5, 0)[0] == FollowerAction.WAIT
+    assert (
+        bench.partition.on_fetch_response(FetchPosition(5, 0, 5), ErrorCode.NOT_LEADER_OR_FOLLOWER, 5, 0)[0]
+        == FollowerAction.WAIT
+    )
     assert bench.committed == 0
     nothing: list[Event] = []
     assert bench.partition.drain() == nothing
@@ -450,7 +458,7 @@ def test_records_may_go_when_all_live_replicas_are_past_them() -> None:
     bench.log.delete_before(3)
     assert bench.partition.low_watermark() == -1
     for follower in (2, 3):
-        bench.partition.fetched(0, follower, -1, 5, 0, 5, follower)
+        bench.partition.on_fetch(0, follower, -1, 5, 0, 5, follower)
     assert bench.partition.low_watermark() == 2
     del bench.alive[2]
     assert bench.partition.low_watermark() == 3

@@ -13,7 +13,7 @@ from quorate.kafka.coordinator.transaction.metadata import (
     ONGOING,
     PREPARE_ABORT,
     PREPARE_COMMIT,
-    State,
+    TransactionMetadata,
     transaction_key,
     unpack_state,
 )
@@ -22,8 +22,8 @@ from quorate.kafka.protocol import ErrorCode, KafkaError
 PLACES = frozenset({("t", 0), ("t", 2), ("u", 1)})
 
 
-def state(status: int = EMPTY, epoch: int = 3, **more: Any) -> State:
-    return State(7, epoch, 1000, status, PLACES if status == ONGOING else frozenset(), 10, 20, **more)
+def state(status: int = EMPTY, epoch: int = 3, **more: Any) -> TransactionMetadata:
+    return TransactionMetadata(7, epoch, 1000, status, PLACES if status == ONGOING else frozenset(), 10, 20, **more)
 
 
 def code(call: Any, *arguments: Any) -> ErrorCode:
@@ -35,13 +35,15 @@ def code(call: Any, *arguments: Any) -> ErrorCode:
 def test_a_state_is_read_as_it_was_stored() -> None:
     before = state(ONGOING, version=2, next_producer_id=9, previous_producer_id=5)
     after = unpack_state(before.pack())
-    assert [getattr(after, name) for name in State.__slots__] == [getattr(before, name) for name in State.__slots__]
+    assert [getattr(after, name) for name in TransactionMetadata.__slots__] == [
+        getattr(before, name) for name in TransactionMetadata.__slots__
+    ]
     assert unpack_state(state().pack()).partitions == frozenset()
     assert transaction_key("x") == b"\0\0\0\1x"
 
 
 def test_each_producer_has_its_own_epoch() -> None:
-    first = transitions.initialize(State(7, -1, 1000), 1, 1000, -1, -1, -1)
+    first = transitions.initialize(TransactionMetadata(7, -1, 1000), 1, 1000, -1, -1, -1)
     assert (first.producer_id, first.epoch) == (7, 0)
     second = transitions.initialize(first, 1, 1000, -1, -1, -1)
     assert second.epoch == 1

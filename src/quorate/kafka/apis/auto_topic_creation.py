@@ -15,13 +15,13 @@ from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 log = getLogger(__name__)
 
-PATIENCE: Final = 3_000 * MILLISECOND
+TIMEOUT: Final = 3_000 * MILLISECOND
 """For so long a client waits for its topics."""
-_MADE: Final = (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS)
+_CREATED: Final = (ErrorCode.NONE, ErrorCode.TOPIC_ALREADY_EXISTS)
 """Made by another client in the meantime is as good as made by us."""
 
 
-class _Waiting:
+class _DelayedCreation:
     """A client that waits for topics. A deadlines.Waiting."""
 
     __slots__ = ("_then", "completed", "names")
@@ -37,52 +37,52 @@ class _Waiting:
         self._then()
 
 
-class Creator:
+class AutoTopicCreationManager:
     """A controller.MetadataListener, to be told after those that do something with a new topic."""
 
     def __init__(self, metadata: MetadataSource, deadlines: Purgatory) -> None:
-        self.special: dict[str, Message] = {}
+        self.custom_topics: dict[str, Message] = {}
         """Rows of CreateTopics, by name, for topics that are not made with the default settings."""
         self._image = metadata.image
         self._controllers = metadata.controllers
         self._deadlines = deadlines
-        self._waiting: list[_Waiting] = []
-        self._under_way: set[str] = set()
+        self._waiting: list[_DelayedCreation] = []
+        self._in_flight: set[str] = set()
 
     def create(self, names: Iterable[str], then: Callable[[], None]) -> None:
         """Make topics. ``then`` is called when those are there that can be made, or when that takes too long."""
-        waiting = _Waiting(set(names), then)
+        waiting = _DelayedCreation(set(names), then)
         self._waiting.append(waiting)
-        self._deadlines.add(PATIENCE, waiting)
-        wanted = sorted(waiting.names - self._under_way)
+        self._deadlines.add(TIMEOUT, waiting)
+        wanted = sorted(waiting.names - self._in_flight)
         if not wanted:
             return
-        self._under_way.update(wanted)
+        self._in_flight.update(wanted)
 
-        def created(answer: Message | KafkaError) -> None:
-            self._under_way.difference_update(wanted)
-            if isinstance(answer, KafkaError):
-                log.warning("%s cannot be made: %s", ", ".join(wanted), answer)
+        def created(response: Message | KafkaError) -> None:
+            self._in_flight.difference_update(wanted)
+            if isinstance(response, KafkaError):
+                log.warning("%s cannot be made: %s", ", ".join(wanted), response)
                 failed = set(wanted)
             else:
-                failed = {row["name"] for row in answer["topics"] if row["error_code"] not in _MADE}
-                for row in answer["topics"]:
+                failed = {row["name"] for row in response["topics"] if row["error_code"] not in _CREATED}
+                for row in response["topics"]:
                     if row["name"] in failed:
                         log.info("%s cannot be made: %s", row["name"], row["error_message"])
             for each in self._waiting:
                 each.names -= failed
-            self._look()
+            self._complete_ready()
 
         default: Message = {"num_partitions": -1, "replication_factor": -1, "assignments": [], "configs": []}
-        topics = [self.special.get(name) or {"name": name, **default} for name in wanted]
-        message = {"topics": topics, "timeout_ms": PATIENCE // MILLISECOND, "validate_only": False}
-        self._controllers.request(Api.CREATE_TOPICS, message, created, PATIENCE)
+        topics = [self.custom_topics.get(name) or {"name": name, **default} for name in wanted]
+        message = {"topics": topics, "timeout_ms": TIMEOUT // MILLISECOND, "validate_only": False}
+        self._controllers.request(Api.CREATE_TOPICS, message, created, TIMEOUT)
 
     def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
         if self._waiting and (delta.topics or delta.is_snapshot):
-            self._look()
+            self._complete_ready()
 
-    def _look(self) -> None:
+    def _complete_ready(self) -> None:
         """Tell those who need not wait any more."""
         waiting, self._waiting = self._waiting, []
         for each in waiting:

@@ -2,13 +2,13 @@
 
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
-from quorate.kafka.replication.replica_manager import Replicas
+from quorate.kafka.replication.replica_manager import ReplicaManager
 
-_TEXTS = {ErrorCode.UNKNOWN_TOPIC_OR_PARTITION: "This server does not host this topic-partition."}
+_MESSAGES = {ErrorCode.UNKNOWN_TOPIC_OR_PARTITION: "This server does not host this topic-partition."}
 
 
-class ProducerApis:
-    def __init__(self, replicas: Replicas) -> None:
+class DescribeProducersApi:
+    def __init__(self, replicas: ReplicaManager) -> None:
         self._replicas = replicas
 
     def handlers(self) -> dict[Api, Handler]:
@@ -28,7 +28,7 @@ class ProducerApis:
         try:
             states = self._replicas.any(topic, partition).log.producers.states
         except KafkaError as error:
-            text = error.message or _TEXTS.get(error.code)
+            text = error.message or _MESSAGES.get(error.code)
             return {"partition_index": partition, "error_code": error.code, "error_message": text}
         producers = [
             {

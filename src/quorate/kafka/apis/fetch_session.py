@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 FINAL_EPOCH = -1
 """In a request: no session, or the end of one."""
-_IDLE = 120_000 * MILLISECOND
+_EVICTION_TIME = 120_000 * MILLISECOND
 """A session that was not used for so long makes room for another one (``min.incremental.fetch.session.eviction.ms``)."""
 _EPOCH_MAX = (1 << 31) - 1
 _PER_CONNECTION = 4
@@ -33,36 +33,36 @@ Key = tuple[str | bytes, int]
 class PendingFetch(Protocol):
     """The Fetch request that is in progress in a session."""
 
-    def woken(self) -> None: ...
+    def wake(self) -> None: ...
 
     def cancel(self) -> None: ...
 
 
-class Interest:
+class CachedPartition:
     """One partition that a client fetches. A replica.Reader."""
 
-    __slots__ = ("asked", "replica", "session", "told_end", "told_high_watermark", "told_log_start")
+    __slots__ = ("replica", "requested", "sent_end", "sent_high_watermark", "sent_log_start", "session")
 
-    def __init__(self, session: "Session", asked: FetchPartition) -> None:
+    def __init__(self, session: "FetchSession", requested: FetchPartition) -> None:
         self.session = session
-        self.asked = asked
+        self.requested = requested
         """Where the client wants to go on, as it said last."""
         self.replica: PartitionReplica | None = None
         """That wakes this one; None if this broker has none."""
-        self.told_high_watermark = -1
-        self.told_log_start = -1
+        self.sent_high_watermark = -1
+        self.sent_log_start = -1
         """As the client had them last; -1 makes the next answer say them."""
 
-    def woken(self) -> None:
+    def wake(self) -> None:
         session = self.session
         session.ready[self] = None
-        if session.fetching is not None:
-            session.fetching.woken()
+        if session.pending_fetch is not None:
+            session.pending_fetch.wake()
 
-    def noted(self) -> None:
+    def notify(self) -> None:
         """There is something to tell, but nothing to read: the next answer will have it."""
         if self.session.eager:
-            self.woken()
+            self.wake()
         else:
             self.session.ready[self] = None
 
@@ -77,20 +77,20 @@ class Interest:
             (replica.followers if self.session.follower else replica.consumers)[self] = None
 
 
-class Session:
+class FetchSession:
     """``id`` 0: it ends with its only request. ``follower``: a broker fetches, to replicate."""
 
     __slots__ = (
         "by_id",
+        "cached_partitions",
         "connection",
         "eager",
         "epoch",
-        "fetching",
         "follower",
         "id",
-        "interests",
-        "noted_at",
+        "pending_fetch",
         "ready",
+        "refreshed_at",
         "used_at",
     )
 
@@ -103,45 +103,45 @@ class Session:
         """A follower that consumers read from: it is told at once how far its log is committed, not only with the next records."""
         self.by_id = by_id
         """Topics are named by their ids (Fetch 13 and later)."""
-        self.interests: dict[Key, Interest] = {}
-        self.ready: dict[Interest, None] = {}
-        self.fetching: PendingFetch | None = None
+        self.cached_partitions: dict[Key, CachedPartition] = {}
+        self.ready: dict[CachedPartition, None] = {}
+        self.pending_fetch: PendingFetch | None = None
         """The request that is under way."""
-        self.noted_at = 0
+        self.refreshed_at = 0
         """When all partitions were last made ready, for a follower."""
         self.used_at = 0
         self.connection: RequestChannel | None = None
         """Over which it was used last."""
 
-    def ask(self, asked: FetchPartition) -> None:
-        key = (asked.topic, asked.partition)
-        interest = self.interests.get(key)
-        if interest is None:
-            interest = self.interests[key] = Interest(self, asked)
+    def update(self, requested: FetchPartition) -> None:
+        key = (requested.topic, requested.partition)
+        cached = self.cached_partitions.get(key)
+        if cached is None:
+            cached = self.cached_partitions[key] = CachedPartition(self, requested)
         else:
-            interest.asked = asked
-        self.ready[interest] = None
+            cached.requested = requested
+        self.ready[cached] = None
 
     def forget(self, key: Key) -> None:
-        interest = self.interests.pop(key, None)
-        if interest is not None:
-            interest.follow(None)
-            self.ready.pop(interest, None)
+        cached = self.cached_partitions.pop(key, None)
+        if cached is not None:
+            cached.follow(None)
+            self.ready.pop(cached, None)
 
     def end(self) -> None:
-        for interest in self.interests.values():
-            interest.follow(None)
-        self.interests.clear()
+        for cached in self.cached_partitions.values():
+            cached.follow(None)
+        self.cached_partitions.clear()
         self.ready.clear()
 
 
-class Sessions:
-    """``most``: sessions kept for the clients (``max.incremental.fetch.session.cache.slots``)."""
+class FetchSessionCache:
+    """``max_sessions``: sessions kept for the clients (``max.incremental.fetch.session.cache.slots``)."""
 
-    def __init__(self, env: Environment, most: int) -> None:
+    def __init__(self, env: Environment, max_sessions: int) -> None:
         self._env = env
-        self._most = most
-        self._sessions: dict[int, Session] = {}
+        self._max_sessions = max_sessions
+        self._sessions: dict[int, FetchSession] = {}
         """The one that was used least recently comes first."""
         self._owned: dict[RequestChannel, dict[int, None]] = {}
         """The ids of each connection's sessions, the oldest first."""
@@ -149,18 +149,20 @@ class Sessions:
     def __len__(self) -> int:
         return len(self._sessions)
 
-    def of(self, connection: "RequestChannel", request: FetchRequest, version: int) -> tuple[Session, bool]:
+    def of(self, connection: "RequestChannel", request: FetchRequest, version: int) -> tuple[FetchSession, bool]:
         """The session that the request belongs to, with what it asks for, and whether only changes are to be told.
 
         Raises KafkaError: FETCH_SESSION_ID_NOT_FOUND, INVALID_FETCH_SESSION_EPOCH, FETCH_SESSION_TOPIC_ID_ERROR.
         """
         epoch, by_id = request.session_epoch, version >= 13
-        keepable = all(len(asked.topic) <= NAME_MAX for asked in request.partitions)
+        cacheable = all(len(requested.topic) <= NAME_MAX for requested in request.partitions)
         if epoch <= 0:
             if request.session_id:
                 self._end(request.session_id)
             follower = request.replica_id >= 0
-            session = Session(0 if epoch == FINAL_EPOCH or not keepable else self._new_id(follower), follower, by_id)
+            session = FetchSession(
+                0 if epoch == FINAL_EPOCH or not cacheable else self._new_id(follower), follower, by_id
+            )
             session.used_at = self._env.now()
             if session.id:
                 self._sessions[session.id] = session
@@ -170,14 +172,14 @@ class Sessions:
                 session.forget(key)
         if session.id and session.connection is not connection:
             self._own(session, connection)
-        for asked in request.partitions:
-            session.ask(asked)
-        if session.id and (len(session.interests) > PARTITIONS_MAX or not keepable):
+        for requested in request.partitions:
+            session.update(requested)
+        if session.id and (len(session.cached_partitions) > PARTITIONS_MAX or not cacheable):
             self._end(session.id)
             raise KafkaError(ErrorCode.FETCH_SESSION_ID_NOT_FOUND)
         return session, epoch > 0
 
-    def _next(self, request: FetchRequest, by_id: bool) -> Session:
+    def _next(self, request: FetchRequest, by_id: bool) -> FetchSession:
         """Raises KafkaError."""
         session = self._sessions.pop(request.session_id, None)
         if session is None:
@@ -193,9 +195,9 @@ class Sessions:
 
     def _new_id(self, follower: bool) -> int:
         """0 if there is no room for another session. There always is for followers."""
-        if not follower and len(self._sessions) >= self._most:
+        if not follower and len(self._sessions) >= self._max_sessions:
             oldest = next(iter(self._sessions.values()), None)
-            if oldest is None or self._env.now() - oldest.used_at < _IDLE:
+            if oldest is None or self._env.now() - oldest.used_at < _EVICTION_TIME:
                 return 0
             self._end(oldest.id)
         while True:
@@ -203,19 +205,19 @@ class Sessions:
             if id_ not in self._sessions:
                 return id_
 
-    def _own(self, session: Session, connection: "RequestChannel") -> None:
+    def _own(self, session: FetchSession, connection: "RequestChannel") -> None:
         if session.connection is not None:
             del self._owned[session.connection][session.id]
         session.connection = connection
         if connection not in self._owned:
             self._owned[connection] = {}
-            connection.close_callbacks[lambda: self._left(connection)] = None
+            connection.close_callbacks[lambda: self._connection_closed(connection)] = None
         owned = self._owned[connection]
         owned[session.id] = None
         if len(owned) > _PER_CONNECTION:
             self._end(next(iter(owned)))
 
-    def _left(self, connection: "RequestChannel") -> None:
+    def _connection_closed(self, connection: "RequestChannel") -> None:
         for id_ in list(self._owned[connection]):
             self._end(id_)
         del self._owned[connection]

@@ -12,7 +12,7 @@ _TIMEOUT: Final = 30_000 * MILLISECOND
 """For requests that have no timeout of their own."""
 
 
-class Forwarding:
+class ForwardingManager:
     def __init__(self, controllers: ControllerClient) -> None:
         self._controllers = controllers
 
@@ -23,10 +23,10 @@ class Forwarding:
         api, message = request.header.api, request.message
         upgrade_request(api, message)
 
-        def answered(answer: Message | KafkaError) -> None:
-            if isinstance(answer, KafkaError):
-                answer = controller_error_response(api, message, answer)
-            request.respond(answer)
+        def on_response(response: Message | KafkaError) -> None:
+            if isinstance(response, KafkaError):
+                response = controller_error_response(api, message, response)
+            request.respond(response)
 
         timeout = message.get("timeout_ms", 0) * MILLISECOND
-        self._controllers.request(api, message, answered, timeout if timeout > 0 else _TIMEOUT)
+        self._controllers.request(api, message, on_response, timeout if timeout > 0 else _TIMEOUT)

@@ -7,7 +7,7 @@ from quorate.kafka.log import TimestampAndOffset
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.replication.replica import PartitionReplica
-from quorate.kafka.replication.replica_manager import Replicas
+from quorate.kafka.replication.replica_manager import ReplicaManager
 
 LATEST: Final = -1
 EARLIEST: Final = -2
@@ -20,11 +20,11 @@ _CONSUMER: Final = -1
 """The ``replica_id`` of whoever is no broker, and sees committed records only."""
 _READ_COMMITTED: Final = 1
 
-Found = Callable[[TimestampAndOffset | KafkaError], None]
+OffsetCallback = Callable[[TimestampAndOffset | KafkaError], None]
 
 
-class OffsetApis:
-    def __init__(self, replicas: Replicas) -> None:
+class ListOffsetsApis:
+    def __init__(self, replicas: ReplicaManager) -> None:
         self._replicas = replicas
 
     def handlers(self) -> dict[Api, Handler]:
@@ -34,31 +34,31 @@ class OffsetApis:
 
     def list_offsets(self, request: Request) -> None:
         message = request.message
-        answers = _Answers(request)
+        pending = _PendingResponse(request)
         lookups: list[tuple[str, Message, Message]] = []
-        asked: set[tuple[str, int]] = set()
-        twice: set[tuple[str, int]] = set()
+        seen: set[tuple[str, int]] = set()
+        duplicates: set[tuple[str, int]] = set()
         for topic in message["topics"]:
             rows: list[Message] = []
-            answers.topics.append({"name": topic["name"], "partitions": rows})
+            pending.topics.append({"name": topic["name"], "partitions": rows})
             for row in topic["partitions"]:
                 key = (topic["name"], row["partition_index"])
-                (twice if key in asked else asked).add(key)
-                answer: Message = {"partition_index": row["partition_index"]}
-                rows.append(answer)
-                lookups.append((topic["name"], row, answer))
-        answers.missing = len(lookups)
+                (duplicates if key in seen else seen).add(key)
+                response: Message = {"partition_index": row["partition_index"]}
+                rows.append(response)
+                lookups.append((topic["name"], row, response))
+        pending.missing = len(lookups)
         if not lookups:
-            answers.leave()
-        for name, row, answer in lookups:
-            found = answers.found(answer)
+            pending.send()
+        for name, row, response in lookups:
+            found = pending.found(response)
             try:
-                if (name, row["partition_index"]) in twice:
+                if (name, row["partition_index"]) in duplicates:
                     raise KafkaError(ErrorCode.INVALID_REQUEST)
                 replica = self._replicas.get(name, row["partition_index"])
                 replica.partition.check_leader(row.get("current_leader_epoch", -1))
                 consumer = message["replica_id"] == _CONSUMER
-                _look(replica, row["timestamp"], consumer, message["isolation_level"] == _READ_COMMITTED, found)
+                _find_offset(replica, row["timestamp"], consumer, message["isolation_level"] == _READ_COMMITTED, found)
             except KafkaError as error:
                 found(error)
 
@@ -72,17 +72,17 @@ class OffsetApis:
         request.respond({"topics": topics})
 
     def _end_of(self, topic: str, row: Message) -> Message:
-        answer: Message = {"partition": row["partition"]}
+        response: Message = {"partition": row["partition"]}
         try:
             partition = self._replicas.get(topic, row["partition"]).partition
             epoch, end = partition.end_of_epoch(row["leader_epoch"], row["current_leader_epoch"])
-            answer.update(leader_epoch=epoch, end_offset=end)
+            response.update(leader_epoch=epoch, end_offset=end)
         except KafkaError as error:
-            answer["error_code"] = error.code
-        return answer
+            response["error_code"] = error.code
+        return response
 
 
-class _Answers:
+class _PendingResponse:
     """The answers for the partitions of one ListOffsets request. They come in any order."""
 
     __slots__ = ("_request", "missing", "topics")
@@ -92,24 +92,26 @@ class _Answers:
         self.topics: list[Message] = []
         self.missing = 0
 
-    def found(self, answer: Message) -> Found:
+    def found(self, response: Message) -> OffsetCallback:
         def found(result: TimestampAndOffset | KafkaError) -> None:
             if isinstance(result, KafkaError):
                 old = result.code == ErrorCode.OFFSET_NOT_AVAILABLE and self._request.header.version < 5
-                answer["error_code"] = ErrorCode.LEADER_NOT_AVAILABLE if old else result.code
+                response["error_code"] = ErrorCode.LEADER_NOT_AVAILABLE if old else result.code
             else:
-                answer.update(timestamp=result.timestamp, offset=result.offset, leader_epoch=result.leader_epoch)
+                response.update(timestamp=result.timestamp, offset=result.offset, leader_epoch=result.leader_epoch)
             self.missing -= 1
             if not self.missing:
-                self.leave()
+                self.send()
 
         return found
 
-    def leave(self) -> None:
+    def send(self) -> None:
         self._request.respond({"topics": self.topics})
 
 
-def _look(replica: PartitionReplica, timestamp: int, consumer: bool, stable: bool, found: Found) -> None:
+def _find_offset(
+    replica: PartitionReplica, timestamp: int, consumer: bool, stable: bool, found: OffsetCallback
+) -> None:
     """``stable``: only of transactions that are over. Raises KafkaError."""
     log, partition = replica.log, replica.partition
     if timestamp == LATEST:

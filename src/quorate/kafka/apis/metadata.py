@@ -6,7 +6,7 @@ again; ours saves it that wait.
 
 from typing import TYPE_CHECKING
 
-from quorate.kafka.apis.auto_topic_creation import Creator
+from quorate.kafka.apis.auto_topic_creation import AutoTopicCreationManager
 from quorate.kafka.controller.topics import check_name
 from quorate.kafka.metadata.image import BrokerRegistration, MetadataImage, TopicImage
 from quorate.kafka.metadata.interfaces import MetadataSource
@@ -19,18 +19,18 @@ if TYPE_CHECKING:
 
 INTERNAL = frozenset(("__consumer_offsets", "__transaction_state", "__share_group_state"))
 """Topics of the brokers' own."""
-UNSAID = -(1 << 31)
+OPERATIONS_OMITTED = -(1 << 31)
 """The authorized operations of whoever did not ask for them."""
 CLUSTER_OPERATIONS = 8096
 TOPIC_OPERATIONS = 3576
 """Bits of all operations on a cluster and on a topic: without an authorizer everybody may do everything."""
 _BY_ID = 12
 """From this version on a topic can be asked for by its id."""
-_ZEROS = bytes(16)
+_NO_TOPIC_ID = bytes(16)
 
 
 class MetadataApis:
-    def __init__(self, config: "ServerConfig", metadata: MetadataSource, creator: Creator) -> None:
+    def __init__(self, config: "ServerConfig", metadata: MetadataSource, creator: AutoTopicCreationManager) -> None:
         self._metadata = metadata
         self._image = metadata.image
         self._creator = creator
@@ -47,22 +47,24 @@ class MetadataApis:
 
     def metadata(self, request: Request) -> None:
         message, version = request.message, request.header.version
-        asked = message["topics"]
-        if asked is None or (not asked and version == 0):
-            self._answer(request, [self._topic(request, topic) for topic in self._image.topics.values()])
+        requested = message["topics"]
+        if requested is None or (not requested and version == 0):
+            self._respond(request, [self._topic(request, topic) for topic in self._image.topics.values()])
             return
-        if version < _BY_ID and any(row["name"] is None or row["topic_id"] != _ZEROS for row in asked):
+        if version < _BY_ID and any(row["name"] is None or row["topic_id"] != _NO_TOPIC_ID for row in requested):
             # versions 10 and 11 have ids, and no broker that serves them
-            rows = [{"name": row["name"] or "", "error_code": ErrorCode.INVALID_REQUEST} for row in asked]
-            self._answer(request, rows)
+            rows = [{"name": row["name"] or "", "error_code": ErrorCode.INVALID_REQUEST} for row in requested]
+            self._respond(request, rows)
             return
-        missing = {row["name"] for row in asked if row["name"] and row["name"] not in self._image.topics}
+        missing = {row["name"] for row in requested if row["name"] and row["name"] not in self._image.topics}
         if not (missing and self._auto_create and message.get("allow_auto_topic_creation", True)):
-            self._answer(request, [self._asked(request, row) for row in asked])
+            self._respond(request, [self._requested_topic(request, row) for row in requested])
             return
-        self._creator.create(missing, lambda: self._answer(request, [self._asked(request, row) for row in asked]))
+        self._creator.create(
+            missing, lambda: self._respond(request, [self._requested_topic(request, row) for row in requested])
+        )
 
-    def _answer(self, request: Request, topics: list[Message]) -> None:
+    def _respond(self, request: Request, topics: list[Message]) -> None:
         image = self._image
         operations = request.message.get("include_cluster_authorized_operations", False)
         request.respond(
@@ -71,7 +73,7 @@ class MetadataApis:
                 "cluster_id": image.cluster_id,
                 "controller_id": self._controller(),
                 "topics": topics,
-                "cluster_authorized_operations": CLUSTER_OPERATIONS if operations else UNSAID,
+                "cluster_authorized_operations": CLUSTER_OPERATIONS if operations else OPERATIONS_OMITTED,
             }
         )
 
@@ -82,10 +84,10 @@ class MetadataApis:
             return leader
         return next((broker.id for broker in self._image.brokers.values() if not broker.fenced), -1)
 
-    def _asked(self, request: Request, row: Message) -> Message:
+    def _requested_topic(self, request: Request, row: Message) -> Message:
         """One topic that the request names, by name or id."""
-        name, topic_id = row["name"], row.get("topic_id", _ZEROS)
-        if not name and topic_id != _ZEROS:
+        name, topic_id = row["name"], row.get("topic_id", _NO_TOPIC_ID)
+        if not name and topic_id != _NO_TOPIC_ID:
             name = None  # the Java client sends an empty name with an id
         topic = self._image.topic_ids.get(topic_id) if name is None else self._image.topics.get(name)
         if topic is not None:
@@ -108,7 +110,7 @@ class MetadataApis:
             "topic_id": topic.id,
             "is_internal": topic.name in INTERNAL,
             "partitions": [self._partition(listener, number, state) for number, state in enumerate(topic.partitions)],
-            "topic_authorized_operations": TOPIC_OPERATIONS if operations else UNSAID,
+            "topic_authorized_operations": TOPIC_OPERATIONS if operations else OPERATIONS_OMITTED,
         }
 
     def _partition(self, listener: str, number: int, state: PartitionState) -> Message:
@@ -158,7 +160,7 @@ class MetadataApis:
                 "controller_id": self._controller(),
                 "endpoint_type": 1,
                 "brokers": rows,
-                "cluster_authorized_operations": CLUSTER_OPERATIONS if operations else UNSAID,
+                "cluster_authorized_operations": CLUSTER_OPERATIONS if operations else OPERATIONS_OMITTED,
             }
         )
 
@@ -214,8 +216,8 @@ def brokers(image: MetadataImage, listener: str, fenced: bool = False) -> list[M
 
 def endpoint(broker: BrokerRegistration, listener: str) -> tuple[int, str, int, str | None]:
     """Id, host, port and rack, as answers to Produce and Fetch name leaders."""
-    there = broker.listeners[listener]
-    return broker.id, there.host, there.port, broker.rack
+    address = broker.listeners[listener]
+    return broker.id, address.host, address.port, broker.rack
 
 
 def _offline(image: MetadataImage, state: PartitionState) -> list[int]:

@@ -7,7 +7,7 @@ from typing import Final
 
 from quorate.common.environment import MILLISECOND
 from quorate.kafka.apis.metadata import INTERNAL, endpoint
-from quorate.kafka.coordinator.transaction_verification import Admission
+from quorate.kafka.coordinator.transaction_verification import AddPartitionsToTxnManager
 from quorate.kafka.log import ClientBatch, LogAppendInfo
 from quorate.kafka.metadata.acls import TOPIC, TRANSACTIONAL_ID, WRITE
 from quorate.kafka.network.quotas import PRODUCER, ClientQuotaManager
@@ -22,17 +22,17 @@ from quorate.kafka.protocol.produce import (
     read_produce_request,
     write_produce_response,
 )
-from quorate.kafka.replication.replica import Unreplicated
-from quorate.kafka.replication.replica_manager import Replicas
+from quorate.kafka.replication.replica import ReplicationTimeoutError
+from quorate.kafka.replication.replica_manager import ReplicaManager
 
 SLICE: Final = 10 * MILLISECOND
 """For so long one request appends before the loop has a turn. Validation stops within a batch."""
 HELD_MAX: Final = 4 << 20
 """Decompressed bytes that any request may keep between turns of the loop. Larger batches are validated one at a time."""
 _ACKS: Final = (-1, 0, 1)
-_LEADER_TOLD_FROM: Final = 10
+_CURRENT_LEADER_FROM: Final = 10
 """From this version on an answer NOT_LEADER_OR_FOLLOWER names the new leader (KIP-951)."""
-_ADDS_FROM: Final = 12
+_TV2_FROM: Final = 12
 """From this version on the producer follows ``transaction.version`` 2: its partitions are added to the transaction by their leaders (KIP-890)."""
 _ZSTD_FROM: Final = 7
 """Clients that use an older version cannot read zstd (KIP-110)."""
@@ -46,80 +46,86 @@ class ProduceApi:
     """``trust_headers``: see :class:`ClientBatch`."""
 
     def __init__(
-        self, replicas: Replicas, admission: Admission, quotas: ClientQuotaManager, trust_headers: bool
+        self,
+        replicas: ReplicaManager,
+        verifier: AddPartitionsToTxnManager,
+        quotas: ClientQuotaManager,
+        trust_headers: bool,
     ) -> None:
         self.replicas = replicas
         self.quotas = quotas
-        self._admission = admission
+        self._verifier = verifier
         self._trust_headers = trust_headers
-        self._large: deque[_Producing] = deque()
+        self._large: deque[_DelayedProduce] = deque()
         """Requests whose next batch is larger than HELD_MAX. Only the first one keeps it in memory between turns."""
 
     def handlers(self) -> dict[Api, Handler]:
         return {Api.PRODUCE: self.produce}
 
     def produce(self, request: Request) -> None:
-        asked = read_produce_request(request.header, request.frame, request.body_offset)
-        producing = _Producing(self, request, asked.acks, len(asked.partitions))
-        if not asked.partitions:
-            producing.leave()
-        self._go_on(producing, asked, set())
+        requested = read_produce_request(request.header, request.frame, request.body_offset)
+        operation = _DelayedProduce(self, request, requested.acks, len(requested.partitions))
+        if not requested.partitions:
+            operation.respond()
+        self._continue(operation, requested, set())
 
-    def _go_on(self, producing: "_Producing", asked: ProduceRequest, seen: set[tuple[str | bytes, int]]) -> None:
+    def _continue(
+        self, operation: "_DelayedProduce", requested: ProduceRequest, seen: set[tuple[str | bytes, int]]
+    ) -> None:
         """Validate and append the request's batches in order, for one slice of time."""
         now, large = self.replicas.env.now, self._large
         until = now() + SLICE
         while large and (large[0].request.responded or not large[0].request.connection.open):
             large.popleft()
-        blocked = producing.queued and large[0] is not producing
-        first = producing.appended
-        for number in range(first, len(asked.partitions)):
-            producing.appended = number
+        blocked = operation.queued and large[0] is not operation
+        first = operation.appended
+        for number in range(first, len(requested.partitions)):
+            operation.appended = number
             if blocked or (number > first and now() >= until):
                 break
-            produced = asked.partitions[number]
+            produced = requested.partitions[number]
             try:
-                if number == len(producing.results):
-                    producing.results.append(ProduceResult(produced.topic, produced.partition))
-                    if asked.acks not in _ACKS:
+                if number == len(operation.results):
+                    operation.results.append(ProduceResult(produced.topic, produced.partition))
+                    if requested.acks not in _ACKS:
                         raise KafkaError(ErrorCode.INVALID_REQUIRED_ACKS)
-                    place = (produced.topic, produced.partition)
-                    if place in seen:
+                    topic_partition = (produced.topic, produced.partition)
+                    if topic_partition in seen:
                         raise KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate partition.")
-                    seen.add(place)
-                if not self._append(producing, produced, producing.results[number], asked, until):
+                    seen.add(topic_partition)
+                if not self._append(operation, produced, operation.results[number], requested, until):
                     break
             except KafkaError as error:
-                producing.stored(producing.results[number], error)
-            producing.validating = None
-            if producing.queued:
-                producing.queued = False
+                operation.stored(operation.results[number], error)
+            operation.validating = None
+            if operation.queued:
+                operation.queued = False
                 large.popleft()
         else:
             return
-        producing.request.connection.defer(partial(self._go_on, producing, asked, seen))
+        operation.request.connection.defer(partial(self._continue, operation, requested, seen))
 
-    def _validate(self, producing: "_Producing", batch: ClientBatch, until: int) -> bool:
+    def _validate(self, operation: "_DelayedProduce", batch: ClientBatch, until: int) -> bool:
         """Returns whether the validation has finished by the time ``until``."""
         while batch.step():
             if self.replicas.env.now() >= until:
-                producing.validating = batch
-                producing.request.on_cancel = batch.cancel
-                if batch.decompressed > HELD_MAX and not producing.queued:
-                    producing.queued = True
-                    self._large.append(producing)
-                    if self._large[0] is not producing:
+                operation.validating = batch
+                operation.request.on_cancel = batch.cancel
+                if batch.decompressed > HELD_MAX and not operation.queued:
+                    operation.queued = True
+                    self._large.append(operation)
+                    if self._large[0] is not operation:
                         batch.cancel()
-                        producing.validating = None
+                        operation.validating = None
                 return False
         return True
 
     def _append(
         self,
-        producing: "_Producing",
+        operation: "_DelayedProduce",
         produced: ProducePartition,
         result: ProduceResult,
-        asked: ProduceRequest,
+        requested: ProduceRequest,
         until: int,
     ) -> bool:
         """Returns False if the validation must continue in a later turn. Raises KafkaError."""
@@ -132,9 +138,9 @@ class ProduceApi:
         records = produced.records or b""
         attributes = records[_ATTRIBUTES_AT] if len(records) >= HEADER_SIZE else 0
         transactional = attributes & TRANSACTIONAL
-        request = producing.request
+        request = operation.request
         version = request.header.version
-        if transactional and not request.authorize(WRITE, TRANSACTIONAL_ID, asked.transactional_id or ""):
+        if transactional and not request.authorize(WRITE, TRANSACTIONAL_ID, requested.transactional_id or ""):
             raise KafkaError(ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
         if not request.authorize(WRITE, TOPIC, topic):
             raise KafkaError(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
@@ -143,33 +149,37 @@ class ProduceApi:
         if version < _ZSTD_FROM and attributes & CODECS == ZSTD:
             raise KafkaError(ErrorCode.UNSUPPORTED_COMPRESSION_TYPE)
         replica = self.replicas.get(topic, produced.partition, suspended=True)
-        batch = producing.validating
+        batch = operation.validating
         if batch is None:
             log = replica.log
             batch = ClientBatch(records, log.settings, log.folder, self.replicas.env.wall_ms(), self._trust_headers)
-        if not self._validate(producing, batch, until):
+        if not self._validate(operation, batch, until):
             return False
 
         def append() -> None:
-            timeout = asked.timeout_ms * MILLISECOND
-            replica.current().append(batch, asked.acks, timeout, lambda appended: producing.stored(result, appended))
+            timeout = requested.timeout_ms * MILLISECOND
+            replica.current().append(
+                batch, requested.acks, timeout, lambda appended: operation.stored(result, appended)
+            )
 
         if not transactional:
             append()
             return True
 
-        def decided(code: ErrorCode) -> None:
+        def verified(code: ErrorCode) -> None:
             if code == ErrorCode.NONE:
                 append()
             else:
-                producing.stored(result, self._admission.refusal(code, version))
+                operation.stored(result, self._verifier.produce_error(code, version))
 
         producer_id, epoch = _PRODUCER.unpack_from(records, _PRODUCER_AT)
-        self._admission.admit(replica, asked.transactional_id, producer_id, epoch, version >= _ADDS_FROM, decided)
+        self._verifier.verify_partition(
+            replica, requested.transactional_id, producer_id, epoch, version >= _TV2_FROM, verified
+        )
         return True
 
 
-class _Producing:
+class _DelayedProduce:
     """One request under way."""
 
     __slots__ = ("_acks", "_api", "_missing", "appended", "queued", "request", "results", "validating")
@@ -191,7 +201,7 @@ class _Producing:
         """What became of one partition's batch."""
         appended: LogAppendInfo | None
         if isinstance(outcome, KafkaError):
-            appended = outcome.appended if isinstance(outcome, Unreplicated) else None
+            appended = outcome.appended if isinstance(outcome, ReplicationTimeoutError) else None
             result.error_code = outcome.code
             result.error_message = outcome.message
             result.record_errors = outcome.record_errors
@@ -204,11 +214,11 @@ class _Producing:
         self._missing -= 1
         if not self._missing:
             try:
-                self.leave()
+                self.respond()
             except Exception:
                 self.request.fail_internally()
 
-    def leave(self) -> None:
+    def respond(self) -> None:
         request = self.request
         wait = self._api.quotas.record(PRODUCER, request, len(request.frame))
         if wait:
@@ -219,7 +229,7 @@ class _Producing:
                 request.connection.close()
             request.send(())
             return
-        nodes = self._leaders() if request.header.version >= _LEADER_TOLD_FROM else None
+        nodes = self._leaders() if request.header.version >= _CURRENT_LEADER_FROM else None
         request.send((write_produce_response(request.header, self.results, wait // MILLISECOND, nodes),))
 
     def _leaders(self) -> list[tuple[int, str, int, str | None]] | None:

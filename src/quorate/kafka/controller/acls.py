@@ -1,6 +1,6 @@
 """CreateAcls and DeleteAcls: what is stored of access control."""
 
-from quorate.kafka.controller.result_builder import Draft, result
+from quorate.kafka.controller.result_builder import ResultBuilder, result
 from quorate.kafka.metadata.acls import (
     ALLOW,
     ANY,
@@ -19,8 +19,8 @@ from quorate.kafka.metadata.acls import (
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 
-def create(draft: Draft, request: Message) -> Message:
-    there = set(draft.image.acls.values())
+def create(builder: ResultBuilder, request: Message) -> Message:
+    there = set(builder.image.acls.values())
     results = []
     for row in request["creations"]:
         acl = acl_of(row, pattern="resource_pattern_type")
@@ -31,7 +31,7 @@ def create(draft: Draft, request: Message) -> Message:
             continue
         if acl not in there:
             there.add(acl)
-            draft.add("AccessControlEntryRecord", {"id": draft.random.randbytes(16), **row_of(acl)})
+            builder.add("AccessControlEntryRecord", {"id": builder.random.randbytes(16), **row_of(acl)})
         results.append({"error_code": ErrorCode.NONE})
     return {"results": results}
 
@@ -59,14 +59,14 @@ def _check(acl: Acl) -> None:
         raise KafkaError(ErrorCode.INVALID_REQUEST, why)
 
 
-def delete(draft: Draft, request: Message) -> Message:
+def delete(builder: ResultBuilder, request: Message) -> Message:
     gone: dict[bytes, None] = {}
     results = []
     for wanted in request["filters"]:
-        found = {id_: acl for id_, acl in draft.image.acls.items() if matches_filter(wanted, acl)}
+        found = {id_: acl for id_, acl in builder.image.acls.items() if matches_filter(wanted, acl)}
         gone |= dict.fromkeys(found)
         rows = [{"error_code": ErrorCode.NONE, "error_message": None, **row_of(acl)} for acl in found.values()]
         results.append({"error_code": ErrorCode.NONE, "error_message": None, "matching_acls": rows})
     for id_ in gone:
-        draft.add("RemoveAccessControlEntryRecord", {"id": id_})
+        builder.add("RemoveAccessControlEntryRecord", {"id": id_})
     return {"filter_results": results}

@@ -1,7 +1,7 @@
 """Who is in sync, and who leads: AlterPartition, ElectLeaders, and the periodic return of preferred leaders."""
 
 from quorate.kafka.controller.partition_change import Election
-from quorate.kafka.controller.result_builder import Draft
+from quorate.kafka.controller.result_builder import ResultBuilder
 from quorate.kafka.metadata.image import TopicImage
 from quorate.kafka.metadata.partition_state import DAMAGED, PartitionState
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
@@ -9,26 +9,26 @@ from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 ANY_EPOCH = -1
 
 
-def alter(draft: Draft, request: Message) -> Message:
+def alter(builder: ResultBuilder, request: Message) -> Message:
     """AlterPartition (versions 2 and 3): leaders tell who is in sync. Raises KafkaError for a broker that is not this one any more."""
-    broker = draft.broker(request["broker_id"], request["broker_epoch"]).id
-    answers = []
+    broker = builder.broker(request["broker_id"], request["broker_epoch"]).id
+    responses = []
     for wanted in request["topics"]:
-        topic = draft.image.topic_ids.get(wanted["topic_id"])
+        topic = builder.image.topic_ids.get(wanted["topic_id"])
         partitions = []
         for partition in wanted["partitions"]:
             number = partition["partition_index"]
             try:
                 if topic is None:
                     raise KafkaError(ErrorCode.UNKNOWN_TOPIC_ID)
-                partitions.append(_alter(draft, broker, topic, partition))
+                partitions.append(_alter(builder, broker, topic, partition))
             except KafkaError as error:
                 partitions.append({"partition_index": number, "error_code": error.code})
-        answers.append({"topic_id": wanted["topic_id"], "partitions": partitions})
-    return {"error_code": ErrorCode.NONE, "topics": answers}
+        responses.append({"topic_id": wanted["topic_id"], "partitions": partitions})
+    return {"error_code": ErrorCode.NONE, "topics": responses}
 
 
-def _alter(draft: Draft, broker: int, topic: TopicImage, wanted: Message) -> Message:
+def _alter(builder: ResultBuilder, broker: int, topic: TopicImage, wanted: Message) -> Message:
     number = wanted["partition_index"]
     if not 0 <= number < len(topic.partitions):
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
@@ -40,15 +40,15 @@ def _alter(draft: Draft, broker: int, topic: TopicImage, wanted: Message) -> Mes
     damaged = wanted["leader_recovery_state"] == DAMAGED
     _check(state, broker, wanted, isr, recovering, damaged)
     for member, epoch in members:
-        known = draft.image.brokers.get(member)
+        known = builder.image.brokers.get(member)
         if known is None or not known.active or epoch not in (ANY_EPOCH, known.epoch):
             raise KafkaError(ErrorCode.INELIGIBLE_REPLICA)
         if member not in state.isr and not known.is_online(state):
             raise KafkaError(ErrorCode.INELIGIBLE_REPLICA)
     if damaged:
-        new = _remove_damaged(draft, topic, number, broker, isr)
+        new = _remove_damaged(builder, topic, number, broker, isr)
     else:
-        new = draft.change(topic, number, state, draft.rules(topic, state), isr=isr, recovering=recovering) or state
+        new = builder.change(topic, number, state, builder.rules(topic, state), isr=isr, recovering=recovering) or state
         if new.leader != broker:
             # the end of a reassignment took the lead from it: it has to learn who leads
             raise KafkaError(ErrorCode.NEW_LEADER_ELECTED)
@@ -64,7 +64,7 @@ def _alter(draft: Draft, broker: int, topic: TopicImage, wanted: Message) -> Mes
 
 
 def _remove_damaged(
-    draft: Draft, topic: TopicImage, number: int, broker: int, successor: tuple[int, ...]
+    builder: ResultBuilder, topic: TopicImage, number: int, broker: int, successor: tuple[int, ...]
 ) -> PartitionState:
     """Take a damaged replica out of the ISR and the eligible replicas, unless no other replica could lead then.
 
@@ -74,18 +74,18 @@ def _remove_damaged(
     state = topic.partitions[number]
     isr = tuple(replica for replica in state.isr if replica != broker) or successor
     eligible = [replica for replica in state.elr if replica != broker]
-    if draft.unclean(topic):
+    if builder.unclean(topic):
         # while they are away, any replica would be elected
-        eligible = [replica for replica in eligible if draft.is_active(replica)]
-    rules = draft.rules(topic, state, Election.ONLINE)
+        eligible = [replica for replica in eligible if builder.is_active(replica)]
+    rules = builder.rules(topic, state, Election.ONLINE)
     if not isr and state.elr and not rules.elr:
         # The feature was disabled, so they cannot be elected. This change drops them, and the broker stops waiting.
-        draft.change(topic, number, state, rules)
+        builder.change(topic, number, state, rules)
         eligible = []
     if not isr and not eligible:
         raise KafkaError(ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE)
     recovering = state.recovering and broker != state.leader
-    new = draft.change(topic, number, state, rules, isr=isr, recovering=recovering, crashed=(broker,), new_epoch=True)
+    new = builder.change(topic, number, state, rules, isr=isr, recovering=recovering, crashed=(broker,), new_epoch=True)
     assert new is not None
     return new
 

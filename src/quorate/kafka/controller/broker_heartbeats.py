@@ -17,12 +17,12 @@ GRACE = 200 * MILLISECOND
 SILENCE = 2_500 * MILLISECOND
 """More than between two heartbeats, so that a broker that can reach this controller is not fenced."""
 _GRACE_MAX = 8 * GRACE
-_CALM = 60_000 * MILLISECOND
+_GRACE_RESET_TIME = 60_000 * MILLISECOND
 """After so long without a false alarm, ``GRACE`` holds again."""
 NEVER = -1
 
 
-class Session:
+class BrokerSession:
     """Times are nanoseconds. ``dropped``: the broker's connection ended, and nothing was heard since."""
 
     __slots__ = ("deadline", "dropped")
@@ -32,19 +32,19 @@ class Session:
         self.dropped = False
 
 
-class Sessions:
+class BrokerHeartbeatManager:
     def __init__(self, timeout: int) -> None:
         self._timeout = timeout
-        self._sessions: dict[int, Session] = {}
+        self._sessions: dict[int, BrokerSession] = {}
         self._fenced: set[int] = set()
         """Brokers that were silent."""
         self._grace = GRACE
-        self._learnt_at = 0
+        self._false_alarm_at = 0
 
     def begin(self, now: int, image: MetadataImage, missing: Callable[[int], int | None]) -> None:
         """This controller leads from now on. It gives every broker a whole session, for it does not know when the leader before it heard of them; but not to those that are ``missing``
         (``ControllerService``)."""
-        self._sessions = {id_: Session(now + self._timeout) for id_ in image.brokers}
+        self._sessions = {id_: BrokerSession(now + self._timeout) for id_ in image.brokers}
         for id_ in image.brokers:
             grace = missing(id_)
             if grace is not None:
@@ -53,13 +53,13 @@ class Sessions:
     def end(self) -> None:
         self._sessions.clear()
 
-    def heard(self, now: int, broker: int, *, new: bool = False) -> None:
+    def touch(self, now: int, broker: int, *, new: bool = False) -> None:
         """``new``: by another process than before."""
         if broker in self._fenced:
             self._fenced.discard(broker)
             if not new:
-                self._grace, self._learnt_at = min(2 * self._grace, _GRACE_MAX), now
-        self._sessions[broker] = Session(now + self._timeout)
+                self._grace, self._false_alarm_at = min(2 * self._grace, _GRACE_MAX), now
+        self._sessions[broker] = BrokerSession(now + self._timeout)
 
     def fenced(self, broker: int) -> None:
         """Because of its silence."""
@@ -68,7 +68,7 @@ class Sessions:
 
     def dropped(self, now: int, broker: int, grace: int = 0) -> None:
         """``grace``: how long the broker has to come back, if that is longer than usual."""
-        if now - self._learnt_at >= _CALM:
+        if now - self._false_alarm_at >= _GRACE_RESET_TIME:
             self._grace = GRACE
         grace = max(grace, self._grace)
         session = self._sessions.get(broker)
@@ -81,7 +81,7 @@ class Sessions:
         session = self._sessions.get(broker)
         return session is not None and not session.dropped and now < session.deadline
 
-    def late(self, now: int, image: MetadataImage) -> int | None:
+    def find_stale(self, now: int, image: MetadataImage) -> int | None:
         """One broker that has to be fenced."""
         for id_, session in self._sessions.items():
             if session.deadline <= now and id_ in image.brokers and not image.brokers[id_].fenced:

@@ -1,9 +1,9 @@
 """What the controllers do about brokers: register, fence, unfence, let stop, forget.
 
-A fenced broker leads nothing and is in no ISR. Each of these functions adds the records to a :class:`Draft`; those that answer a request return the answer.
+A fenced broker leads nothing and is in no ISR. Each of these functions adds the records to a :class:`ResultBuilder`; those that answer a request return the answer.
 """
 
-from quorate.kafka.controller.result_builder import Draft
+from quorate.kafka.controller.result_builder import ResultBuilder
 from quorate.kafka.metadata.image import BrokerRegistration, TopicImage
 from quorate.kafka.metadata.partition_state import LOST, MIGRATING, UNASSIGNED
 from quorate.kafka.metadata.replay import PROTOCOLS
@@ -17,9 +17,9 @@ _SUPPORTED_WITHOUT = {"metadata.version": (1, 1)}
 """What a broker supports of a feature that it does not name; (0, 0) of any other."""
 
 
-def register(draft: Draft, request: Message) -> Message:
+def register(builder: ResultBuilder, request: Message) -> Message:
     """BrokerRegistration: a broker's process has started, or has something new to tell of itself. Raises KafkaError."""
-    image = draft.image
+    image = builder.image
     id_, incarnation = request["broker_id"], request["incarnation_id"]
     if request["cluster_id"] != image.cluster_id:
         raise KafkaError(
@@ -31,21 +31,21 @@ def register(draft: Draft, request: Message) -> Message:
         raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE, f"Broker {id_} has seen newer metadata than the controllers.")
     known = image.brokers.get(id_)
     same = known is not None and known.incarnation == incarnation
-    if known is not None and not same and draft.has_session(id_):
+    if known is not None and not same and builder.has_session(id_):
         raise KafkaError(ErrorCode.DUPLICATE_BROKER_REGISTRATION, "Another broker is registered with that broker id.")
-    _check_directories(draft, id_, request["log_dirs"])
-    _check_features(draft, request["features"])
+    _check_directories(builder, id_, request["log_dirs"])
+    _check_features(builder, request["features"])
     for listener in request["listeners"]:
         if not 0 <= (protocol := listener["security_protocol"]) < len(PROTOCOLS):
             why = f"Unknown security protocol {protocol} of a listener, expected 0 to {len(PROTOCOLS) - 1}"
             raise KafkaError(ErrorCode.INVALID_REGISTRATION, why)
     if known is not None and not same:
         if known.epoch == request["previous_broker_epoch"]:
-            draft.move(lambda state: id_ in state.isr, gone=id_)
+            builder.update_leaders_and_isr(lambda state: id_ in state.isr, gone=id_)
         else:
-            draft.move(lambda state: id_ in state.isr or id_ in state.elr, crashed=id_)
-    epoch = known.epoch if known is not None and same else draft.next_offset
-    draft.add(
+            builder.update_leaders_and_isr(lambda state: id_ in state.isr or id_ in state.elr, crashed=id_)
+    epoch = known.epoch if known is not None and same else builder.next_offset
+    builder.add(
         "RegisterBrokerRecord",
         {
             "broker_id": id_,
@@ -62,26 +62,26 @@ def register(draft: Draft, request: Message) -> Message:
     return {"error_code": ErrorCode.NONE, "broker_epoch": epoch}
 
 
-def _check_directories(draft: Draft, id_: int, directories: list[bytes]) -> None:
+def _check_directories(builder: ResultBuilder, id_: int, directories: list[bytes]) -> None:
     if not directories:
         raise KafkaError(ErrorCode.INVALID_REGISTRATION, "No directories specified in request")
     if any(directory in (MIGRATING, UNASSIGNED, LOST) for directory in directories):
         raise KafkaError(ErrorCode.INVALID_REGISTRATION, "Reserved directory ID in request")
     if len(set(directories)) < len(directories):
         raise KafkaError(ErrorCode.INVALID_REGISTRATION, "Duplicate directory ID in request")
-    for other in draft.image.brokers.values():
+    for other in builder.image.brokers.values():
         if other.id != id_ and not set(other.directories).isdisjoint(directories):
             raise KafkaError(
                 ErrorCode.INVALID_REGISTRATION, f"Broker {other.id} is already registered with one of the directories"
             )
 
 
-def _check_features(draft: Draft, features: list[Message]) -> None:
+def _check_features(builder: ResultBuilder, features: list[Message]) -> None:
     """A broker must be able to do what the cluster has decided on."""
     supported = {
         feature["name"]: (feature["min_supported_version"], feature["max_supported_version"]) for feature in features
     }
-    for name, level in draft.image.features.items():
+    for name, level in builder.image.features.items():
         least, most = supported.get(name, _SUPPORTED_WITHOUT.get(name, (0, 0)))
         if not least <= level <= most:
             raise KafkaError(
@@ -91,71 +91,73 @@ def _check_features(draft: Draft, features: list[Message]) -> None:
             )
 
 
-def _change(draft: Draft, broker: BrokerRegistration, **fields: object) -> None:
-    draft.add("BrokerRegistrationChangeRecord", {"broker_id": broker.id, "broker_epoch": broker.epoch, **fields})
+def _change(builder: ResultBuilder, broker: BrokerRegistration, **fields: object) -> None:
+    builder.add("BrokerRegistrationChangeRecord", {"broker_id": broker.id, "broker_epoch": broker.epoch, **fields})
 
 
-def fence(draft: Draft, broker: BrokerRegistration) -> None:
-    draft.move(lambda state: broker.id in state.isr, gone=broker.id)
-    _change(draft, broker, fenced=FENCE)
+def fence(builder: ResultBuilder, broker: BrokerRegistration) -> None:
+    builder.update_leaders_and_isr(lambda state: broker.id in state.isr, gone=broker.id)
+    _change(builder, broker, fenced=FENCE)
 
 
-def unfence(draft: Draft, broker: BrokerRegistration) -> None:
+def unfence(builder: ResultBuilder, broker: BrokerRegistration) -> None:
     """It may lead what nobody leads."""
-    _change(draft, broker, fenced=UNFENCE)
-    draft.move(lambda state: state.leader < 0, back=broker.id)
+    _change(builder, broker, fenced=UNFENCE)
+    builder.update_leaders_and_isr(lambda state: state.leader < 0, back=broker.id)
 
 
-def begin_shutdown(draft: Draft, broker: BrokerRegistration) -> None:
+def begin_shutdown(builder: ResultBuilder, broker: BrokerRegistration) -> None:
     """Others take over what it leads; it serves until they do."""
-    _change(draft, broker, in_controlled_shutdown=SHUTTING_DOWN)
-    draft.move(lambda state: broker.id in state.isr, gone=broker.id)
+    _change(builder, broker, in_controlled_shutdown=SHUTTING_DOWN)
+    builder.update_leaders_and_isr(lambda state: broker.id in state.isr, gone=broker.id)
 
 
-def lose_directories(draft: Draft, broker: BrokerRegistration, lost: list[bytes]) -> bool:
+def lose_directories(builder: ResultBuilder, broker: BrokerRegistration, lost: list[bytes]) -> bool:
     """Some of its log directories have failed: others take over what was there. False if that was known already."""
     left = [directory for directory in broker.directories if directory not in lost]
     gone = set(broker.directories).difference(left)
     if not gone:
         return False
 
-    draft.move(lambda state: broker.id in state.isr and state.directory_of(broker.id) in gone, gone=broker.id)
-    _change(draft, broker, log_dirs=left)
+    builder.update_leaders_and_isr(
+        lambda state: broker.id in state.isr and state.directory_of(broker.id) in gone, gone=broker.id
+    )
+    _change(builder, broker, log_dirs=left)
     return True
 
 
-def unregister(draft: Draft, request: Message) -> Message:
+def unregister(builder: ResultBuilder, request: Message) -> Message:
     """UnregisterBroker. Raises KafkaError."""
     id_ = request["broker_id"]
-    broker = draft.image.brokers.get(id_)
+    broker = builder.image.brokers.get(id_)
     if broker is None:
         raise KafkaError(ErrorCode.BROKER_ID_NOT_REGISTERED, f"Broker ID {id_} is not currently registered")
     # whoever comes back under this number may have another disk
-    draft.move(lambda state: id_ in state.isr or id_ in state.elr, crashed=id_)
-    draft.add("UnregisterBrokerRecord", {"broker_id": id_, "broker_epoch": broker.epoch})
+    builder.update_leaders_and_isr(lambda state: id_ in state.isr or id_ in state.elr, crashed=id_)
+    builder.add("UnregisterBrokerRecord", {"broker_id": id_, "broker_epoch": broker.epoch})
     return {"error_code": ErrorCode.NONE, "error_message": None}
 
 
-def assign_directories(draft: Draft, request: Message) -> Message:
+def assign_directories(builder: ResultBuilder, request: Message) -> Message:
     """AssignReplicasToDirs: a broker tells in which directory a replica is. Raises KafkaError."""
-    broker = draft.broker(request["broker_id"], request["broker_epoch"])
-    answer = []
+    broker = builder.broker(request["broker_id"], request["broker_epoch"])
+    response = []
     for directory in request["directories"]:
         topics = []
         for wanted in directory["topics"]:
-            topic = draft.image.topic_ids.get(wanted["topic_id"])
+            topic = builder.image.topic_ids.get(wanted["topic_id"])
             partitions = []
             for partition in wanted["partitions"]:
                 number = partition["partition_index"]
-                error = _assign(draft, broker, directory["id"], topic, number)
+                error = _assign(builder, broker, directory["id"], topic, number)
                 partitions.append({"partition_index": number, "error_code": error})
             topics.append({"topic_id": wanted["topic_id"], "partitions": partitions})
-        answer.append({"id": directory["id"], "topics": topics})
-    return {"error_code": ErrorCode.NONE, "directories": answer}
+        response.append({"id": directory["id"], "topics": topics})
+    return {"error_code": ErrorCode.NONE, "directories": response}
 
 
 def _assign(
-    draft: Draft, broker: BrokerRegistration, directory: bytes, topic: TopicImage | None, number: int
+    builder: ResultBuilder, broker: BrokerRegistration, directory: bytes, topic: TopicImage | None, number: int
 ) -> ErrorCode:
     if topic is None:
         return ErrorCode.UNKNOWN_TOPIC_ID
@@ -166,6 +168,6 @@ def _assign(
         return ErrorCode.NOT_LEADER_OR_FOLLOWER
     works = directory in broker.directories
     isr = state.isr if works else tuple(replica for replica in state.isr if replica != broker.id)
-    rules = draft.rules(topic, state, active=lambda id_: (works or id_ != broker.id) and draft.is_active(id_))
-    draft.change(topic, number, state, rules, isr=isr, directories={broker.id: directory})
+    rules = builder.rules(topic, state, active=lambda id_: (works or id_ != broker.id) and builder.is_active(id_))
+    builder.change(topic, number, state, rules, isr=isr, directories={broker.id: directory})
     return ErrorCode.NONE

@@ -8,7 +8,7 @@ from logging import getLogger
 
 from quorate.kafka.config import definitions, groups
 from quorate.kafka.config.supported import SUPPORTED_SETTINGS
-from quorate.kafka.controller.result_builder import ELR_FEATURE, MIN_ISR, Draft, duplicates, result
+from quorate.kafka.controller.result_builder import ELR_FEATURE, MIN_ISR, ResultBuilder, duplicates, result
 from quorate.kafka.metadata.image import BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.varints import STRING_MAX
@@ -21,15 +21,15 @@ _Changes = dict[str, str | None]
 """New values by name; None takes the setting away."""
 
 
-def creation_settings(draft: Draft, topic: str, wanted: Iterable[Message]) -> dict[str, str]:
+def creation_settings(builder: ResultBuilder, topic: str, wanted: Iterable[Message]) -> dict[str, str]:
     """Of a new topic. Raises KafkaError (INVALID_CONFIG)."""
     settings = {row["name"]: row["value"] for row in wanted}
     _check_topic(topic, settings)
     return settings
 
 
-def effective_settings(draft: Draft, settings: dict[str, str]) -> list[Message]:
-    return definitions.topic_entries(settings, draft.image.config(BROKER, ""), draft.get)
+def effective_settings(builder: ResultBuilder, settings: dict[str, str]) -> list[Message]:
+    return definitions.topic_entries(settings, builder.image.config(BROKER, ""), builder.get)
 
 
 def _check_topic(topic: str, settings: _Changes) -> None:
@@ -47,23 +47,23 @@ def _check_topic(topic: str, settings: _Changes) -> None:
             log.warning("topic %s: %s is a setting of Kafka's that has no effect here", topic, name)
 
 
-def alter(draft: Draft, request: Message) -> Message:
+def alter(builder: ResultBuilder, request: Message) -> Message:
     """AlterConfigs: what is not named goes back to its default."""
 
     def changes(type_: int, name: str, configs: list[Message]) -> _Changes:
         return {
-            **dict.fromkeys(draft.image.config(type_, name)),
+            **dict.fromkeys(builder.image.config(type_, name)),
             **{row["name"]: row["value"] for row in configs},
         }
 
-    return _alter(draft, request, changes)
+    return _alter(builder, request, changes)
 
 
-def alter_incrementally(draft: Draft, request: Message) -> Message:
+def alter_incrementally(builder: ResultBuilder, request: Message) -> Message:
     """IncrementalAlterConfigs."""
 
     def changes(type_: int, name: str, configs: list[Message]) -> _Changes:
-        now = draft.image.config(type_, name)
+        now = builder.image.config(type_, name)
         found: _Changes = {}
         for row in configs:
             key, operation, value = row["name"], row["config_operation"], row["value"]
@@ -72,15 +72,15 @@ def alter_incrementally(draft: Draft, request: Message) -> Message:
             elif operation == SET:
                 found[key] = value
             elif operation in (APPEND, SUBTRACT):
-                found[key] = _edited(draft, type_, key, found.get(key, now.get(key)), operation, value or "")
+                found[key] = _edited(builder, type_, key, found.get(key, now.get(key)), operation, value or "")
             else:
                 raise KafkaError(ErrorCode.INVALID_REQUEST, f"Unknown config operation {operation}")
         return found
 
-    return _alter(draft, request, changes)
+    return _alter(builder, request, changes)
 
 
-def _edited(draft: Draft, type_: int, name: str, before: str | None, operation: int, value: str) -> str:
+def _edited(builder: ResultBuilder, type_: int, name: str, before: str | None, operation: int, value: str) -> str:
     known = (definitions.topic() if type_ == TOPIC else definitions.broker()).get(name)
     if known is None or not known.list:
         verb = "APPEND" if operation == APPEND else "SUBTRACT"
@@ -97,26 +97,26 @@ def _edited(draft: Draft, type_: int, name: str, before: str | None, operation: 
     return after
 
 
-def _alter(draft: Draft, request: Message, changes: Callable[[int, str, list[Message]], _Changes]) -> Message:
+def _alter(builder: ResultBuilder, request: Message, changes: Callable[[int, str, list[Message]], _Changes]) -> Message:
     repeated = duplicates([(row["resource_type"], row["resource_name"]) for row in request["resources"]])
-    answers = []
+    responses = []
     for row in request["resources"]:
         type_, name = row["resource_type"], row["resource_name"]
         if (type_, name) in repeated:
             continue
         error = None
         try:
-            _alter_one(draft, type_, name, changes(type_, name, row["configs"]))
+            _alter_one(builder, type_, name, changes(type_, name, row["configs"]))
         except KafkaError as raised:
             error = raised
-        answers.append({"resource_type": type_, "resource_name": name, **result(error)})
+        responses.append({"resource_type": type_, "resource_name": name, **result(error)})
     error = KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate resource.")
-    answers += [{"resource_type": type_, "resource_name": name, **result(error)} for type_, name in sorted(repeated)]
-    return {"responses": answers}
+    responses += [{"resource_type": type_, "resource_name": name, **result(error)} for type_, name in sorted(repeated)]
+    return {"responses": responses}
 
 
-def _alter_one(draft: Draft, type_: int, name: str, changes: _Changes) -> None:
-    image = draft.image
+def _alter_one(builder: ResultBuilder, type_: int, name: str, changes: _Changes) -> None:
+    image = builder.image
     now = image.config(type_, name)
     after = {**now, **changes}
     after = {key: value for key, value in after.items() if value is not None or key not in now}
@@ -127,13 +127,13 @@ def _alter_one(draft: Draft, type_: int, name: str, changes: _Changes) -> None:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"The topic '{name}' does not exist.")
         _check_topic(name, {key: value for key, value in after.items() if changes.get(key, "") is not None})
     elif type_ == BROKER:
-        _check_broker(draft, name, changes)
+        _check_broker(builder, name, changes)
     elif type_ in (GROUP, CLIENT_METRICS):
         if not name:
             raise KafkaError(ErrorCode.INVALID_REQUEST, "Default group resources are not allowed.")
         left = {key: value for key, value in after.items() if value is not None}
         if type_ == GROUP:
-            groups.check_group(left, draft.get)
+            groups.check_group(left, builder.get)
         else:
             groups.check_client_metrics(left)
     elif type_ == BROKER_LOGGER:
@@ -142,39 +142,39 @@ def _alter_one(draft: Draft, type_: int, name: str, changes: _Changes) -> None:
         raise KafkaError(ErrorCode.UNSUPPORTED_VERSION, f"Unknown resource type {type_}.")
     for key, value in changes.items():
         if value != now.get(key):
-            draft.add("ConfigRecord", {"resource_type": type_, "resource_name": name, "name": key, "value": value})
+            builder.add("ConfigRecord", {"resource_type": type_, "resource_name": name, "name": key, "value": value})
             if key == MIN_ISR and (type_ == TOPIC or (type_, name) == (BROKER, "")):
-                clear_elr(draft, name, value)
+                clear_elr(builder, name, value)
 
 
-def clear_elr(draft: Draft, topic_name: str, min_isr: str | None) -> None:
+def clear_elr(builder: ResultBuilder, topic_name: str, min_isr: str | None) -> None:
     """Empty the ELR wherever a new ``min.insync.replicas`` may let the leader commit records without those replicas.
 
     Every replicated partition gets a new partition epoch, so its leader cannot shrink the ISR before it knows the value.
     An empty ``topic_name`` stands for all topics, and None for an inherited value. Kafka empties every ELR (KIP-966).
     """
-    topics = draft.image.topics
+    topics = builder.image.topics
     for topic in [topics[topic_name]] if topic_name else topics.values():
         for number, state in enumerate(topic.partitions):
             if len(state.replicas) > 1:
                 change: Message = {"topic_id": topic.id, "partition_id": number}
                 if len(state.isr) >= int(min_isr or 1):
                     change["eligible_leader_replicas"] = []
-                draft.add("PartitionChangeRecord", change)
+                builder.add("PartitionChangeRecord", change)
 
 
-def _check_broker(draft: Draft, name: str, changes: _Changes) -> None:
+def _check_broker(builder: ResultBuilder, name: str, changes: _Changes) -> None:
     if name:
         if not name.removeprefix("-").isdecimal() or len(name) > 20:
             raise KafkaError(ErrorCode.INVALID_REQUEST, "Unable to parse broker name as a base 10 number.")
         if int(name) < 0:
             raise KafkaError(ErrorCode.INVALID_REQUEST, "Invalid negative broker ID.")
-        if int(name) not in draft.image.brokers:
+        if int(name) not in builder.image.brokers:
             raise KafkaError(ErrorCode.BROKER_ID_NOT_REGISTERED, f"No node with id {name} found.")
     for key, value in changes.items():
         if value is not None and key in definitions.broker():
             definitions.parse_broker(key, value)
-    if MIN_ISR in changes and draft.image.features.get(ELR_FEATURE, 0):
+    if MIN_ISR in changes and builder.image.features.get(ELR_FEATURE, 0):
         # all controllers must agree on who is eligible
         if name:
             why = f"Broker-level {MIN_ISR} cannot be altered while ELR is enabled."

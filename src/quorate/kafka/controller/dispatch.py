@@ -14,10 +14,10 @@ from quorate.kafka.controller import (
     reassignment,
     topics,
 )
-from quorate.kafka.controller.result_builder import Draft
+from quorate.kafka.controller.result_builder import ResultBuilder
 from quorate.kafka.protocol import Api, Message
 
-HANDLERS: dict[Api, Callable[[Draft, Message], Message]] = {
+HANDLERS: dict[Api, Callable[[ResultBuilder, Message], Message]] = {
     Api.UNREGISTER_BROKER: brokers.unregister,
     Api.ASSIGN_REPLICAS_TO_DIRS: brokers.assign_directories,
     Api.CREATE_TOPICS: topics.create,
@@ -39,9 +39,9 @@ HANDLERS: dict[Api, Callable[[Draft, Message], Message]] = {
 """They raise KafkaError for a failure that is not that of a part of the request."""
 
 
-def carry_out(draft: Draft, api: Api, request: Message) -> Message:
+def handle(builder: ResultBuilder, api: Api, request: Message) -> Message:
     """The answer; the draft has the records. Raises KafkaError, and then no record counts."""
-    answer = HANDLERS[api](draft, request)
+    response = HANDLERS[api](builder, request)
     if request.get("validate_only"):
-        draft.records.clear()
-    return answer
+        builder.records.clear()
+    return response

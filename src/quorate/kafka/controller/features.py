@@ -2,21 +2,21 @@
 
 from quorate.kafka.controller.bootstrap import METADATA_VERSION, SUPPORTED
 from quorate.kafka.controller.configs import clear_elr
-from quorate.kafka.controller.result_builder import ELR_FEATURE, MIN_ISR, Draft, result
+from quorate.kafka.controller.result_builder import ELR_FEATURE, MIN_ISR, ResultBuilder, result
 from quorate.kafka.metadata.image import BROKER
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE = 1, 2, 3
 
 
-def update_features(draft: Draft, request: Message) -> Message:
+def update_features(builder: ResultBuilder, request: Message) -> Message:
     """UpdateFeatures: all of them or none."""
-    kept = len(draft.records)
+    kept = len(builder.records)
     try:
         for row in request["feature_updates"]:
-            _update_feature(draft, row["feature"], row["max_version_level"], row["upgrade_type"])
+            _update_feature(builder, row["feature"], row["max_version_level"], row["upgrade_type"])
     except KafkaError as error:
-        del draft.records[kept:]
+        del builder.records[kept:]
         text = f"The update failed for all features since the following feature had an error: {error.message}"
         return {"error_code": error.code, "error_message": text, "results": []}
     done = [
@@ -26,18 +26,18 @@ def update_features(draft: Draft, request: Message) -> Message:
     return {**result(), "results": done}
 
 
-def _update_feature(draft: Draft, name: str, level: int, how: int) -> None:
+def _update_feature(builder: ResultBuilder, name: str, level: int, how: int) -> None:
     why = ""
-    now = draft.image.features.get(name, 0)
+    now = builder.image.features.get(name, 0)
     least, most = SUPPORTED.get(name, (0, 0))
     if how not in (UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE):
         why = "The controller does not support the given upgrade type."
     elif level < 0:
         why = "A feature version cannot be less than 0."
     elif name not in SUPPORTED:
-        why = f"Local controller {draft.get('node.id')} does not support this feature."
+        why = f"Local controller {builder.get('node.id')} does not support this feature."
     elif not least <= level <= most:
-        why = f"Local controller {draft.get('node.id')} only supports versions {least}-{most}"
+        why = f"Local controller {builder.get('node.id')} only supports versions {least}-{most}"
     elif level < now and how == UPGRADE:
         why = (
             "Can't downgrade the version of this feature without setting the upgrade type to either safe or unsafe "
@@ -51,25 +51,25 @@ def _update_feature(draft: Draft, name: str, level: int, how: int) -> None:
             f"Unsupported metadata.version downgrade from {now} to {level}. "
             "Refusing to perform the requested downgrade because it might delete metadata information.",
         )
-    for broker in draft.image.brokers.values():
+    for broker in builder.image.brokers.values():
         least, most = broker.features.get(name, (0, 0))
         if not why and not least <= level <= most:
             why = f"Broker {broker.id} only supports versions {least}-{most}"
     if why:
         raise KafkaError(ErrorCode.INVALID_UPDATE_VERSION, f"Invalid update version {level} for feature {name}. {why}")
     if level != now:
-        draft.add("FeatureLevelRecord", {"name": name, "feature_level": level})
+        builder.add("FeatureLevelRecord", {"name": name, "feature_level": level})
         if name == ELR_FEATURE and level:
-            _unify_min_isr(draft)
+            _unify_min_isr(builder)
 
 
-def _unify_min_isr(draft: Draft) -> None:
+def _unify_min_isr(builder: ResultBuilder) -> None:
     """Give the cluster one default, as Kafka does: leaders and controllers must agree on which replicas are eligible."""
-    image = draft.image
+    image = builder.image
     record = {"resource_type": BROKER, "name": MIN_ISR}
     if MIN_ISR not in image.config(BROKER, ""):
-        draft.add("ConfigRecord", {**record, "resource_name": "", "value": str(draft.get(MIN_ISR))})
+        builder.add("ConfigRecord", {**record, "resource_name": "", "value": str(builder.get(MIN_ISR))})
     for (type_, name), values in image.configs.items():
         if type_ == BROKER and name and MIN_ISR in values:
-            draft.add("ConfigRecord", {**record, "resource_name": name, "value": None})
-    clear_elr(draft, "", None)
+            builder.add("ConfigRecord", {**record, "resource_name": name, "value": None})
+    clear_elr(builder, "", None)

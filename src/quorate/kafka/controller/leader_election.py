@@ -1,7 +1,7 @@
 """ElectLeaders, and the periodic elections: preferred leaders, and unclean ones where the topic allows them."""
 
 from quorate.kafka.controller.partition_change import Election
-from quorate.kafka.controller.result_builder import Draft, result
+from quorate.kafka.controller.result_builder import ResultBuilder, result
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 PREFERRED, UNCLEAN = 0, 1
@@ -10,7 +10,7 @@ ELECTIONS_MAX = 1000
 """Leaders that one turn of the periodic balance moves."""
 
 
-def elect(draft: Draft, request: Message) -> Message:
+def elect(builder: ResultBuilder, request: Message) -> Message:
     """ElectLeaders. Without a list all partitions are meant, and those that need no election are left out of the answer."""
     kind = request["election_type"]
     if kind not in (PREFERRED, UNCLEAN):
@@ -19,21 +19,21 @@ def elect(draft: Draft, request: Message) -> Message:
     everywhere = wanted is None
     if wanted is None:
         wanted = [
-            {"topic": topic.name, "partitions": range(len(topic.partitions))} for topic in draft.image.topics.values()
+            {"topic": topic.name, "partitions": range(len(topic.partitions))} for topic in builder.image.topics.values()
         ]
-    answers = []
+    responses = []
     for topic in wanted:
         partitions = []
         for number in topic["partitions"]:
-            error = _elect(draft, topic["topic"], number, kind)
+            error = _elect(builder, topic["topic"], number, kind)
             if not (everywhere and error is not None and error.code is ErrorCode.ELECTION_NOT_NEEDED):
                 partitions.append({"partition_id": number, **result(error)})
-        answers.append({"topic": topic["topic"], "partition_result": partitions})
-    return {"error_code": ErrorCode.NONE, "replica_election_results": answers}
+        responses.append({"topic": topic["topic"], "partition_result": partitions})
+    return {"error_code": ErrorCode.NONE, "replica_election_results": responses}
 
 
-def _elect(draft: Draft, name: str, number: int, kind: int) -> KafkaError | None:
-    topic = draft.image.topics.get(name)
+def _elect(builder: ResultBuilder, name: str, number: int, kind: int) -> KafkaError | None:
+    topic = builder.image.topics.get(name)
     if topic is None:
         return KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"No such topic as {name}")
     if not 0 <= number < len(topic.partitions):
@@ -41,25 +41,25 @@ def _elect(draft: Draft, name: str, number: int, kind: int) -> KafkaError | None
     state = topic.partitions[number]
     if state.leader == state.replicas[0] if kind == PREFERRED else state.leader >= 0:
         return KafkaError(ErrorCode.ELECTION_NOT_NEEDED, "Leader election not needed for topic partition.")
-    rules = draft.rules(topic, state, Election.PREFERRED if kind == PREFERRED else Election.UNCLEAN)
-    if draft.change(topic, number, state, rules) is not None:
+    rules = builder.rules(topic, state, Election.PREFERRED if kind == PREFERRED else Election.UNCLEAN)
+    if builder.change(topic, number, state, rules) is not None:
         return None
     if kind == PREFERRED:
         return KafkaError(ErrorCode.PREFERRED_LEADER_NOT_AVAILABLE, "The preferred leader was not available.")
     return KafkaError(ErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE, "Eligible topic partition leaders are not available.")
 
 
-def balance(draft: Draft) -> bool:
+def balance_leaders(builder: ResultBuilder) -> bool:
     """Give partitions back to their preferred leaders. True if there may be more to do."""
-    for topic, number, state in draft.partitions(lambda state: state.leader != state.replicas[0]):
-        draft.change(topic, number, state, draft.rules(topic, state, Election.PREFERRED))
-        if len(draft.records) >= ELECTIONS_MAX:
+    for topic, number, state in builder.partitions(lambda state: state.leader != state.replicas[0]):
+        builder.change(topic, number, state, builder.rules(topic, state, Election.PREFERRED))
+        if len(builder.records) >= ELECTIONS_MAX:
             return True
     return False
 
 
-def rescue(draft: Draft) -> None:
+def elect_unclean_leaders(builder: ResultBuilder) -> None:
     """Elect leaders for partitions that have none, where settings have changed to allow it."""
-    for topic, number, state in draft.partitions(lambda state: state.leader < 0):
-        if draft.unclean(topic):
-            draft.change(topic, number, state, draft.rules(topic, state, Election.UNCLEAN))
+    for topic, number, state in builder.partitions(lambda state: state.leader < 0):
+        if builder.unclean(topic):
+            builder.change(topic, number, state, builder.rules(topic, state, Election.UNCLEAN))

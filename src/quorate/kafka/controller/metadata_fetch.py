@@ -22,12 +22,12 @@ KEPT_BYTES = 4 << 20
 """Of entries; a node that lacks more gets a snapshot."""
 PART_BYTES = 1 << 20
 """Of a snapshot, or of entries but for the first one, in one answer."""
-LEGACY = -1
+KRAFT_SNAPSHOT = -1
 """Instead of a snapshot's end: what Apache Kafka left in this controller's folder (``kafka.quorum.initial_state``)."""
 _WAIT_MAX_MS = 5_000
 
 
-class _Waiting:
+class _DelayedFetch:
     __slots__ = ("offset", "request", "timer")
 
     def __init__(self, request: Request, offset: int) -> None:
@@ -36,7 +36,7 @@ class _Waiting:
         self.timer: Timer | None = None
 
 
-class Feed:
+class MetadataFetchApis:
     """``leader()``: the controller that leads, -1 for none. ``voters()``: the addresses of all by their numbers."""
 
     def __init__(
@@ -53,8 +53,8 @@ class Feed:
         self._entries: deque[tuple[int, bytes]] = deque()
         """The newest ones, each with the offset of its first record."""
         self._bytes = 0
-        self._waiting: dict[_Waiting, None] = {}
-        self.legacy: tuple[int, int, bytes] = (-1, -1, b"")
+        self._waiting: dict[_DelayedFetch, None] = {}
+        self.kraft_snapshot: tuple[int, int, bytes] = (-1, -1, b"")
         """Epoch and end of Kafka's log, and a snapshot of it; empty if there is none."""
         self._snapshot: tuple[int, bytes] = (-1, b"")
         """The offset after it, and all of it."""
@@ -79,11 +79,11 @@ class Feed:
     def flush(self) -> None:
         """All of a batch is applied."""
         waiting, self._waiting = self._waiting, {}
-        for one in waiting:
-            if one.offset <= self._image.offset:
-                self._end(one)
+        for fetch in waiting:
+            if fetch.offset <= self._image.offset:
+                self._end(fetch)
             else:
-                self._waiting[one] = None
+                self._waiting[fetch] = None
 
     # ---- requests
 
@@ -96,24 +96,24 @@ class Feed:
         if offset < 0:
             raise RemoteProtocolError(f"controllers have partition 0 of {TOPIC} alone")
         if offset <= self._image.offset:
-            self._answer(request, offset)
+            self._respond(request, offset)
             return
-        waiting = _Waiting(request, offset)
+        waiting = _DelayedFetch(request, offset)
         wait = min(max(message["max_wait_ms"], 0), _WAIT_MAX_MS) * MILLISECOND
-        waiting.timer = self._env.call_at(self._env.now() + wait, lambda: self._late(waiting))
+        waiting.timer = self._env.call_at(self._env.now() + wait, lambda: self._expire(waiting))
         self._waiting[waiting] = None
 
-    def _late(self, waiting: _Waiting) -> None:
+    def _expire(self, waiting: _DelayedFetch) -> None:
         if waiting in self._waiting:
             del self._waiting[waiting]
             self._end(waiting)
 
-    def _end(self, waiting: _Waiting) -> None:
+    def _end(self, waiting: _DelayedFetch) -> None:
         if waiting.timer is not None:
             waiting.timer.cancel()
-        self._answer(waiting.request, waiting.offset)
+        self._respond(waiting.request, waiting.offset)
 
-    def _answer(self, request: Request, offset: int) -> None:
+    def _respond(self, request: Request, offset: int) -> None:
         image = self._image
         partition: Message = {
             "partition_index": 0,
@@ -154,19 +154,19 @@ class Feed:
         except IndexError:
             raise RemoteProtocolError("a snapshot of nothing is asked for") from None
         end, position = wanted["snapshot_id"]["end_offset"], wanted["position"]
-        if end == LEGACY:
-            epoch, end, data = self.legacy
-            self._answer_snapshot(request, epoch, end, data, position)
+        if end == KRAFT_SNAPSHOT:
+            epoch, end, data = self.kraft_snapshot
+            self._respond_with_snapshot(request, epoch, end, data, position)
             return
         if position == 0 and self._snapshot[0] != end:
             # the newest will do: what it has more is not asked for again
             self._snapshot = (self._image.offset + 1, b"".join(snapshot(self._image)))
-        there, data = self._snapshot
-        if position and there != end:
+        cached_end, data = self._snapshot
+        if position and cached_end != end:
             position = len(data)
-        self._answer_snapshot(request, 0, there, data, position)
+        self._respond_with_snapshot(request, 0, cached_end, data, position)
 
-    def _answer_snapshot(self, request: Request, epoch: int, end: int, data: bytes, position: int) -> None:
+    def _respond_with_snapshot(self, request: Request, epoch: int, end: int, data: bytes, position: int) -> None:
         partition: Message = {"index": 0, "snapshot_id": {"end_offset": end, "epoch": epoch}}
         if 0 <= position < len(data):
             partition.update(

@@ -25,7 +25,7 @@ class Election(IntEnum):
     """As ONLINE; and rather a replica that lacks records than none."""
 
 
-class Rules:
+class ChangeRules:
     """What a change has to keep to. ``acceptable``: whether this broker may lead this partition as far as brokers and directories go. ``min_isr``: the topic's, at most its number of replicas.
     ``elr``: whether the cluster has eligible leader replicas. ``directory``: where a broker puts a new replica."""
 
@@ -49,7 +49,7 @@ class Rules:
 
 def change(
     old: PartitionState,
-    rules: Rules,
+    rules: ChangeRules,
     *,
     isr: Sequence[int] | None = None,
     replicas: Sequence[int] | None = None,
@@ -130,7 +130,7 @@ class _Target:
         self.elr = tuple(sorted(found.intersection(self.replicas)))
 
 
-def _elect(old: PartitionState, target: _Target, rules: Rules) -> tuple[int, bool]:
+def _elect(old: PartitionState, target: _Target, rules: ChangeRules) -> tuple[int, bool]:
     """The leader, and whether its election is unclean."""
 
     def may_lead(replica: int) -> bool:
@@ -151,7 +151,7 @@ def _elect(old: PartitionState, target: _Target, rules: Rules) -> tuple[int, boo
     return NO_LEADER, False
 
 
-def _last_leader(old: PartitionState, leader: int, target: _Target, rules: Rules) -> tuple[int, ...]:
+def _last_leader(old: PartitionState, leader: int, target: _Target, rules: ChangeRules) -> tuple[int, ...]:
     """The last known leader of a leaderless partition, or another complete replica if it is unknown or removed."""
     if leader != NO_LEADER or not rules.elr:
         return ()
@@ -162,7 +162,7 @@ def _last_leader(old: PartitionState, leader: int, target: _Target, rules: Rules
 
 
 def _directories(
-    old: PartitionState, replicas: tuple[int, ...], moved: Mapping[int, bytes], rules: Rules
+    old: PartitionState, replicas: tuple[int, ...], moved: Mapping[int, bytes], rules: ChangeRules
 ) -> tuple[bytes, ...]:
     known = {**dict(zip(old.replicas, old.directories, strict=False)), **moved}
     return tuple(known[replica] if replica in known else rules.directory(replica) for replica in replicas)

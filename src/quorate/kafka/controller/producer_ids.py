@@ -1,22 +1,22 @@
 """AllocateProducerIds (KIP-730). Mirrors Kafka's ``ProducerIdControlManager``."""
 
-from quorate.kafka.controller.result_builder import Draft
+from quorate.kafka.controller.result_builder import ResultBuilder
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 ID_BLOCK = 1000
 """Producer ids that a broker gets at once."""
 
 
-def allocate_producer_ids(draft: Draft, request: Message) -> Message:
+def allocate_producer_ids(builder: ResultBuilder, request: Message) -> Message:
     """AllocateProducerIds: a block that no other broker ever gets. Raises KafkaError."""
-    broker = draft.broker(request["broker_id"], request["broker_epoch"])
-    start = draft.image.next_producer_id
+    broker = builder.broker(request["broker_id"], request["broker_epoch"])
+    start = builder.image.next_producer_id
     if start > (1 << 63) - 1 - ID_BLOCK:
         raise KafkaError(
             ErrorCode.UNKNOWN_SERVER_ERROR,
             "Exhausted all producerIds as the next block's end producerId has exceeded long type limit",
         )
-    draft.add(
+    builder.add(
         "ProducerIdsRecord",
         {"broker_id": broker.id, "broker_epoch": broker.epoch, "next_producer_id": start + ID_BLOCK},
     )

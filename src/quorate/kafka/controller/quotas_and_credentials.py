@@ -4,7 +4,7 @@ import hashlib
 import hmac
 import math
 
-from quorate.kafka.controller.result_builder import Draft, duplicates, result
+from quorate.kafka.controller.result_builder import ResultBuilder, duplicates, result
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 USER, CLIENT, IP = "user", "client-id", "ip"
@@ -17,22 +17,22 @@ MECHANISMS = {1: ("SCRAM-SHA-256", "sha256"), 2: ("SCRAM-SHA-512", "sha512")}
 ITERATIONS_MIN, ITERATIONS_MAX = 4096, 16384
 
 
-def alter_quotas(draft: Draft, request: Message) -> Message:
+def alter_quotas(builder: ResultBuilder, request: Message) -> Message:
     """AlterClientQuotas."""
-    answers = []
+    responses = []
     for entry in request["entries"]:
         error = None
-        kept = len(draft.records)
+        kept = len(builder.records)
         try:
-            _alter_quotas(draft, entry)
+            _alter_quotas(builder, entry)
         except KafkaError as raised:
             error = raised
-            del draft.records[kept:]
-        answers.append({**result(error), "entity": entry["entity"]})
-    return {"entries": answers}
+            del builder.records[kept:]
+        responses.append({**result(error), "entity": entry["entity"]})
+    return {"entries": responses}
 
 
-def _alter_quotas(draft: Draft, entry: Message) -> None:
+def _alter_quotas(builder: ResultBuilder, entry: Message) -> None:
     types = [part["entity_type"] for part in entry["entity"]]
     why = ""
     unknown = next((type_ for type_ in types if type_ not in (USER, CLIENT, IP)), None)
@@ -46,7 +46,7 @@ def _alter_quotas(draft: Draft, entry: Message) -> None:
         why = "Invalid quota entity combination, IP entity shouldnot be combined with User or ClientId"
     allowed = _IP_QUOTAS if IP in types else _QUOTAS
     entity = tuple(sorted((part["entity_type"], part["entity_name"]) for part in entry["entity"]))
-    now = draft.image.quotas.get(entity, {})
+    now = builder.image.quotas.get(entity, {})
     for row in entry["ops"]:
         key, value, remove = row["key"], row["value"], row["remove"]
         if not why and not remove:
@@ -59,40 +59,40 @@ def _alter_quotas(draft: Draft, entry: Message) -> None:
             elif key not in _FRACTIONS and (value < 1 or value % 1 > 1e-6):
                 why = f"{key} cannot be a fractional value."
         if not why and (key in now if remove else now.get(key) != value):
-            draft.add("ClientQuotaRecord", {"entity": entry["entity"], "key": key, "value": value, "remove": remove})
+            builder.add("ClientQuotaRecord", {"entity": entry["entity"], "key": key, "value": value, "remove": remove})
     if why:
         raise KafkaError(ErrorCode.INVALID_REQUEST, why)
 
 
-def alter_scram(draft: Draft, request: Message) -> Message:
+def alter_scram(builder: ResultBuilder, request: Message) -> Message:
     """AlterUserScramCredentials. The client sends the salted password; what is stored does not let anybody log in with it (RFC 5802)."""
     rows = [*request["deletions"], *request["upsertions"]]
     repeated = duplicates([row["name"] for row in rows])
-    answers = []
+    responses = []
     for row in rows:
         if row["name"] in repeated:
             continue
         error = None
         try:
-            _alter_credential(draft, row)
+            _alter_credential(builder, row)
         except KafkaError as raised:
             error = raised
-        answers.append({"user": row["name"], **result(error)})
+        responses.append({"user": row["name"], **result(error)})
     error = KafkaError(ErrorCode.DUPLICATE_RESOURCE, "A user credential cannot be altered twice in the same request")
-    answers += [{"user": name, **result(error)} for name in sorted(repeated)]
-    return {"results": answers}
+    responses += [{"user": name, **result(error)} for name in sorted(repeated)]
+    return {"results": responses}
 
 
-def _alter_credential(draft: Draft, row: Message) -> None:
+def _alter_credential(builder: ResultBuilder, row: Message) -> None:
     name, mechanism = row["name"], row["mechanism"]
     if not name:
         raise KafkaError(ErrorCode.UNACCEPTABLE_CREDENTIAL, "Username must not be empty")
     if mechanism not in MECHANISMS:
         raise KafkaError(ErrorCode.UNSUPPORTED_SASL_MECHANISM, "Unknown SCRAM mechanism")
     if "salt" not in row:
-        if (name, mechanism) not in draft.image.scram:
+        if (name, mechanism) not in builder.image.scram:
             raise KafkaError(ErrorCode.RESOURCE_NOT_FOUND, "Attempt to delete a user credential that does not exist")
-        draft.add("RemoveUserScramCredentialRecord", {"name": name, "mechanism": mechanism})
+        builder.add("RemoveUserScramCredentialRecord", {"name": name, "mechanism": mechanism})
         return
     if not ITERATIONS_MIN <= row["iterations"] <= ITERATIONS_MAX:
         many = "few" if row["iterations"] < ITERATIONS_MIN else "many"
@@ -100,7 +100,7 @@ def _alter_credential(draft: Draft, row: Message) -> None:
     hash_name = MECHANISMS[mechanism][1]
     password = row["salted_password"]
     client_key = hmac.digest(password, b"Client Key", hash_name)
-    draft.add(
+    builder.add(
         "UserScramCredentialRecord",
         {
             "name": name,

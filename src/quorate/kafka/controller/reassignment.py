@@ -5,15 +5,15 @@ The new replicas are added first, and fetch everything. When all of them are in 
 
 from typing import Any
 
-from quorate.kafka.controller.result_builder import Draft, duplicates, result
+from quorate.kafka.controller.result_builder import ResultBuilder, duplicates, result
 from quorate.kafka.controller.topics import check_assignment
 from quorate.kafka.metadata.image import TopicImage
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 
-def alter(draft: Draft, request: Message) -> Message:
-    answers = []
+def alter(builder: ResultBuilder, request: Message) -> Message:
+    responses = []
     may_resize = request["allow_replication_factor_change"]
     repeated = duplicates(
         [(topic["name"], row["partition_index"]) for topic in request["topics"] for row in topic["partitions"]]
@@ -27,25 +27,25 @@ def alter(draft: Draft, request: Message) -> Message:
                 if (topic["name"], number) in repeated:
                     # each record is a difference from the same old state, so two of them do not add up
                     raise KafkaError(ErrorCode.INVALID_REQUEST, "Duplicate partition.")
-                _alter(draft, topic["name"], number, wanted["replicas"], may_resize)
+                _alter(builder, topic["name"], number, wanted["replicas"], may_resize)
             except KafkaError as raised:
                 error = raised
             partitions.append({"partition_index": number, **result(error)})
-        answers.append({"name": topic["name"], "partitions": partitions})
-    return {**result(), "allow_replication_factor_change": may_resize, "responses": answers}
+        responses.append({"name": topic["name"], "partitions": partitions})
+    return {**result(), "allow_replication_factor_change": may_resize, "responses": responses}
 
 
-def _alter(draft: Draft, name: str, number: int, replicas: list[int] | None, may_resize: bool) -> None:
-    topic = draft.image.topics.get(name)
+def _alter(builder: ResultBuilder, name: str, number: int, replicas: list[int] | None, may_resize: bool) -> None:
+    topic = builder.image.topics.get(name)
     if topic is None:
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"Unable to find a topic named {name}.")
     if not 0 <= number < len(topic.partitions):
         raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"Unable to find partition {name}:{number}.")
     state = topic.partitions[number]
     if replicas is None:
-        target = _cancelled(draft, topic, number, state)
+        target = _cancelled(builder, topic, number, state)
     else:
-        check_assignment(draft, replicas, None)
+        check_assignment(builder, replicas, None)
         before = len(state.replicas) - len(state.removing)
         if not may_resize and len(replicas) != before:
             raise KafkaError(
@@ -58,10 +58,10 @@ def _alter(draft: Draft, name: str, number: int, replicas: list[int] | None, may
             # those of a reassignment that this one replaces are still to come
             adding = sorted({*adding, *set(state.adding).intersection(replicas)})
         target = {"replicas": [*replicas, *removing], "removing": removing, "adding": adding}
-    draft.change(topic, number, state, draft.rules(topic, state), **target)
+    builder.change(topic, number, state, builder.rules(topic, state), **target)
 
 
-def _cancelled(draft: Draft, topic: TopicImage, number: int, state: PartitionState) -> dict[str, Any]:
+def _cancelled(builder: ResultBuilder, topic: TopicImage, number: int, state: PartitionState) -> dict[str, Any]:
     """Back to the replicas of before."""
     if not state.adding and not state.removing:
         raise KafkaError(ErrorCode.NO_REASSIGNMENT_IN_PROGRESS)
@@ -74,7 +74,7 @@ def _cancelled(draft: Draft, topic: TopicImage, number: int, state: PartitionSta
     # without a leader, the ISR is empty, and others have the committed records
     complete = state.isr or state.elr or state.last_known_elr
     if complete and set(complete).isdisjoint(replicas):
-        if not draft.unclean(topic):
+        if not builder.unclean(topic):
             raise KafkaError(
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT,
                 f"Unable to revert partition assignment for {topic.name}:{number} because it would require an unclean leader election.",
@@ -83,20 +83,20 @@ def _cancelled(draft: Draft, topic: TopicImage, number: int, state: PartitionSta
     return {"isr": isr, "replicas": replicas, "removing": (), "adding": ()}
 
 
-def list_(draft: Draft, request: Message) -> Message:
+def list_(builder: ResultBuilder, request: Message) -> Message:
     """What is under way, of all topics or of those that the client names."""
-    image = draft.image
+    image = builder.image
     wanted = request["topics"]
     if wanted is None:
-        asked = [(topic, range(len(topic.partitions))) for topic in image.topics.values()]
+        requested = [(topic, range(len(topic.partitions))) for topic in image.topics.values()]
     else:
-        asked = [
+        requested = [
             (image.topics[topic["name"]], topic["partition_indexes"])
             for topic in wanted
             if topic["name"] in image.topics
         ]
-    answers = []
-    for topic, numbers in asked:
+    responses = []
+    for topic, numbers in requested:
         partitions = []
         for number in numbers:
             state = image.partition(topic.name, number)
@@ -110,5 +110,5 @@ def list_(draft: Draft, request: Message) -> Message:
                     }
                 )
         if partitions:
-            answers.append({"name": topic.name, "partitions": partitions})
-    return {**result(), "topics": answers}
+            responses.append({"name": topic.name, "partitions": partitions})
+    return {**result(), "topics": responses}

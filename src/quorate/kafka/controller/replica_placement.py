@@ -11,7 +11,7 @@ from quorate.kafka.metadata.image import BrokerRegistration
 from quorate.kafka.protocol import ErrorCode, KafkaError
 
 
-class _Turns:
+class _BrokerList:
     """Brokers that take turns. Within one partition each has one; the next partition begins with the next broker."""
 
     __slots__ = ("_brokers", "_offset", "_round", "_taken")
@@ -50,15 +50,15 @@ class _Rack:
     __slots__ = ("fenced", "unfenced")
 
     def __init__(self) -> None:
-        self.fenced = _Turns()
-        self.unfenced = _Turns()
+        self.fenced = _BrokerList()
+        self.unfenced = _BrokerList()
 
     def next(self, round_: int) -> int | None:
         found = self.unfenced.next(round_)
         return self.fenced.next(round_) if found is None else found
 
 
-class Placer:
+class StripedReplicaPlacer:
     """For the partitions of one request. Raises KafkaError (INVALID_REPLICATION_FACTOR) for more replicas than brokers."""
 
     def __init__(self, brokers: Iterable[BrokerRegistration], random: Random) -> None:

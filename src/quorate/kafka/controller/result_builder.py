@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from random import Random
 from typing import Any
 
-from quorate.kafka.controller.partition_change import Election, Rules, change
+from quorate.kafka.controller.partition_change import ChangeRules, Election, change
 from quorate.kafka.metadata.image import BROKER, NO_LEADER, TOPIC, BrokerRegistration, MetadataImage, TopicImage
 from quorate.kafka.metadata.partition_state import MIGRATING, UNASSIGNED, PartitionState
 from quorate.kafka.metadata.replay import MetadataRecord, change_record
@@ -14,10 +14,10 @@ MIN_ISR = "min.insync.replicas"
 UNCLEAN = "unclean.leader.election.enable"
 ELR_FEATURE = "eligible.leader.replicas.version"
 
-NOBODY = NO_LEADER
+NO_BROKER = NO_LEADER
 
 
-class Draft:
+class ResultBuilder:
     """``get``: ``ServerConfig.get`` of the leading controller. ``has_session``: whether a broker's process is known to be alive."""
 
     __slots__ = ("get", "has_session", "image", "random", "records")
@@ -93,7 +93,7 @@ class Draft:
         state: PartitionState,
         election: Election | None = None,
         active: Callable[[int], bool] | None = None,
-    ) -> Rules:
+    ) -> ChangeRules:
         """``election``: by default what the topic's settings allow."""
         active = active or self.is_active
 
@@ -102,7 +102,7 @@ class Draft:
 
         if election is None:
             election = Election.UNCLEAN if self.unclean(topic) else Election.ONLINE
-        return Rules(
+        return ChangeRules(
             acceptable,
             self.min_isr(topic, state),
             self.default_directory,
@@ -112,7 +112,7 @@ class Draft:
         )
 
     def change(
-        self, topic: TopicImage, number: int, state: PartitionState, rules: Rules, **target: Any
+        self, topic: TopicImage, number: int, state: PartitionState, rules: ChangeRules, **target: Any
     ) -> PartitionState | None:
         """Record that the partition changes, as ``changes.change`` finds it. None if nothing does."""
         new = change(state, rules, **target)
@@ -120,13 +120,13 @@ class Draft:
             self.records.append(change_record(topic.id, number, state, new))
         return new
 
-    def move(
+    def update_leaders_and_isr(
         self,
         where: Callable[[PartitionState], bool],
         *,
-        gone: int = NOBODY,
-        back: int = NOBODY,
-        crashed: int = NOBODY,
+        gone: int = NO_BROKER,
+        back: int = NO_BROKER,
+        crashed: int = NO_BROKER,
     ) -> None:
         """Find leaders and in-sync replicas anew, where a broker has stopped serving, serves again, or may have lost records."""
         out = (gone, crashed)
@@ -137,7 +137,7 @@ class Draft:
         for topic, number, state in self.partitions(where):
             isr = tuple(replica for replica in state.isr if replica not in out)
             rules = self.rules(topic, state, active=active)
-            self.change(topic, number, state, rules, isr=isr, crashed=() if crashed == NOBODY else (crashed,))
+            self.change(topic, number, state, rules, isr=isr, crashed=() if crashed == NO_BROKER else (crashed,))
 
 
 def result(error: KafkaError | None = None) -> Message:

@@ -16,11 +16,11 @@ from quorate.consensus.state_machine import Restorer as AnyRestorer
 from quorate.errors import CorruptionError, RemoteProtocolError
 from quorate.kafka.controller import brokers, leader_election
 from quorate.kafka.controller.bootstrap import first_records
-from quorate.kafka.controller.broker_heartbeats import NEVER, Sessions
-from quorate.kafka.controller.dispatch import carry_out
-from quorate.kafka.controller.metadata_fetch import Feed
+from quorate.kafka.controller.broker_heartbeats import NEVER, BrokerHeartbeatManager
+from quorate.kafka.controller.dispatch import handle
+from quorate.kafka.controller.metadata_fetch import MetadataFetchApis
 from quorate.kafka.controller.node_ids import node_of
-from quorate.kafka.controller.result_builder import Draft
+from quorate.kafka.controller.result_builder import ResultBuilder
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage, MetadataListener
 from quorate.kafka.metadata.interfaces import ResponseCallback
 from quorate.kafka.metadata.records import pack_entry, unpack_entry
@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 SECOND = 1000 * MILLISECOND
 _SNAPSHOT = bytes(4)
 """Begins an entry that is a whole snapshot; a record is never empty."""
-_HELD_UP = 50 * MILLISECOND
+_STALL_TIME = 50 * MILLISECOND
 _LARGE = 1 << 16
 """Bytes of an entry that takes milliseconds to unpack, such as one with thousands of partitions: it is done once."""
 _NOTHING: tuple[bytes, list[MetadataRecord]] = b"", []
@@ -44,15 +44,15 @@ PENDING_MAX = 10_000
 class _Batch:
     """An entry that was proposed, what it says, and the answers that become true with it."""
 
-    __slots__ = ("answers", "payload", "records")
+    __slots__ = ("callbacks", "payload", "records")
 
-    def __init__(self, payload: bytes, records: list[MetadataRecord], answers: list[Callable[[bool], None]]) -> None:
+    def __init__(self, payload: bytes, records: list[MetadataRecord], callbacks: list[Callable[[bool], None]]) -> None:
         self.payload = payload
         self.records = records
-        self.answers = answers
+        self.callbacks = callbacks
 
 
-class ControllerService:
+class QuorumController:
     """``get``: ``ServerConfig.get``. ``missing``: how long (ns) a broker without a connection to this node has to come back, at least; None if it has one, or cannot be known. ``voters()``: the controllers' addresses by their numbers; of each there can only be one process."""
 
     def __init__(
@@ -63,40 +63,40 @@ class ControllerService:
         get: Callable[[str], Any],
         missing: Callable[[int], int | None],
         voters: Callable[[], Mapping[int, tuple[str, int]]],
-        origin: Callable[[Callable[[bytes], None]], None],
+        initial_state: Callable[[Callable[[bytes], None]], None],
         role_changed: Callable[[], None],
     ) -> None:
-        """``origin``: finds the snapshot that a new cluster begins with (``Origin.find``)."""
+        """``initial_state``: finds the snapshot that a new cluster begins with (``Origin.find``)."""
         self.env = env
         self.replica = replica
         self.image = MetadataImage(cluster_id)
         self.listeners: list[MetadataListener] = []
-        self.feed = Feed(env, self.image, lambda: node_of(replica.leader), voters)
+        self.fetch_apis = MetadataFetchApis(env, self.image, lambda: node_of(replica.leader), voters)
         self._get = get
         self._missing = missing
         self.voters = voters
-        self._origin = origin
+        self._initial_state = initial_state
         self._role_changed = role_changed
-        self._sessions = Sessions(get("broker.session.timeout.ms") * MILLISECOND)
-        self.others: dict[Api, Callable[[Message, ResponseCallback], None]] = {}
+        self._sessions = BrokerHeartbeatManager(get("broker.session.timeout.ms") * MILLISECOND)
+        self.leader_handlers: dict[Api, Callable[[Message, ResponseCallback], None]] = {}
         """Requests that do not change the metadata, and who answers them on the leader."""
         self._delta = MetadataDelta()
         self._ahead: MetadataImage | None = None
         self._records: list[MetadataRecord] = []
         self._packed: list[bytes] = []
         """The same, as the log has them."""
-        self._answers: list[Callable[[bool], None]] = []
+        self._callbacks: list[Callable[[bool], None]] = []
         """Of requests that were decided and are not proposed."""
         self._batches: deque[_Batch] = deque()
         self._checked = _NOTHING
         """The last large entry that another member sent, and its records."""
-        self._told: list[Callable[[], None]] = []
+        self._ready: list[Callable[[], None]] = []
         """Answers that leave once the listeners know."""
         self._pending = 0
         self._scheduled = False
         self._timer: Timer | None = None
         self._timer_at = NEVER
-        self._excused = False
+        self._deferred = False
         """This process was held up, and looks at the brokers' silence a moment later."""
         self._balance_at = NEVER
 
@@ -110,158 +110,158 @@ class ControllerService:
     def leading(self) -> bool:
         return self._ahead is not None and self.replica.leading
 
-    def request(self, api: Api, message: Message, answered: ResponseCallback) -> None:
-        """``answered`` is called once, maybe at once: with NOT_CONTROLLER if this member does not lead, or stops leading before it is certain."""
+    def request(self, api: Api, message: Message, callback: ResponseCallback) -> None:
+        """``callback`` is called once, maybe at once: with NOT_CONTROLLER if this member does not lead, or stops leading before it is certain."""
         if self._ahead is None or not self.replica.leading:
-            answered(KafkaError(ErrorCode.NOT_CONTROLLER))
+            callback(KafkaError(ErrorCode.NOT_CONTROLLER))
             return
         if self._pending >= PENDING_MAX:
-            answered(KafkaError(ErrorCode.REQUEST_TIMED_OUT, "The controller has too much to do."))
+            callback(KafkaError(ErrorCode.REQUEST_TIMED_OUT, "The controller has too much to do."))
             return
-        if api in self.others:
-            self.others[api](message, answered)
+        if api in self.leader_handlers:
+            self.leader_handlers[api](message, callback)
         elif api is Api.BROKER_HEARTBEAT:
-            self._decide(self._heartbeat, message, answered)
+            self._decide(self._heartbeat, message, callback)
         elif api is Api.BROKER_REGISTRATION:
-            self._decide(self._register, message, answered)
+            self._decide(self._register, message, callback)
         else:
-            self._decide(lambda draft, request: carry_out(draft, api, request), message, answered)
+            self._decide(lambda builder, request: handle(builder, api, request), message, callback)
 
     def _decide(
-        self, decide: Callable[[Draft, Message], Message], message: Message, answered: ResponseCallback
+        self, decide: Callable[[ResultBuilder, Message], Message], message: Message, callback: ResponseCallback
     ) -> None:
-        draft = self._draft()
-        answer: Message | KafkaError
+        builder = self._new_builder()
+        response: Message | KafkaError
         try:
-            answer = decide(draft, message)
+            response = decide(builder, message)
         except KafkaError as error:
-            answer = error
-            draft.records.clear()
+            response = error
+            builder.records.clear()
         except Exception:
             # nothing was changed: the request ends, and the controller goes on
             log.exception("a bug of ours; the request is refused: %r", message)
-            answer = KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR)
-            draft.records.clear()
+            response = KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR)
+            builder.records.clear()
 
-        def certain(chosen: bool) -> None:
+        def on_commit(chosen: bool) -> None:
             self._pending -= 1
-            answered(answer if chosen else KafkaError(ErrorCode.NOT_CONTROLLER))
+            callback(response if chosen else KafkaError(ErrorCode.NOT_CONTROLLER))
 
         self._pending += 1
-        self._take(draft, certain)
+        self._submit(builder, on_commit)
 
-    def _draft(self) -> Draft:
+    def _new_builder(self) -> ResultBuilder:
         assert self._ahead is not None
-        return Draft(self._ahead, self.env.random, self._get, self._has_session)
+        return ResultBuilder(self._ahead, self.env.random, self._get, self._has_session)
 
     def _has_session(self, broker: int) -> bool:
         return broker not in self.voters() and self._sessions.alive(self.env.now(), broker)
 
-    def _take(self, draft: Draft, certain: Callable[[bool], None]) -> None:
-        """Propose the draft's records, with others of the same turn. ``certain(True)`` is called when they are chosen, and so is everything that the draft was made from."""
-        if draft.records:
-            packed = pack_entry(draft.records)
+    def _submit(self, builder: ResultBuilder, on_commit: Callable[[bool], None]) -> None:
+        """Propose the draft's records, with others of the same turn. ``on_commit(True)`` is called when they are chosen, and so is everything that the draft was made from."""
+        if builder.records:
+            packed = pack_entry(builder.records)
             records = unpack_entry(packed)
             assert self._ahead is not None
             replay(self._ahead, records, MetadataDelta())
             self._records += records
             self._packed.append(packed)
-        if draft.records or self._records:
-            self._answers.append(certain)
+        if builder.records or self._records:
+            self._callbacks.append(on_commit)
             if not self._scheduled:
                 self._scheduled = True
                 self.env.call_soon(self._propose)
         elif self._batches:
-            self._batches[-1].answers.append(certain)
+            self._batches[-1].callbacks.append(on_commit)
         else:
             # nothing to be written, but somebody else may lead by now
-            self.replica.read(_Read(certain))
+            self.replica.read(_Read(on_commit))
 
     def _propose(self) -> None:
         self._scheduled = False
-        records, packed, answers = self._records, self._packed, self._answers
-        self._records, self._packed, self._answers = [], [], []
+        records, packed, callbacks = self._records, self._packed, self._callbacks
+        self._records, self._packed, self._callbacks = [], [], []
         if not records:
             return
         if not self.replica.leading:
-            for certain in answers:
-                certain(False)
+            for on_commit in callbacks:
+                on_commit(False)
             return
         payload = b"".join(packed)
-        self._batches.append(_Batch(payload, records, answers))
+        self._batches.append(_Batch(payload, records, callbacks))
         self.replica.propose(payload)
 
     # ---- brokers
 
-    def _register(self, draft: Draft, request: Message) -> Message:
-        answer = brokers.register(draft, request)
-        self._sessions.heard(self.env.now(), request["broker_id"], new=True)
-        return answer
+    def _register(self, builder: ResultBuilder, request: Message) -> Message:
+        response = brokers.register(builder, request)
+        self._sessions.touch(self.env.now(), request["broker_id"], new=True)
+        return response
 
-    def _heartbeat(self, draft: Draft, request: Message) -> Message:
-        broker = draft.broker(request["broker_id"], request["broker_epoch"])
-        self._sessions.heard(self.env.now(), broker.id)
+    def _heartbeat(self, builder: ResultBuilder, request: Message) -> Message:
+        broker = builder.broker(request["broker_id"], request["broker_epoch"])
+        self._sessions.touch(self.env.now(), broker.id)
         caught_up = request["current_metadata_offset"] >= broker.epoch
         fenced, stop = broker.fenced, False
-        if brokers.lose_directories(draft, broker, request["offline_log_dirs"]):
+        if brokers.lose_directories(builder, broker, request["offline_log_dirs"]):
             # A draft changes a partition only once, so all else waits for the next heartbeat, which follows soon.
             caught_up = False
         elif request["want_shut_down"]:
-            leads = any(True for _ in draft.partitions(lambda state: state.leader == broker.id))
+            leads = any(True for _ in builder.partitions(lambda state: state.leader == broker.id))
             if broker.fenced:
                 stop = True
             elif not broker.shutting_down and leads:
-                brokers.begin_shutdown(draft, broker)
+                brokers.begin_shutdown(builder, broker)
             elif not leads:
-                brokers.fence(draft, broker)
+                brokers.fence(builder, broker)
                 fenced = stop = True
         elif request["want_fence"]:
             if not broker.fenced:
-                brokers.fence(draft, broker)
+                brokers.fence(builder, broker)
                 fenced = True
         elif broker.fenced and caught_up:
             log.info("broker %d serves", broker.id)
-            brokers.unfence(draft, broker)
+            brokers.unfence(builder, broker)
             fenced = False
         return {
             "error_code": ErrorCode.NONE,
             "is_caught_up": caught_up,
             "is_fenced": fenced,
             "should_shut_down": stop,
-            "metadata_offset": draft.image.offset,
+            "metadata_offset": builder.image.offset,
         }
 
     def dropped(self, broker: int, grace: int = 0) -> None:
-        """A connection with that broker has ended. It is fenced if it does not come back soon (``Sessions.dropped``)."""
+        """A connection with that broker has ended. It is fenced if it does not come back soon (``BrokerHeartbeatManager.dropped``)."""
         if self.leading:
             self._sessions.dropped(self.env.now(), broker, grace)
             self._arm()
 
-    def _look(self) -> None:
+    def _run_periodic_tasks(self) -> None:
         """What a leader does by itself."""
         self._timer = None
         if not self.leading:
             return
         now = self.env.now()
         assert self._ahead is not None
-        if now - self._timer_at >= _HELD_UP and not self._excused:
+        if now - self._timer_at >= _STALL_TIME and not self._deferred:
             # heartbeats may have come meanwhile, and not been read
-            self._excused = True
+            self._deferred = True
             self._timer_at = now + 10 * MILLISECOND
-            self._timer = self.env.call_at(self._timer_at, self._look)
+            self._timer = self.env.call_at(self._timer_at, self._run_periodic_tasks)
             return
-        self._excused = False
-        while (late := self._sessions.late(now, self._ahead)) is not None:
-            log.warning("broker %d is silent and fenced", late)
-            draft = self._draft()
-            brokers.fence(draft, self._ahead.brokers[late])
-            self._sessions.fenced(late)
-            self._take(draft, _nobody)
+        self._deferred = False
+        while (stale := self._sessions.find_stale(now, self._ahead)) is not None:
+            log.warning("broker %d is silent and fenced", stale)
+            builder = self._new_builder()
+            brokers.fence(builder, self._ahead.brokers[stale])
+            self._sessions.fenced(stale)
+            self._submit(builder, _ignore)
         if self._balance_at != NEVER and now >= self._balance_at:
-            draft = self._draft()
-            leader_election.rescue(draft)
-            more = self._get("auto.leader.rebalance.enable") and leader_election.balance(draft)
-            self._take(draft, _nobody)
+            builder = self._new_builder()
+            leader_election.elect_unclean_leaders(builder)
+            more = self._get("auto.leader.rebalance.enable") and leader_election.balance_leaders(builder)
+            self._submit(builder, _ignore)
             self._balance_at = now + (SECOND if more else self._balance_interval)
         self._arm()
 
@@ -278,7 +278,7 @@ class ControllerService:
         if self._timer is not None:
             self._timer.cancel()
         self._timer_at = due
-        self._timer = self.env.call_at(due, self._look)
+        self._timer = self.env.call_at(due, self._run_periodic_tasks)
 
     # ---- consensus.replicated.StateMachine
 
@@ -297,7 +297,7 @@ class ControllerService:
         batches = self._batches
         batch = batches.popleft() if batches and batches[0].payload is payload else None
         if batch is not None:
-            self._told += [_certain(certain) for certain in batch.answers]
+            self._ready += [_bind_committed(on_commit) for on_commit in batch.callbacks]
         if payload.startswith(_SNAPSHOT):
             self._replace(restore(payload[len(_SNAPSHOT) :], self.image.cluster_id))
             return
@@ -310,7 +310,7 @@ class ControllerService:
         else:
             records = unpack_entry(payload)
         replay(self.image, records, self._delta)
-        self.feed.applied(first, payload)
+        self.fetch_apis.applied(first, payload)
 
     def role_changed(self, leader: int, leading: bool) -> None:
         if leading:
@@ -323,7 +323,7 @@ class ControllerService:
     def _lead(self) -> None:
         log.info("this node leads the controllers")
         if self.image.offset < 0:
-            self._origin(self._begin)
+            self._initial_state(self._begin)
         else:
             self._take_over()
 
@@ -335,21 +335,21 @@ class ControllerService:
         self._arm()
         return ahead
 
-    def _begin(self, origin: bytes) -> None:
-        """A new cluster. ``origin``: what it begins with; nothing for an empty one."""
+    def _begin(self, initial_state: bytes) -> None:
+        """A new cluster. ``initial_state``: what it begins with; nothing for an empty one."""
         if not self.replica.leading or self.image.offset >= 0 or self._ahead is not None:
             return
         ahead = self._take_over()
-        if origin:
+        if initial_state:
             log.info("the metadata that Apache Kafka left is taken over")
-            ahead.replace_with(restore(origin, self.image.cluster_id))
-            payload = _SNAPSHOT + origin
+            ahead.replace_with(restore(initial_state, self.image.cluster_id))
+            payload = _SNAPSHOT + initial_state
             self._batches.append(_Batch(payload, [], []))
             self.replica.propose(payload)
         else:
-            draft = self._draft()
-            first_records(draft)
-            self._take(draft, _nobody)
+            builder = self._new_builder()
+            first_records(builder)
+            self._submit(builder, _ignore)
         self._role_changed()
 
     def _follow(self) -> None:
@@ -357,27 +357,27 @@ class ControllerService:
         self._sessions.end()
         self._balance_at = NEVER
         batches, self._batches = self._batches, deque()
-        answers, self._answers, self._records, self._packed = self._answers, [], [], []
-        for certain in (*(answer for batch in batches for answer in batch.answers), *answers):
-            certain(False)
+        callbacks, self._callbacks, self._records, self._packed = self._callbacks, [], [], []
+        for on_commit in (*(each for batch in batches for each in batch.callbacks), *callbacks):
+            on_commit(False)
 
     def read_ready(self, key: Hashable) -> None:
         assert isinstance(key, _Read)
-        key.certain(True)
+        key.on_commit(True)
 
     def read_failed(self, key: Hashable) -> None:
         assert isinstance(key, _Read)
-        key.certain(False)
+        key.on_commit(False)
 
     def flush(self) -> None:
         if self._delta:
             delta, self._delta = self._delta, MetadataDelta()
             for listener in self.listeners:
                 listener.metadata_changed(self.image, delta)
-        self.feed.flush()
-        told, self._told = self._told, []
-        for answer in told:
-            answer()
+        self.fetch_apis.flush()
+        ready, self._ready = self._ready, []
+        for callback in ready:
+            callback()
         if self._ahead is not None and self.leading:
             self._arm()
 
@@ -393,7 +393,7 @@ class ControllerService:
 
     def _replace(self, image: MetadataImage) -> None:
         self.image.replace_with(image)
-        self.feed.replaced()
+        self.fetch_apis.replaced()
         self._delta.is_snapshot = True
 
     # ---- listeners
@@ -412,7 +412,7 @@ class ControllerService:
     def stop(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self.feed.close()
+        self.fetch_apis.close()
         self._follow()
 
 
@@ -427,15 +427,15 @@ def replay_entry(image: MetadataImage, payload: bytes) -> None:
 class _Read:
     """The key of a question whether this member still leads."""
 
-    __slots__ = ("certain",)
+    __slots__ = ("on_commit",)
 
-    def __init__(self, certain: Callable[[bool], None]) -> None:
-        self.certain = certain
-
-
-def _certain(answer: Callable[[bool], None]) -> Callable[[], None]:
-    return lambda: answer(True)
+    def __init__(self, on_commit: Callable[[bool], None]) -> None:
+        self.on_commit = on_commit
 
 
-def _nobody(chosen: bool) -> None:
+def _bind_committed(callback: Callable[[bool], None]) -> Callable[[], None]:
+    return lambda: callback(True)
+
+
+def _ignore(chosen: bool) -> None:
     """The answer to what a leader does by itself."""

@@ -4,8 +4,8 @@ import re
 from collections.abc import Collection, Iterable, Sequence
 
 from quorate.kafka.controller.configs import creation_settings, effective_settings
-from quorate.kafka.controller.replica_placement import Placer
-from quorate.kafka.controller.result_builder import Draft, duplicates, result
+from quorate.kafka.controller.replica_placement import StripedReplicaPlacer
+from quorate.kafka.controller.result_builder import ResultBuilder, duplicates, result
 from quorate.kafka.metadata.image import TOPIC, TopicImage
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.metadata.replay import partition_record
@@ -38,23 +38,23 @@ def check_name(name: str) -> None:
     raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION, f"Topic name is invalid: {why}")
 
 
-def create(draft: Draft, request: Message) -> Message:
+def create(builder: ResultBuilder, request: Message) -> Message:
     """CreateTopics. With ``validate_only`` the caller drops the records."""
     repeated = duplicates([topic["name"] for topic in request["topics"]])
-    taken = {_in_metrics(name): name for name in draft.image.topics}
-    answers = []
+    taken = {_in_metrics(name): name for name in builder.image.topics}
+    responses = []
     left = PARTITIONS_MAX
     for wanted in request["topics"]:
         name = wanted["name"]
         if name in repeated:
             continue
-        kept = len(draft.records)
+        kept = len(builder.records)
         try:
             if name == METADATA_TOPIC:
                 raise KafkaError(
                     ErrorCode.INVALID_REQUEST, f"Creation of internal topic {METADATA_TOPIC} is prohibited."
                 )
-            if name in draft.image.topics:
+            if name in builder.image.topics:
                 raise KafkaError(ErrorCode.TOPIC_ALREADY_EXISTS, f"Topic '{name}' already exists.")
             check_name(name)
             collision = taken.get(_in_metrics(name))
@@ -62,14 +62,14 @@ def create(draft: Draft, request: Message) -> Message:
                 raise KafkaError(
                     ErrorCode.INVALID_TOPIC_EXCEPTION, f"Topic '{name}' collides with existing topic: {collision}"
                 )
-            answer, count = _create(draft, wanted, left)
+            response, count = _create(builder, wanted, left)
             left -= count
             taken[_in_metrics(name)] = name
-            answers.append(answer)
+            responses.append(response)
         except KafkaError as error:
-            del draft.records[kept:]
-            answers.append({"name": name, **result(error)})
-    return {"topics": answers + _repeated(repeated)}
+            del builder.records[kept:]
+            responses.append({"name": name, **result(error)})
+    return {"topics": responses + _repeated(repeated)}
 
 
 def _in_metrics(name: str) -> str:
@@ -77,7 +77,7 @@ def _in_metrics(name: str) -> str:
     return name.replace(".", "_")
 
 
-def _check_room(count: int, left: int) -> None:
+def _check_partition_limit(count: int, left: int) -> None:
     """``left``: partitions that the request may still make. Raises KafkaError."""
     if count > left:
         raise KafkaError(
@@ -90,46 +90,46 @@ def _repeated(names: Collection[str]) -> list[Message]:
     return [{"name": name, **result(error)} for name in sorted(names)]
 
 
-def _create(draft: Draft, wanted: Message, left: int) -> tuple[Message, int]:
+def _create(builder: ResultBuilder, wanted: Message, left: int) -> tuple[Message, int]:
     name = wanted["name"]
-    settings = creation_settings(draft, name, wanted["configs"])
+    settings = creation_settings(builder, name, wanted["configs"])
     if wanted["assignments"]:
-        _check_room(len(wanted["assignments"]), left)
-        partitions = _assigned(draft, wanted)
+        _check_partition_limit(len(wanted["assignments"]), left)
+        partitions = _assigned(builder, wanted)
     else:
-        partitions = _placed(draft, wanted, left)
-    topic_id = new_id(draft)
-    draft.add("TopicRecord", {"name": name, "topic_id": topic_id})
+        partitions = _placed(builder, wanted, left)
+    topic_id = new_id(builder)
+    builder.add("TopicRecord", {"name": name, "topic_id": topic_id})
     for key, value in settings.items():
-        draft.add("ConfigRecord", {"resource_type": TOPIC, "resource_name": name, "name": key, "value": value})
-    draft.records += [partition_record(topic_id, number, state) for number, state in enumerate(partitions)]
-    answer = {
+        builder.add("ConfigRecord", {"resource_type": TOPIC, "resource_name": name, "name": key, "value": value})
+    builder.records += [partition_record(topic_id, number, state) for number, state in enumerate(partitions)]
+    response = {
         "name": name,
         "topic_id": topic_id,
         **result(),
         "num_partitions": len(partitions),
         "replication_factor": len(partitions[0].replicas),
-        "configs": effective_settings(draft, settings),
+        "configs": effective_settings(builder, settings),
     }
-    return answer, len(partitions)
+    return response, len(partitions)
 
 
-def new_id(draft: Draft) -> bytes:
+def new_id(builder: ResultBuilder) -> bytes:
     """A random UUID (version 4) whose text begins with no ``-``, which tools would take for an option."""
     while True:
-        drawn = bytearray(draft.random.randbytes(16))
+        drawn = bytearray(builder.random.randbytes(16))
         drawn[6] = drawn[6] & 0x0F | 0x40
         drawn[8] = drawn[8] & 0x3F | 0x80
-        if drawn[0] >> 2 != 62 and bytes(drawn) not in draft.image.topic_ids:
+        if drawn[0] >> 2 != 62 and bytes(drawn) not in builder.image.topic_ids:
             return bytes(drawn)
 
 
-def _new(draft: Draft, replicas: Sequence[int], isr: Sequence[int]) -> PartitionState:
-    directories = tuple(draft.default_directory(replica) for replica in replicas)
+def _new(builder: ResultBuilder, replicas: Sequence[int], isr: Sequence[int]) -> PartitionState:
+    directories = tuple(builder.default_directory(replica) for replica in replicas)
     return PartitionState(isr[0], 0, 0, tuple(isr), tuple(replicas), directories=directories)
 
 
-def _placed(draft: Draft, wanted: Message, left: int) -> list[PartitionState]:
+def _placed(builder: ResultBuilder, wanted: Message, left: int) -> list[PartitionState]:
     count, factor = wanted["num_partitions"], wanted["replication_factor"]
     if factor < -1 or factor == 0:
         raise KafkaError(
@@ -138,26 +138,26 @@ def _placed(draft: Draft, wanted: Message, left: int) -> list[PartitionState]:
         )
     if count < -1 or count == 0:
         raise KafkaError(ErrorCode.INVALID_PARTITIONS, "Number of partitions was set to an invalid non-positive value.")
-    count = draft.get("num.partitions") if count == -1 else count
-    factor = draft.get("default.replication.factor") if factor == -1 else factor
-    _check_room(count, left)
+    count = builder.get("num.partitions") if count == -1 else count
+    factor = builder.get("default.replication.factor") if factor == -1 else factor
+    _check_partition_limit(count, left)
     try:
-        return _place(draft, count, factor)
+        return _place(builder, count, factor)
     except KafkaError as error:
         raise KafkaError(error.code, f"Unable to replicate the partition {factor} time(s): {error.message}") from None
 
 
-def _place(draft: Draft, count: int, factor: int) -> list[PartitionState]:
-    placer = Placer(draft.image.brokers.values(), draft.random)
+def _place(builder: ResultBuilder, count: int, factor: int) -> list[PartitionState]:
+    placer = StripedReplicaPlacer(builder.image.brokers.values(), builder.random)
     found = []
     for _ in range(count):
         replicas = placer.place(factor)
         # the first one is active, or there is none
-        found.append(_new(draft, replicas, [replica for replica in replicas if draft.is_active(replica)]))
+        found.append(_new(builder, replicas, [replica for replica in replicas if builder.is_active(replica)]))
     return found
 
 
-def _assigned(draft: Draft, wanted: Message) -> list[PartitionState]:
+def _assigned(builder: ResultBuilder, wanted: Message) -> list[PartitionState]:
     for field, name in (("replication_factor", "replication factor"), ("num_partitions", "numPartitions")):
         if wanted[field] != -1:
             raise KafkaError(
@@ -173,7 +173,7 @@ def _assigned(draft: Draft, wanted: Message) -> list[PartitionState]:
                 ErrorCode.INVALID_REPLICA_ASSIGNMENT,
                 f"Found multiple manual partition assignments for partition {number}",
             )
-        found[number] = _by_hand(draft, number, replicas, factor)
+        found[number] = _manual_partition(builder, number, replicas, factor)
         factor = len(replicas)
     if set(found) != set(range(len(found))):
         raise KafkaError(
@@ -182,25 +182,25 @@ def _assigned(draft: Draft, wanted: Message) -> list[PartitionState]:
     return [found[number] for number in range(len(found))]
 
 
-def _by_hand(draft: Draft, number: int, replicas: list[int], factor: int | None) -> PartitionState:
-    check_assignment(draft, replicas, factor)
-    isr = [replica for replica in replicas if draft.is_active(replica)]
+def _manual_partition(builder: ResultBuilder, number: int, replicas: list[int], factor: int | None) -> PartitionState:
+    check_assignment(builder, replicas, factor)
+    isr = [replica for replica in replicas if builder.is_active(replica)]
     if not isr:
         raise KafkaError(
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,
             f"All brokers specified in the manual partition assignment for partition {number} {_FENCED}",
         )
-    return _new(draft, replicas, isr)
+    return _new(builder, replicas, isr)
 
 
-def check_assignment(draft: Draft, replicas: list[int], factor: int | None) -> None:
+def check_assignment(builder: ResultBuilder, replicas: list[int], factor: int | None) -> None:
     """``factor``: how many there have to be, None if that is free. Raises KafkaError (INVALID_REPLICA_ASSIGNMENT)."""
     why = ""
     if not replicas:
         why = "an empty replica list."
     last = None
     for replica in sorted(replicas):
-        if replica not in draft.image.brokers:
+        if replica not in builder.image.brokers:
             why = f"broker {replica}, but no such broker is registered."
         elif replica == last:
             why = f"the broker {replica} more than once."
@@ -216,32 +216,32 @@ def check_assignment(draft: Draft, replicas: list[int], factor: int | None) -> N
         raise KafkaError(ErrorCode.INVALID_REPLICA_ASSIGNMENT, f"The manual partition assignment includes {why}")
 
 
-def delete(draft: Draft, request: Message) -> Message:
+def delete(builder: ResultBuilder, request: Message) -> Message:
     """DeleteTopics, by names (``topic_names``, to version 5) or by names and ids (``topics``). Raises KafkaError."""
-    if not draft.get("delete.topic.enable"):
+    if not builder.get("delete.topic.enable"):
         raise KafkaError(ErrorCode.TOPIC_DELETION_DISABLED)
     wanted = [(name, NO_ID) for name in request["topic_names"]]
     wanted += [(topic["name"], topic["topic_id"]) for topic in request["topics"]]
-    answers = []
+    responses = []
     repeated = duplicates(wanted)
     found: set[bytes] = set()
     for name, topic_id in dict.fromkeys(wanted):
         try:
-            topic = _to_delete(draft, name, topic_id, (name, topic_id) in repeated)
+            topic = _to_delete(builder, name, topic_id, (name, topic_id) in repeated)
             if topic.id in found:
                 raise KafkaError(
                     ErrorCode.INVALID_REQUEST, "The provided topic name maps to an ID that was already supplied."
                 )
             found.add(topic.id)
-            draft.add("RemoveTopicRecord", {"topic_id": topic.id})
-            answers.append({"name": topic.name, "topic_id": topic.id, **result()})
+            builder.add("RemoveTopicRecord", {"topic_id": topic.id})
+            responses.append({"name": topic.name, "topic_id": topic.id, **result()})
         except KafkaError as error:
-            answers.append({"name": name, "topic_id": topic_id, **result(error)})
-    return {"responses": answers}
+            responses.append({"name": name, "topic_id": topic_id, **result(error)})
+    return {"responses": responses}
 
 
-def _to_delete(draft: Draft, name: str | None, topic_id: bytes, repeated: bool) -> TopicImage:
-    image = draft.image
+def _to_delete(builder: ResultBuilder, name: str | None, topic_id: bytes, repeated: bool) -> TopicImage:
+    image = builder.image
     if name is not None and topic_id != NO_ID:
         raise KafkaError(ErrorCode.INVALID_REQUEST, "You may not specify both topic name and topic id.")
     if name is None and topic_id == NO_ID:
@@ -256,49 +256,50 @@ def _to_delete(draft: Draft, name: str | None, topic_id: bytes, repeated: bool) 
     return topic
 
 
-def create_partitions(draft: Draft, request: Message) -> Message:
+def create_partitions(builder: ResultBuilder, request: Message) -> Message:
     """CreatePartitions. With ``validate_only`` the caller drops the records."""
     repeated = duplicates([topic["name"] for topic in request["topics"]])
-    answers = _repeated(repeated)
+    responses = _repeated(repeated)
     left = PARTITIONS_MAX
     for wanted in request["topics"]:
         name = wanted["name"]
         if name in repeated:
             continue
         try:
-            topic = draft.image.topics.get(name)
+            topic = builder.image.topics.get(name)
             if topic is None:
                 raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
             first = len(topic.partitions)
-            added = list(_added(draft, topic, wanted, left))
+            added = list(_added(builder, topic, wanted, left))
             left -= len(added)
-            draft.records += [partition_record(topic.id, first + index, state) for index, state in enumerate(added)]
-            answers.append({"name": name, **result()})
+            builder.records += [partition_record(topic.id, first + index, state) for index, state in enumerate(added)]
+            responses.append({"name": name, **result()})
         except KafkaError as failure:
-            answers.append({"name": name, **result(failure)})
-    return {"results": answers}
+            responses.append({"name": name, **result(failure)})
+    return {"results": responses}
 
 
-def _added(draft: Draft, topic: TopicImage, wanted: Message, left: int) -> Iterable[PartitionState]:
-    there, count = len(topic.partitions), wanted["count"]
-    if count == there:
-        raise KafkaError(ErrorCode.INVALID_PARTITIONS, f"Topic already has {there} partition(s).")
-    if count < there:
+def _added(builder: ResultBuilder, topic: TopicImage, wanted: Message, left: int) -> Iterable[PartitionState]:
+    current, count = len(topic.partitions), wanted["count"]
+    if count == current:
+        raise KafkaError(ErrorCode.INVALID_PARTITIONS, f"Topic already has {current} partition(s).")
+    if count < current:
         raise KafkaError(
             ErrorCode.INVALID_PARTITIONS,
-            f"The topic {topic.name} currently has {there} partition(s); {count} would not be an increase.",
+            f"The topic {topic.name} currently has {current} partition(s); {count} would not be an increase.",
         )
-    more = count - there
-    _check_room(more, left)
+    more = count - current
+    _check_partition_limit(more, left)
     factor = len(topic.partitions[0].replicas)
     assignments = wanted["assignments"]
     if assignments is None:
-        return _place(draft, more, factor)
+        return _place(builder, more, factor)
     if len(assignments) != more:
         raise KafkaError(
             ErrorCode.INVALID_REPLICA_ASSIGNMENT,
             f"Attempted to add {more} additional partition(s), but only {len(assignments)} assignment(s) were specified.",
         )
     return [
-        _by_hand(draft, there + index, assignment["broker_ids"], factor) for index, assignment in enumerate(assignments)
+        _manual_partition(builder, current + index, assignment["broker_ids"], factor)
+        for index, assignment in enumerate(assignments)
     ]

@@ -11,10 +11,10 @@ from quorate.kafka.protocol import Api, Message
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
 
-Told = Callable[[Message | None], None]
+ResponseCallback = Callable[[Message | None], None]
 
 
-class Peers:
+class BrokerClient:
     def __init__(self, env: Environment, config: "ServerConfig", image: MetadataImage, purpose: str) -> None:
         """``purpose``: a part of the client id, for the other broker's log."""
         self._env = env
@@ -24,23 +24,23 @@ class Peers:
         self._timeout: int = config.get("request.timeout.ms") * MILLISECOND
         self._connections: dict[int, NodeConnection] = {}
 
-    def ask(self, broker: int, api: Api, version: int, message: Message, told: Told) -> None:
-        """``told``, never called at once, gets the answer; None if there is none: the request may have been carried out or not."""
+    def send(self, broker: int, api: Api, version: int, message: Message, callback: ResponseCallback) -> None:
+        """``callback``, never called at once, gets the answer; None if there is none: the request may have been carried out or not."""
         found = self._image.brokers.get(broker)
         endpoint = None if found is None else found.listeners.get(self._listener)
         if endpoint is None:
-            self._env.call_soon(lambda: told(None))
+            self._env.call_soon(lambda: callback(None))
             return
         address = (endpoint.host, endpoint.port)
         connection = self._connections.get(broker)
         if connection is None or connection.address != address:
             if connection is not None:
                 connection.abort()
-            connection = NodeConnection(self._env, address, self._client_id, self._ended, self._timeout)
+            connection = NodeConnection(self._env, address, self._client_id, self._connection_closed, self._timeout)
             self._connections[broker] = connection
-        connection.send_request(api, version, message, told)
+        connection.send_request(api, version, message, callback)
 
-    def _ended(self, connection: NodeConnection) -> None:
+    def _connection_closed(self, connection: NodeConnection) -> None:
         for broker, present in list(self._connections.items()):
             if present is connection:
                 del self._connections[broker]
@@ -53,12 +53,12 @@ class Peers:
 Task = TypeVar("Task")
 
 
-class Turns(Generic[Task]):
+class RequestBatcher(Generic[Task]):
     """Tasks for brokers. At most one request to each is under way; what comes meanwhile leaves together with the next one, so that much work at the same time costs few requests."""
 
-    def __init__(self, ask: Callable[[int, list[Task], Callable[[], None]], None]) -> None:
-        """``ask(broker, tasks, over)`` sends one request, and calls ``over()`` when it is answered or lost."""
-        self._ask = ask
+    def __init__(self, send: Callable[[int, list[Task], Callable[[], None]], None]) -> None:
+        """``ask(broker, tasks, over)`` sends one request, and calls ``done()`` when it is answered or lost."""
+        self._send_request = send
         self._queues: dict[int, list[Task]] = {}
         """For each broker to which a request is under way: what is next."""
 
@@ -66,11 +66,11 @@ class Turns(Generic[Task]):
         queue = self._queues.get(broker)
         if queue is None:
             self._queues[broker] = []
-            self._ask(broker, tasks, lambda: self._over(broker))
+            self._send_request(broker, tasks, lambda: self._request_done(broker))
         else:
             queue += tasks
 
-    def _over(self, broker: int) -> None:
+    def _request_done(self, broker: int) -> None:
         queue = self._queues.pop(broker)
         if queue:
             self.add(broker, queue)

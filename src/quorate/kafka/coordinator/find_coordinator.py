@@ -15,10 +15,10 @@ from quorate.kafka.protocol.errors import INVALID_REQUEST_MESSAGE
 GROUP = 0
 TRANSACTION = 1
 """Types of keys."""
-_BATCHED = 4
+_BATCHED_FROM = 4
 """From this version of FindCoordinator on, it asks for several keys."""
 
-_TEXTS = {
+_MESSAGES = {
     ErrorCode.COORDINATOR_NOT_AVAILABLE: "The coordinator is not available.",
     ErrorCode.INVALID_REQUEST: INVALID_REQUEST_MESSAGE,
 }
@@ -28,14 +28,14 @@ _TEXTS = {
 class TopicCreator(Protocol):
     """The part of ``apis.auto_topic_creation`` that the coordinators use."""
 
-    special: dict[str, Message]
+    custom_topics: dict[str, Message]
     """CreateTopics entries, by name, for topics that do not get the default settings."""
 
     def create(self, names: Iterable[str], then: Callable[[], None]) -> None:
         """Create the topics. Call ``then`` when they exist, or when the attempt has failed or timed out."""
 
 
-class Finder:
+class FindCoordinatorApi:
     """``topics``: by the type of the keys that they are for; each coordinator adds its own."""
 
     def __init__(self, image: MetadataImage, creator: TopicCreator) -> None:
@@ -45,7 +45,7 @@ class Finder:
 
     def add(self, key_type: int, topic: InternalTopic) -> None:
         self.topics[key_type] = topic
-        self._creator.special[topic.name] = topic.creation()
+        self._creator.custom_topics[topic.name] = topic.create_topics_entry()
 
     def handlers(self) -> dict[Api, Handler]:
         return {Api.FIND_COORDINATOR: self.find}
@@ -53,17 +53,17 @@ class Finder:
     def find(self, request: Request) -> None:
         topic = self.topics.get(request.message["key_type"])
         if topic is None or topic.name in self._image.topics:
-            self.answer(request, topic)
+            self._respond(request, topic)
             return
-        self.create(topic.name, lambda: self.answer(request, topic))
+        self.create(topic.name, lambda: self._respond(request, topic))
 
     def create(self, name: str, done: Callable[[], None]) -> None:
         """Create a coordinator's topic. ``done`` is called after the attempt, even if it fails."""
         self._creator.create([name], done)
 
-    def answer(self, request: Request, topic: InternalTopic | None) -> None:
+    def _respond(self, request: Request, topic: InternalTopic | None) -> None:
         message = request.message
-        batched = request.header.version >= _BATCHED
+        batched = request.header.version >= _BATCHED_FROM
         rows = [
             self._row(request, topic, key) for key in (message["coordinator_keys"] if batched else [message["key"]])
         ]
@@ -71,7 +71,7 @@ class Finder:
 
     def _row(self, request: Request, topic: InternalTopic | None, key: str) -> Message:
         row: Message = {"node_id": -1, "host": "", "port": -1}
-        if request.header.version >= _BATCHED:
+        if request.header.version >= _BATCHED_FROM:
             row["key"] = key
         if topic is None:
             return self._failed(request, row, ErrorCode.INVALID_REQUEST)
@@ -81,13 +81,13 @@ class Finder:
             if leader is not None and not leader.fenced and request.listener in leader.listeners:
                 endpoint = leader.listeners[request.listener]
                 row.update(node_id=leader.id, host=endpoint.host, port=endpoint.port)
-                if request.header.version < _BATCHED:
+                if request.header.version < _BATCHED_FROM:
                     row["error_message"] = "NONE"
                 return row
         return self._failed(request, row, ErrorCode.COORDINATOR_NOT_AVAILABLE)
 
     def _failed(self, request: Request, row: Message, code: ErrorCode) -> Message:
         row["error_code"] = code
-        if request.header.version < _BATCHED:
-            row["error_message"] = _TEXTS[code]
+        if request.header.version < _BATCHED_FROM:
+            row["error_message"] = _MESSAGES[code]
         return row

@@ -39,7 +39,7 @@ class InternalTopic:
         self.configs = {"cleanup.policy": "compact", "segment.bytes": str(segment_bytes)}
         self.configs.update((key.replace("_", "."), value) for key, value in configs.items())
 
-    def creation(self) -> Message:
+    def create_topics_entry(self) -> Message:
         """A row of CreateTopics."""
         return {
             "name": self.name,

@@ -9,7 +9,7 @@ from logging import getLogger
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.errors import RemoteProtocolError, StorageError
-from quorate.kafka.coordinator.writer import Commitment
+from quorate.kafka.coordinator.writer import HighWatermarkWaiter
 from quorate.kafka.log import FileSlice
 from quorate.kafka.protocol import KafkaError
 from quorate.kafka.protocol.batches import BatchHeader, Record, batches, check_crc, records
@@ -17,15 +17,15 @@ from quorate.kafka.replication.replica import PartitionReplica
 
 log = getLogger(__name__)
 
-TURN = 500
+RECORDS_PER_TURN = 500
 """Records that are read before other work has its turn."""
-AGAIN = 1_000 * MILLISECOND
+RETRY_BACKOFF = 1_000 * MILLISECOND
 """After an error, until the next attempt."""
-_OPENED_MAX = 100 << 20
+_DECOMPRESSED_MAX = 100 << 20
 """Bytes that a compressed batch may open to."""
 
 
-class Loader:
+class CoordinatorLoader:
     """``begin()``, then ``replay`` with every record in its order, then ``loaded()``; after an error all of it again."""
 
     def __init__(
@@ -49,11 +49,11 @@ class Loader:
         self._next = 0
         """The offset of the next batch to be read."""
         self._end = replica.log.end_offset
-        self._commitment = Commitment(env, replica, self._end, self._start)
+        self._waiter = HighWatermarkWaiter(env, replica, self._end, self._start)
 
     def stop(self) -> None:
         self._stopped = True
-        self._commitment.cancel()
+        self._waiter.cancel()
         if self._timer is not None:
             self._timer.cancel()
 
@@ -66,19 +66,19 @@ class Loader:
         if self._next >= self._end:
             self._loaded()
         else:
-            self._replica.log.read(self._next, self._buffer, self._end, self._found)
+            self._replica.log.read(self._next, self._buffer, self._end, self._on_slice)
 
-    def _found(self, found: FileSlice | KafkaError) -> None:
+    def _on_slice(self, found: FileSlice | KafkaError) -> None:
         if self._stopped:
             return
         if isinstance(found, KafkaError):
             self._fail(found)
         elif found.length:
-            found.file.read(found.position, found.length, self._got)
+            found.file.read(found.position, found.length, self._on_data)
         else:
             self._loaded()
 
-    def _got(self, data: bytes | StorageError) -> None:
+    def _on_data(self, data: bytes | StorageError) -> None:
         if self._stopped:
             return
         if isinstance(data, StorageError):
@@ -90,7 +90,7 @@ class Loader:
         """Raises KafkaError."""
         for at, batch in batches(data):
             check_crc(data, at, batch)
-            for record in records(data, at, batch, _OPENED_MAX):
+            for record in records(data, at, batch, _DECOMPRESSED_MAX):
                 yield batch, record
             self._next = batch.next_offset
 
@@ -98,7 +98,7 @@ class Loader:
         if self._stopped:
             return
         try:
-            for _ in range(TURN):
+            for _ in range(RECORDS_PER_TURN):
                 batch, record = next(found)
                 try:
                     self._replay(batch, record)
@@ -119,4 +119,4 @@ class Loader:
 
     def _fail(self, error: Exception) -> None:
         log.error("%s-%d cannot be loaded: %s", self._replica.log.topic, self._replica.log.partition, error)
-        self._timer = self._env.call_at(self._env.now() + AGAIN, self._start)
+        self._timer = self._env.call_at(self._env.now() + RETRY_BACKOFF, self._start)

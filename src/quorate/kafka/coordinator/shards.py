@@ -7,13 +7,13 @@ from quorate.kafka.coordinator.internal_topics import InternalTopic, partition_o
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.protocol import ErrorCode, KafkaError
 from quorate.kafka.replication.replica import PartitionReplica
-from quorate.kafka.replication.replica_manager import Replicas
+from quorate.kafka.replication.replica_manager import ReplicaManager
 
 KEY_MAX = 8_191
 """Characters of a key. It goes into records, where its length is an int16 of UTF-8 bytes."""
 
 
-class Shard(Protocol):
+class CoordinatorShard(Protocol):
     replica: PartitionReplica
     leader_epoch: int
     loaded: bool
@@ -22,23 +22,27 @@ class Shard(Protocol):
         """This broker leads the partition no longer: whoever waits is told NOT_COORDINATOR."""
 
 
-S = TypeVar("S", bound=Shard)
+S = TypeVar("S", bound=CoordinatorShard)
 
 
-class Shards(Generic[S]):
-    """``led`` has them by partition."""
+class CoordinatorShards(Generic[S]):
+    """``by_partition`` has them by partition."""
 
     def __init__(
-        self, topic: InternalTopic, image: MetadataImage, replicas: Replicas, begin: Callable[[PartitionReplica], S]
+        self,
+        topic: InternalTopic,
+        image: MetadataImage,
+        replicas: ReplicaManager,
+        begin: Callable[[PartitionReplica], S],
     ) -> None:
         """``begin`` makes the state of a partition that this broker leads since now."""
-        self.led: dict[int, S] = {}
+        self.by_partition: dict[int, S] = {}
         self._topic = topic
         self._image = image
         self._replicas = replicas
         self._begin = begin
 
-    def of(self, key: str) -> S:
+    def for_key(self, key: str) -> S:
         """Where the key belongs.
 
         Raises KafkaError: NOT_COORDINATOR if another broker has it; COORDINATOR_LOAD_IN_PROGRESS.
@@ -46,7 +50,9 @@ class Shards(Generic[S]):
         if len(key) > KEY_MAX:
             raise KafkaError(ErrorCode.INVALID_REQUEST)
         topic = self._image.topics.get(self._topic.name)
-        shard = self.led.get(partition_of(key, self._topic.partitions if topic is None else len(topic.partitions)))
+        shard = self.by_partition.get(
+            partition_of(key, self._topic.partitions if topic is None else len(topic.partitions))
+        )
         if shard is None:
             raise KafkaError(ErrorCode.NOT_COORDINATOR)
         if not shard.loaded:
@@ -62,20 +68,20 @@ class Shards(Generic[S]):
         """Load the partitions that this broker has begun to lead, and close those that it leads no more."""
         name = self._topic.name
         topic = self._image.topics.get(name)
-        for number in sorted({*self.led, *range(0 if topic is None else len(topic.partitions))}):
+        for number in sorted({*self.by_partition, *range(0 if topic is None else len(topic.partitions))}):
             replica = self._replicas.find(name, number)
             if replica is not None and not replica.partition.leading:
                 replica = None
-            shard = self.led.get(number)
+            shard = self.by_partition.get(number)
             if shard is not None:
                 if replica is shard.replica and replica.partition.leader_epoch == shard.leader_epoch:
                     continue
                 shard.close()
-                del self.led[number]
+                del self.by_partition[number]
             if replica is not None:
-                self.led[number] = self._begin(replica)
+                self.by_partition[number] = self._begin(replica)
 
     def close(self) -> None:
-        for shard in self.led.values():
+        for shard in self.by_partition.values():
             shard.close()
-        self.led.clear()
+        self.by_partition.clear()

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.kafka import replication
-from quorate.kafka.coordinator.broker_client import Peers, Turns
+from quorate.kafka.coordinator.broker_client import BrokerClient, RequestBatcher
 from quorate.kafka.coordinator.internal_topics import STATE_TOPIC, partition_of
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
@@ -17,11 +17,11 @@ from quorate.kafka.replication.replica import PartitionReplica
 
 VERSION = 5
 """Of AddPartitionsToTxn."""
-AGAIN = 20 * MILLISECOND
-PATIENCE = 2_000 * MILLISECOND
+RETRY_BACKOFF = 20 * MILLISECOND
+RETRY_TIMEOUT = 2_000 * MILLISECOND
 """For so long the leader asks again while the producer's last transaction is still ending."""
 
-_BUSY = (
+_RETRIABLE = (
     ErrorCode.CONCURRENT_TRANSACTIONS,
     ErrorCode.NETWORK_EXCEPTION,
     ErrorCode.COORDINATOR_LOAD_IN_PROGRESS,
@@ -29,22 +29,22 @@ _BUSY = (
     ErrorCode.NOT_COORDINATOR,
 )
 
-Partition = tuple[str, int]
-Decided = Callable[[ErrorCode], None]
+TopicPartition = tuple[str, int]
+VerificationCallback = Callable[[ErrorCode], None]
 
 
-class _Question:
-    __slots__ = ("add", "decided", "epoch", "partition", "producer_id", "since", "transactional_id")
+class _Verification:
+    __slots__ = ("add", "callback", "epoch", "partition", "producer_id", "since", "transactional_id")
 
     def __init__(
         self,
         transactional_id: str,
         producer_id: int,
         epoch: int,
-        partition: Partition,
+        partition: TopicPartition,
         add: bool,
         since: int,
-        decided: Decided,
+        callback: VerificationCallback,
     ) -> None:
         self.transactional_id = transactional_id
         self.producer_id = producer_id
@@ -52,85 +52,87 @@ class _Question:
         self.partition = partition
         self.add = add
         self.since = since
-        self.decided = decided
+        self.callback = callback
 
 
-class Admission:
-    def __init__(self, env: Environment, image: MetadataImage, peers: Peers, verify: bool) -> None:
+class AddPartitionsToTxnManager:
+    def __init__(self, env: Environment, image: MetadataImage, peers: BrokerClient, verify: bool) -> None:
         """``verify``: ``transaction.partition.verification.enable``."""
         self._env = env
         self._image = image
         self._peers = peers
         self._verify = verify
-        self._waiting: dict[tuple[replication.Partition, int], list[tuple[str | None, int, bool, Decided]]] = {}
+        self._waiting: dict[
+            tuple[replication.Partition, int], list[tuple[str | None, int, bool, VerificationCallback]]
+        ] = {}
         """By partition and producer: batches keep their order while the first one waits."""
-        self._turns: Turns[_Question] = Turns(self._ask)
+        self._batcher: RequestBatcher[_Verification] = RequestBatcher(self._send_request)
 
-    def admit(
+    def verify_partition(
         self,
         replica: PartitionReplica,
         transactional_id: str | None,
         producer_id: int,
         epoch: int,
         add: bool,
-        decided: Decided,
+        callback: VerificationCallback,
     ) -> None:
-        """Whether a transactional batch may be appended. ``decided`` is called once, maybe at once; ``add``: the producer follows ``transaction.version`` 2."""
+        """Whether a transactional batch may be appended. ``callback`` is called once, maybe at once; ``add``: the producer follows ``transaction.version`` 2."""
         key = (replica.partition, producer_id)  # the partition outlasts a move between log directories
         waiting = self._waiting.get(key)
         if waiting is not None:
-            waiting.append((transactional_id, epoch, add, decided))
+            waiting.append((transactional_id, epoch, add, callback))
             return
         if not transactional_id:
-            decided(ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+            callback(ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
             return
         known = replica.log.producers.states.get(producer_id)
         if (known is not None and known.epoch == epoch and known.txn_first_offset >= 0) or not (add or self._verify):
-            decided(ErrorCode.NONE)
+            callback(ErrorCode.NONE)
             return
-        self._waiting[key] = [(transactional_id, epoch, add, decided)]
+        self._waiting[key] = [(transactional_id, epoch, add, callback)]
         marker = _last_marker(replica, producer_id)
 
-        def answered(code: ErrorCode) -> None:
+        def on_result(code: ErrorCode) -> None:
             current = replica.current()
             # The transaction may have ended since the coordinator answered. With ``add`` its marker fences the epoch.
             outdated = not (code or add) and _last_marker(current, producer_id) != marker
-            for its_id, its_epoch, its_add, tell in self._waiting.pop(key):
+            for its_id, its_epoch, its_add, its_callback in self._waiting.pop(key):
                 if outdated or (its_id, its_epoch, its_add) != (transactional_id, epoch, add):
-                    self.admit(current, its_id, producer_id, its_epoch, its_add, tell)
+                    self.verify_partition(current, its_id, producer_id, its_epoch, its_add, its_callback)
                 else:
-                    tell(code)
+                    its_callback(code)
 
         partition = (replica.log.topic, replica.log.partition)
-        self._route(_Question(transactional_id, producer_id, epoch, partition, add, self._env.now(), answered))
+        self._route(_Verification(transactional_id, producer_id, epoch, partition, add, self._env.now(), on_result))
 
-    def _route(self, question: _Question) -> None:
+    def _route(self, verification: _Verification) -> None:
         topic = self._image.topics.get(STATE_TOPIC)
         leader = -1
         if topic is not None:
-            leader = topic.partitions[partition_of(question.transactional_id, len(topic.partitions))].leader
+            leader = topic.partitions[partition_of(verification.transactional_id, len(topic.partitions))].leader
         if leader < 0:
-            self._decide(question, ErrorCode.COORDINATOR_NOT_AVAILABLE)
+            self._decide(verification, ErrorCode.COORDINATOR_NOT_AVAILABLE)
         else:
-            self._turns.add(leader, [question])
+            self._batcher.add(leader, [verification])
 
-    def _ask(self, broker: int, questions: list[_Question], over: Callable[[], None]) -> None:
+    def _send_request(self, broker: int, verifications: list[_Verification], done: Callable[[], None]) -> None:
         """Each transaction comes once in a request."""
-        grouped: dict[tuple[str, int, int, bool], list[_Question]] = {}
-        for question in questions:
-            key = (question.transactional_id, question.producer_id, question.epoch, question.add)
-            grouped.setdefault(key, []).append(question)
-        asked: dict[str, list[_Question]] = {}
+        grouped: dict[tuple[str, int, int, bool], list[_Verification]] = {}
+        for verification in verifications:
+            key = (verification.transactional_id, verification.producer_id, verification.epoch, verification.add)
+            grouped.setdefault(key, []).append(verification)
+        sent: dict[str, list[_Verification]] = {}
         rows: list[Message] = []
-        later: list[_Question] = []
-        for (transactional_id, producer_id, epoch, add), some in grouped.items():
-            if transactional_id in asked:
-                later += some
+        deferred: list[_Verification] = []
+        for (transactional_id, producer_id, epoch, add), group in grouped.items():
+            if transactional_id in sent:
+                deferred += group
                 continue
-            asked[transactional_id] = some
+            sent[transactional_id] = group
             topics: dict[str, list[int]] = {}
-            for question in some:
-                topics.setdefault(question.partition[0], []).append(question.partition[1])
+            for verification in group:
+                topics.setdefault(verification.partition[0], []).append(verification.partition[1])
             rows.append(
                 {
                     "transactional_id": transactional_id,
@@ -141,34 +143,34 @@ class Admission:
                 }
             )
 
-        def told(answer: Message | None) -> None:
-            codes: dict[tuple[str, Partition], int] = {}
-            if answer is not None:
-                for result in answer["results_by_transaction"]:
+        def on_response(response: Message | None) -> None:
+            codes: dict[tuple[str, TopicPartition], int] = {}
+            if response is not None:
+                for result in response["results_by_transaction"]:
                     for topic in result["topic_results"]:
                         for row in topic["results_by_partition"]:
-                            place = (topic["name"], row["partition_index"])
-                            codes[result["transactional_id"], place] = row["partition_error_code"]
-            for transactional_id, some in asked.items():
-                for question in some:
-                    code = codes.get((transactional_id, question.partition), ErrorCode.NETWORK_EXCEPTION)
-                    self._decide(question, ErrorCode(code))
-            over()
-            for question in later:
-                self._route(question)
+                            topic_partition = (topic["name"], row["partition_index"])
+                            codes[result["transactional_id"], topic_partition] = row["partition_error_code"]
+            for transactional_id, group in sent.items():
+                for verification in group:
+                    code = codes.get((transactional_id, verification.partition), ErrorCode.NETWORK_EXCEPTION)
+                    self._decide(verification, ErrorCode(code))
+            done()
+            for verification in deferred:
+                self._route(verification)
 
-        self._peers.ask(broker, Api.ADD_PARTITIONS_TO_TXN, VERSION, {"transactions": rows}, told)
+        self._peers.send(broker, Api.ADD_PARTITIONS_TO_TXN, VERSION, {"transactions": rows}, on_response)
 
-    def _decide(self, question: _Question, code: ErrorCode) -> None:
+    def _decide(self, verification: _Verification, code: ErrorCode) -> None:
         now = self._env.now()
-        if code in _BUSY and now - question.since < PATIENCE:
-            self._env.call_at(now + AGAIN, lambda: self._route(question))
+        if code in _RETRIABLE and now - verification.since < RETRY_TIMEOUT:
+            self._env.call_at(now + RETRY_BACKOFF, lambda: self._route(verification))
         else:
-            question.decided(code)
+            verification.callback(code)
 
-    def refusal(self, code: ErrorCode, version: int) -> KafkaError:
+    def produce_error(self, code: ErrorCode, version: int) -> KafkaError:
         """What a client of that version of Produce is told."""
-        if code in _BUSY:
+        if code in _RETRIABLE:
             # Not every client tries again after the true error.
             reason = f"Unable to verify the partition has been added to the transaction. Underlying error: {code.name}"
             return KafkaError(ErrorCode.NOT_ENOUGH_REPLICAS, reason)

@@ -6,7 +6,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorate.common.environment import MILLISECOND, Environment
 from quorate.common.metrics import Family, Number, counter, gauge, labels
-from quorate.kafka.coordinator.group.classic.rebalance import COMPLETING, DEAD, EMPTY, PREPARING, STABLE
+from quorate.kafka.coordinator.group.classic.rebalance import (
+    COMPLETING_REBALANCE,
+    DEAD,
+    EMPTY,
+    PREPARING_REBALANCE,
+    STABLE,
+)
 from quorate.kafka.network.counters import FETCH_CONSUMER, FETCH_FOLLOWER, BrokerTopicMetrics, RequestTimes
 from quorate.kafka.protocol import Api
 
@@ -20,7 +26,7 @@ _QUANTILES: Final = ("0.50", "0.75", "0.95", "0.98", "0.99", "0.999")
 _KINDS: Final = {FETCH_CONSUMER: "FetchConsumer", FETCH_FOLLOWER: "FetchFollower"}
 _STARTING, _RUNNING = 1, 3
 """Kafka's BrokerState."""
-_MOMENT: Final = 1_000 * MILLISECOND
+_IDLE_WINDOW_MIN: Final = 1_000 * MILLISECOND
 
 _TRAFFIC: Final = (
     ("messagesin", "messages_in", "Records appended by this broker as a leader"),
@@ -36,15 +42,15 @@ _REPLICATION: Final = (
     ("replicationbytesout", "replicated_out", "Bytes that followers fetched"),
 )
 _GROUPS: Final = (
-    ("preparingrebalance", PREPARING),
-    ("completingrebalance", COMPLETING),
+    ("preparingrebalance", PREPARING_REBALANCE),
+    ("completingrebalance", COMPLETING_REBALANCE),
     ("stable", STABLE),
     ("empty", EMPTY),
     ("dead", DEAD),
 )
 
 
-class Idle:
+class IdleRatio:
     """The part of its time in which the loop has nothing to do, as of the last scrape but one."""
 
     def __init__(self, env: Environment, busy: Callable[[], float]) -> None:
@@ -56,13 +62,13 @@ class Idle:
     def share(self) -> float:
         now, spent = self._env.now(), self._busy()
         passed = now - self._at
-        if passed >= _MOMENT:
+        if passed >= _IDLE_WINDOW_MIN:
             self._share = max(1 - (spent - self._spent) * 1000 * MILLISECOND / passed, 0.0)
             self._at, self._spent = now, spent
         return self._share
 
 
-def families(broker: "Broker", idle: Idle) -> Iterator[Family | None]:
+def families(broker: "Broker", idle: IdleRatio) -> Iterator[Family | None]:
     yield from _topics(broker)
     yield from _replicas(broker)
     yield from _requests(broker.connections.times)
@@ -94,7 +100,7 @@ def _read(rows: Iterable[tuple[str, BrokerTopicMetrics]], attribute: str) -> Ite
     return ((rest, getattr(traffic, attribute)) for rest, traffic in rows)
 
 
-class _Led(NamedTuple):
+class _LeaderStats(NamedTuple):
     """Of a partition that this broker leads."""
 
     replicas: int
@@ -110,10 +116,10 @@ class _Row(NamedTuple):
 
     labels: str
     log: "PartitionLog"
-    led: _Led | None
+    led: _LeaderStats | None
 
 
-def _led(partition: "Partition") -> _Led | None:
+def _led(partition: "Partition") -> _LeaderStats | None:
     state = partition.state
     if state is None or not partition.leading:
         return None
@@ -121,7 +127,7 @@ def _led(partition: "Partition") -> _Led | None:
     minimum = min(partition.settings.min_insync_replicas, replicas)
     behind = in_sync < replicas - len(state.adding)
     moving = bool(state.adding or state.removing)
-    return _Led(replicas, in_sync, behind, in_sync < minimum, in_sync == minimum, moving)
+    return _LeaderStats(replicas, in_sync, behind, in_sync < minimum, in_sync == minimum, moving)
 
 
 def _replicas(broker: "Broker") -> Iterator[Family | None]:
@@ -169,7 +175,7 @@ def _logs(rows: Iterable[_Row]) -> Iterator[Family]:
         yield Family(f"kafka_log_log_{name}", "gauge", text, ((row.labels, read(row.log)) for row in rows))
 
 
-def _partitions(led: Iterable[tuple[_Row, _Led]]) -> Iterator[Family]:
+def _partitions(led: Iterable[tuple[_Row, _LeaderStats]]) -> Iterator[Family]:
     prefix = "kafka_cluster_partition_"
     for at, name, text in (
         (0, "replicascount", "Replicas"),
@@ -183,11 +189,11 @@ def _partitions(led: Iterable[tuple[_Row, _Led]]) -> Iterator[Family]:
     yield Family(f"{prefix}laststableoffsetlag", "gauge", "Committed records that open transactions hold back", lags)
 
 
-def _column(led: Iterable[tuple[_Row, _Led]], at: int) -> Iterator[tuple[str, Number]]:
+def _column(led: Iterable[tuple[_Row, _LeaderStats]], at: int) -> Iterator[tuple[str, Number]]:
     return ((row.labels, int(of[at])) for row, of in led)
 
 
-def _together(parts: Iterable[RequestTimes]) -> RequestTimes:
+def _merge(parts: Iterable[RequestTimes]) -> RequestTimes:
     whole = RequestTimes()
     recent: list[int] = []
     for part in parts:
@@ -202,7 +208,7 @@ def _requests(times: dict[int, RequestTimes]) -> Iterator[Family]:
     found = {_KINDS.get(kind) or Api(kind).name.title().replace("_", ""): of for kind, of in times.items()}
     fetches = [times[kind] for kind in (*_KINDS, Api.FETCH) if kind in times]
     if fetches:
-        found["Fetch"] = _together(fetches)
+        found["Fetch"] = _merge(fetches)
     rows = [(name, of.count, of.total, sorted(of.recent)) for name, of in sorted(found.items())]
     prefix = "kafka_network_requestmetrics_"
     counts = [(labels(request=name), count) for name, count, _, _ in rows]
@@ -229,7 +235,7 @@ def _connections(connections: "SocketServer") -> Iterator[Family]:
 
 
 def _groups(broker: "Broker") -> Iterator[Family]:
-    shards = [shard for shard in broker.coordinators.groups.shards.led.values() if shard.loaded]
+    shards = [shard for shard in broker.coordinators.groups.shards.by_partition.values() if shard.loaded]
     states = Counter(group.state for shard in shards for group in shard.groups.values())
     prefix = "kafka_coordinator_group_groupmetadatamanager_num"
     yield gauge(f"{prefix}groups", "Groups that this broker coordinates", states.total())

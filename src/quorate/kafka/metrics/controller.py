@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from quorate.kafka.node import KafkaNode
 
 
-class UncleanElections:
+class UncleanElectionCounter:
     """A controller.MetadataListener that counts leaders which may lack records that were acknowledged."""
 
     def __init__(self) -> None:
@@ -38,7 +38,7 @@ class UncleanElections:
                     self.count += not delta.is_snapshot
 
 
-def families(node: "KafkaNode", elections: UncleanElections) -> Iterator[Family]:
+def families(node: "KafkaNode", elections: UncleanElectionCounter) -> Iterator[Family]:
     image, leader, own = node.metadata.image, node.metadata.leader, node.config.node_id
     if node.config.controller:
         yield from _cluster(image, leader == own)

@@ -20,18 +20,18 @@ if TYPE_CHECKING:
 log = getLogger(__name__)
 
 PATH: Final = "/metrics"
-_AT_ONCE: Final = 1_000
+_LINES_PER_TURN: Final = 1_000
 """Lines that are written in one turn of the loop: about a millisecond of work."""
 
 
-class Endpoint:
+class MetricsEndpoint:
     """A router. ``usage`` asks the system about this process; ``busy`` gives the seconds of CPU time that the loop's thread has taken."""
 
     def __init__(self, node: "KafkaNode", usage: "Callable[[], ProcessUsage]", busy: Callable[[], float]) -> None:
         self._node = node
         self._usage = usage
-        self._idle = broker.Idle(node.env, busy)
-        self._elections = controller.UncleanElections()
+        self._idle = broker.IdleRatio(node.env, busy)
+        self._elections = controller.UncleanElectionCounter()
         node.metadata.listen(self._elections)
         self._waiting: list[Pending] = []
         self._lines: Iterator[str] = iter(())
@@ -47,24 +47,24 @@ class Endpoint:
         if len(self._waiting) == 1:
             self._lines = lines(self._families())
             self._written = []
-            self._node.env.call_soon(self._go_on)
+            self._node.env.call_soon(self._continue)
         return pending
 
-    def _go_on(self) -> None:
+    def _continue(self) -> None:
         try:
-            written = [*islice(self._lines, _AT_ONCE)]
+            written = [*islice(self._lines, _LINES_PER_TURN)]
         except Exception:
             log.exception("the metrics cannot be shown")
-            self._answer(lambda: error_response(500))
+            self._respond(lambda: error_response(500))
             return
         if written:
             self._written.append("".join(written))
-            self._node.env.call_soon(self._go_on)
+            self._node.env.call_soon(self._continue)
         else:
             body = "".join(self._written).encode()
-            self._answer(lambda: Response(200, body, CONTENT_TYPE))
+            self._respond(lambda: Response(200, body, CONTENT_TYPE))
 
-    def _answer(self, response: Callable[[], Response]) -> None:
+    def _respond(self, response: Callable[[], Response]) -> None:
         waiting, self._waiting = self._waiting, []
         self._written = []
         for pending in waiting:

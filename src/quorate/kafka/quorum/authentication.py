@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 log = getLogger(__name__)
 
 
-class Guard:
+class AuthenticatingEnvironment:
     """Implements runtime.environment.Environment: as ``env``, but whom it accepts may come in. ``watch`` must be called before anybody comes."""
 
     def __init__(self, env: Environment, config: "ServerConfig") -> None:
@@ -34,7 +34,7 @@ class Guard:
         self.connect = env.connect
         self._env = env
         self._config = config
-        self._asks = config.controller_listeners[0].protocol.startswith("SASL")
+        self._requires_sasl = config.controller_listeners[0].protocol.startswith("SASL")
         self._authorizing = bool(config.get("authorizer.class.name"))
 
     def watch(self, image: MetadataImage) -> None:
@@ -48,34 +48,34 @@ class Guard:
         self._connections = SocketServer(self._env, config, dispatcher.run)
         self._connections.login_max_bytes = self._sasl.max_bytes
         self._connections.principals = config.security.principals()
-        self.newcomer = self._connections.accept(config.controller_listeners[0].name)
+        self.accept_login = self._connections.accept(config.controller_listeners[0].name)
 
-    def knows(self, newcomer: ClientConnection) -> bool:
+    def is_authenticated(self, login: ClientConnection) -> bool:
         """Whether it has said who it is, as far as it is asked."""
-        return not self._asks or self._sasl.is_authenticated(newcomer)
+        return not self._requires_sasl or self._sasl.is_authenticated(login)
 
-    def admits(self, newcomer: ClientConnection) -> bool:
+    def is_authorized(self, login: ClientConnection) -> bool:
         return not self._authorizing or self.authorizer.authorize(
-            newcomer.principal, newcomer.host, CLUSTER_ACTION, CLUSTER, CLUSTER_NAME
+            login.principal, login.host, CLUSTER_ACTION, CLUSTER, CLUSTER_NAME
         )
 
     def listen(
         self, host: str, port: int, accept: Callable[[], Handler], backlog: int = 0, *, members: bool = False
     ) -> Listener:
-        return self._env.listen(host, port, partial(_Visitor, self, accept), backlog, members=members)
+        return self._env.listen(host, port, partial(_GuardedConnection, self, accept), backlog, members=members)
 
     def close(self) -> None:
         self._connections.close()
 
 
-class _Visitor:
+class _GuardedConnection:
     """One connection. Implements runtime.environment.Handler."""
 
-    def __init__(self, guard: Guard, accept: Callable[[], Handler]) -> None:
+    def __init__(self, guard: AuthenticatingEnvironment, accept: Callable[[], Handler]) -> None:
         self._guard = guard
         self._accept = accept
-        self._newcomer: ClientConnection = guard.newcomer()
-        self._handler: Handler = self._newcomer
+        self._login: ClientConnection = guard.accept_login()
+        self._handler: Handler = self._login
         self._connection: Connection | None = None
 
     def connected(self, connection: Connection) -> None:
@@ -84,17 +84,17 @@ class _Visitor:
 
     def received(self, data: bytes) -> None:
         """Raises RemoteProtocolError."""
-        if self._handler is self._newcomer and self._guard.knows(self._newcomer):
+        if self._handler is self._login and self._guard.is_authenticated(self._login):
             assert self._connection is not None
-            if not self._guard.admits(self._newcomer):
+            if not self._guard.is_authorized(self._login):
                 log.warning(
                     "%s from %s may not speak with controllers: name it in super.users, or let it do CLUSTER_ACTION",
-                    self._newcomer.principal,
-                    self._newcomer.host,
+                    self._login.principal,
+                    self._login.host,
                 )
                 self._connection.abort()
                 return
-            self._newcomer.closed("it may come in")
+            self._login.closed("it may come in")
             self._handler = self._accept()
             self._handler.connected(self._connection)
         self._handler.received(data)

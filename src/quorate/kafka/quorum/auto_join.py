@@ -14,10 +14,10 @@ from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 log = getLogger(__name__)
 
 _TIMEOUT = 30_000 * MILLISECOND
-_PAUSE = 1_000 * MILLISECOND
+_RETRY_BACKOFF = 1_000 * MILLISECOND
 
 
-class Joiner:
+class AutoJoiner:
     """``request``: AddRaftVoter for this node. ``joined()``: whether it is a member."""
 
     def __init__(
@@ -27,7 +27,7 @@ class Joiner:
         self._controllers = controllers
         self._request = request
         self._joined = joined
-        self._said = ""
+        self._last_failure = ""
         """The last failure, which is not repeated in the log."""
         self._timer: Timer | None = None
 
@@ -35,56 +35,56 @@ class Joiner:
         self._timer = None
         if self._joined():
             # it may be removed while it is down, and learn of that later
-            self._again("")
+            self._retry("")
         else:
-            self._ask(Api.ADD_RAFT_VOTER, self._request, self._added)
+            self._send(Api.ADD_RAFT_VOTER, self._request, self._added)
 
     def stop(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
 
-    def _ask(self, api: Api, message: Message, then: Callable[[Message], None]) -> None:
-        def answered(answer: Message | KafkaError) -> None:
-            if isinstance(answer, KafkaError):
-                self._again(str(answer))
+    def _send(self, api: Api, message: Message, then: Callable[[Message], None]) -> None:
+        def on_response(response: Message | KafkaError) -> None:
+            if isinstance(response, KafkaError):
+                self._retry(str(response))
             else:
-                then(answer)
+                then(response)
 
-        self._controllers.request(api, message, answered, _TIMEOUT)
+        self._controllers.request(api, message, on_response, _TIMEOUT)
 
-    def _again(self, why: str) -> None:
-        if why and why != self._said:
+    def _retry(self, why: str) -> None:
+        if why and why != self._last_failure:
             log.warning("this node is no controller yet: %s", why)
-        self._said = why
-        self._timer = self._env.call_at(self._env.now() + _PAUSE, self.start)
+        self._last_failure = why
+        self._timer = self._env.call_at(self._env.now() + _RETRY_BACKOFF, self.start)
 
-    def _added(self, answer: Message) -> None:
-        code = answer["error_code"]
+    def _added(self, response: Message) -> None:
+        code = response["error_code"]
         if code == ErrorCode.DUPLICATE_VOTER:
             topics = [{"topic_name": TOPIC, "partitions": [{"partition_index": 0}]}]
-            self._ask(Api.DESCRIBE_QUORUM, {"topics": topics}, self._described)
+            self._send(Api.DESCRIBE_QUORUM, {"topics": topics}, self._described)
         else:
-            self._again(answer["error_message"] or ErrorCode(code).name if code else "")
+            self._retry(response["error_message"] or ErrorCode(code).name if code else "")
 
-    def _described(self, answer: Message) -> None:
+    def _described(self, response: Message) -> None:
         node = self._request["voter_id"]
-        rows = answer["topics"][0]["partitions"][0]["current_voters"] if answer["topics"] else []
+        rows = response["topics"][0]["partitions"][0]["current_voters"] if response["topics"] else []
         row = next((row for row in rows if row["replica_id"] == node), None)
         if row is None:
-            self._again("")
+            self._retry("")
         elif row["last_fetch_timestamp"] >= 0:
-            self._again(f"another controller with node.id {node} is running")
+            self._retry(f"another controller with node.id {node} is running")
         else:
             request = {
                 "cluster_id": self._request["cluster_id"],
                 "voter_id": node,
                 "voter_directory_id": row["replica_directory_id"],
             }
-            self._ask(Api.REMOVE_RAFT_VOTER, request, self._removed)
+            self._send(Api.REMOVE_RAFT_VOTER, request, self._removed)
 
-    def _removed(self, answer: Message) -> None:
-        if answer["error_code"]:
-            self._again(answer["error_message"] or ErrorCode(answer["error_code"]).name)
+    def _removed(self, response: Message) -> None:
+        if response["error_code"]:
+            self._retry(response["error_message"] or ErrorCode(response["error_code"]).name)
         else:
             log.info("the controller that had this number before is removed")
             self.start()

@@ -17,16 +17,16 @@ from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 log = getLogger(__name__)
 
-_PAUSE_MIN = 50 * MILLISECOND
-_PAUSE_MAX = 1_000 * MILLISECOND
+_BACKOFF_MIN = 50 * MILLISECOND
+_BACKOFF_MAX = 1_000 * MILLISECOND
 """Between attempts that fail."""
-_FOR_GOOD = frozenset(
+_FATAL_ERRORS = frozenset(
     (ErrorCode.INCONSISTENT_CLUSTER_ID, ErrorCode.UNSUPPORTED_VERSION, ErrorCode.INVALID_REGISTRATION)
 )
 """Reasons why a registration is refused, and will be the next time."""
 
 
-class Registration:
+class RegistrationData:
     """A broker's registration data. ``previous_epoch``: of a clean shutdown, -1 after a crash. ``directories``: ids (16 bytes) of its log directories.
 
     ``metadata_offset``: the highest offset of the metadata that was applied to these directories, -1 if unknown.
@@ -53,8 +53,8 @@ class Registration:
         self.metadata_offset = metadata_offset
 
 
-class Lifecycle:
-    """``interval`` and ``patience``: nanoseconds between heartbeats, and for how long a controlled shutdown may take.
+class BrokerLifecycleManager:
+    """``interval`` and ``shutdown_timeout``: nanoseconds between heartbeats, and for how long a controlled shutdown may take.
 
     ``unfenced()`` is called when the broker may serve, again after each time that it was fenced; ``failed(reason)`` when it must stop.
     """
@@ -63,9 +63,9 @@ class Lifecycle:
         self,
         env: Environment,
         metadata: MetadataSource,
-        registration: Registration,
+        registration: RegistrationData,
         interval: int,
-        patience: int,
+        shutdown_timeout: int,
         unfenced: Callable[[], None],
         failed: Callable[[str], None],
     ) -> None:
@@ -76,31 +76,31 @@ class Lifecycle:
         self._registration = registration
         self._incarnation = env.random.randbytes(16)
         self._interval = interval
-        self._patience = patience
+        self._shutdown_timeout = shutdown_timeout
         self._unfenced = unfenced
         self._failed = failed
         self._serving = False
-        self._asking = False
-        self._again = False
+        self._in_flight = False
+        self._dirty = False
         """Something has changed since the question that is under way."""
-        self._lost: list[bytes] = []
+        self._offline_dirs: list[bytes] = []
         self._unconfirmed: list[Callable[[], None]] = []
         """Callbacks of ``confirm`` that wait for the response to a heartbeat."""
         self._covered = 0
         """How many of them were there when the last heartbeat was sent."""
         self._catching_up: list[tuple[int, Callable[[], None]]] = []
         """Callbacks of ``confirm`` that wait until the image reaches an offset."""
-        self._pause = _PAUSE_MIN
+        self._backoff = _BACKOFF_MIN
         self._timer: Timer | None = None
         self._done: Callable[[], None] | None = None
-        self._patience_timer: Timer | None = None
+        self._shutdown_timer: Timer | None = None
         self._stopped = False
 
     def start(self) -> None:
         """Once the broker's listeners are bound and its logs are recovered."""
         self._metadata.listen(self)
-        self._metadata.controllers.moved = self._act
-        self._act()
+        self._metadata.controllers.moved = self._send_next
+        self._send_next()
 
     def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
         """The broker's own state is what the log says, not what an answer says: its partitions follow the log too."""
@@ -109,13 +109,13 @@ class Lifecycle:
             return
         if own.fenced:
             self._serving = False
-            self._act()
+            self._send_next()
         elif not self._serving:
             self._serving = True
             self._unfenced()
         if self._done is not None and delta.topics:
             # it may lead nothing any more
-            self._act()
+            self._send_next()
         self._release()
 
     def confirm(self, done: Callable[[], None]) -> None:
@@ -127,7 +127,7 @@ class Lifecycle:
         """
         self._unconfirmed.append(done)
         if len(self._unconfirmed) == 1 and self.epoch >= 0:
-            self._act()
+            self._send_next()
 
     def _release(self) -> None:
         while self._catching_up and self._catching_up[0][0] <= self._metadata.image.offset:
@@ -136,19 +136,19 @@ class Lifecycle:
 
     def directory_failed(self, directory: bytes) -> None:
         """A log directory cannot be used any more: the controllers move the leaders of its partitions."""
-        self._lost.append(directory)
-        self._act()
+        self._offline_dirs.append(directory)
+        self._send_next()
 
     def shut_down(self, done: Callable[[], None]) -> None:
         """Controlled shutdown: ``done`` is called when this broker leads nothing any more, or when that takes too long."""
         self._done = done
         if self.epoch < 0:
-            self._gone()
+            self._finish_shutdown()
             return
-        self._patience_timer = self._env.call_at(self._env.now() + self._patience, self._gone)
-        self._act()
+        self._shutdown_timer = self._env.call_at(self._env.now() + self._shutdown_timeout, self._finish_shutdown)
+        self._send_next()
 
-    def _gone(self) -> None:
+    def _finish_shutdown(self) -> None:
         done, self._done = self._done, None
         self.stop()
         if done is not None:
@@ -156,45 +156,45 @@ class Lifecycle:
 
     def stop(self) -> None:
         self._stopped = True
-        for timer in (self._timer, self._patience_timer):
+        for timer in (self._timer, self._shutdown_timer):
             if timer is not None:
                 timer.cancel()
 
     # ---- questions, one at a time
 
-    def _act(self) -> None:
+    def _send_next(self) -> None:
         if self._stopped:
             return
-        if self._asking:
-            self._again = True
+        if self._in_flight:
+            self._dirty = True
             return
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        self._asking = True
-        self._again = False
+        self._in_flight = True
+        self._dirty = False
         if self.epoch < 0:
-            self._ask(Api.BROKER_REGISTRATION, self._register(), self._registered)
+            self._send(Api.BROKER_REGISTRATION, self._register(), self._registered)
         else:
             self._covered = len(self._unconfirmed)
-            self._ask(Api.BROKER_HEARTBEAT, self._heartbeat(), self._beaten)
+            self._send(Api.BROKER_HEARTBEAT, self._heartbeat(), self._on_heartbeat)
 
-    def _ask(self, api: Api, message: Message, answered: Callable[[Message], None]) -> None:
-        def told(answer: Message | KafkaError) -> None:
-            self._asking = False
+    def _send(self, api: Api, message: Message, callback: Callable[[Message], None]) -> None:
+        def on_response(response: Message | KafkaError) -> None:
+            self._in_flight = False
             if self._stopped:
                 return
-            code = answer.code if isinstance(answer, KafkaError) else ErrorCode(answer["error_code"])
-            if code == ErrorCode.NONE and not isinstance(answer, KafkaError):
-                self._pause = _PAUSE_MIN
-                answered(answer)
+            code = response.code if isinstance(response, KafkaError) else ErrorCode(response["error_code"])
+            if code == ErrorCode.NONE and not isinstance(response, KafkaError):
+                self._backoff = _BACKOFF_MIN
+                callback(response)
             else:
-                self._refused(api, code, str(answer) if isinstance(answer, KafkaError) else code.name)
+                self._on_error(api, code, str(response) if isinstance(response, KafkaError) else code.name)
 
-        self._metadata.controllers.request(api, message, told, self._interval)
+        self._metadata.controllers.request(api, message, on_response, self._interval)
 
-    def _refused(self, api: Api, code: ErrorCode, why: str) -> None:
-        if api == Api.BROKER_REGISTRATION and code in _FOR_GOOD:
+    def _on_error(self, api: Api, code: ErrorCode, why: str) -> None:
+        if api == Api.BROKER_REGISTRATION and code in _FATAL_ERRORS:
             self._failed(f"the controllers refuse to register this broker: {why}")
             return
         if api == Api.BROKER_REGISTRATION and code == ErrorCode.OFFSET_OUT_OF_RANGE:
@@ -210,11 +210,11 @@ class Lifecycle:
             log.warning("this broker is no longer part of the cluster: %s", why)
         else:
             log.info("%s: %s", api.name, why)
-        self._wait(self._pause)
-        self._pause = min(self._pause * 2, _PAUSE_MAX)
+        self._wait(self._backoff)
+        self._backoff = min(self._backoff * 2, _BACKOFF_MAX)
 
-    def _wait(self, pause: int) -> None:
-        self._timer = self._env.call_at(self._env.now() + pause, self._act)
+    def _wait(self, delay: int) -> None:
+        self._timer = self._env.call_at(self._env.now() + delay, self._send_next)
 
     def _register(self) -> Message:
         own = self._registration
@@ -236,15 +236,15 @@ class Lifecycle:
                 for name, (least, most) in SUPPORTED.items()
             ],
             "rack": own.rack,
-            "log_dirs": [directory for directory in own.directories if directory not in self._lost],
+            "log_dirs": [directory for directory in own.directories if directory not in self._offline_dirs],
             "previous_broker_epoch": own.previous_epoch,
             "seen_metadata_offset": own.metadata_offset,
         }
 
-    def _registered(self, answer: Message) -> None:
-        self.epoch = answer["broker_epoch"]
+    def _registered(self, response: Message) -> None:
+        self.epoch = response["broker_epoch"]
         log.info("registered with broker epoch %d", self.epoch)
-        self._act()
+        self._send_next()
 
     def _heartbeat(self) -> Message:
         return {
@@ -253,17 +253,17 @@ class Lifecycle:
             "current_metadata_offset": self._metadata.image.offset,
             "want_fence": False,
             "want_shut_down": self._done is not None,
-            "offline_log_dirs": self._lost,
+            "offline_log_dirs": self._offline_dirs,
         }
 
-    def _beaten(self, answer: Message) -> None:
-        self._catching_up += [(answer["metadata_offset"], done) for done in self._unconfirmed[: self._covered]]
+    def _on_heartbeat(self, response: Message) -> None:
+        self._catching_up += [(response["metadata_offset"], done) for done in self._unconfirmed[: self._covered]]
         del self._unconfirmed[: self._covered]
         self._release()
-        if answer["should_shut_down"] and self._done is not None:
-            self._gone()
-        elif self._again or self._unconfirmed:
+        if response["should_shut_down"] and self._done is not None:
+            self._finish_shutdown()
+        elif self._dirty or self._unconfirmed:
             self._wait(0)
         else:
-            settled = answer["is_caught_up"] and self._done is None and not self._catching_up
-            self._wait(self._interval if settled else _PAUSE_MIN)
+            settled = response["is_caught_up"] and self._done is None and not self._catching_up
+            self._wait(self._interval if settled else _BACKOFF_MIN)

@@ -15,14 +15,14 @@ from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.messages import complete_request, complete_response
 
 if TYPE_CHECKING:
-    from quorate.kafka.controller.service import ControllerService
+    from quorate.kafka.controller.service import QuorumController
 
 log = getLogger(__name__)
 
-_PAUSE = 20 * MILLISECOND
+_RETRY_BACKOFF = 20 * MILLISECOND
 """Before a request is tried again that nobody took. It goes sooner when somebody begins to lead."""
 
-_SILENCE = 5_000 * MILLISECOND
+_RESPONSE_TIMEOUT = 5_000 * MILLISECOND
 """A controller that answers nothing for so long is taken for dead, and the next one is asked."""
 
 _INTERNAL = frozenset((Api.BROKER_REGISTRATION, Api.BROKER_HEARTBEAT, Api.ALTER_PARTITION, Api.ALLOCATE_PRODUCER_IDS))
@@ -32,18 +32,18 @@ _INTERNAL = frozenset((Api.BROKER_REGISTRATION, Api.BROKER_HEARTBEAT, Api.ALTER_
 class _Call:
     """``sent``: it is on its way. ``done``: it was answered, or its time is up."""
 
-    __slots__ = ("answered", "api", "done", "message", "sent", "timer")
+    __slots__ = ("api", "callback", "done", "message", "sent", "timer")
 
-    def __init__(self, api: Api, message: Message, answered: ResponseCallback) -> None:
+    def __init__(self, api: Api, message: Message, callback: ResponseCallback) -> None:
         self.api = api
         self.message = message
-        self.answered = answered
+        self.callback = callback
         self.sent = False
         self.done = False
         self.timer: Timer | None = None
 
 
-class Channel:
+class ControllerChannel:
     """``voters``: the controllers' addresses by their numbers. ``leader()``: who leads, as far as is known; NO_LEADER otherwise."""
 
     def __init__(
@@ -52,7 +52,7 @@ class Channel:
         node: int,
         voters: Mapping[int, tuple[str, int]],
         leader: Callable[[], int],
-        own: "ControllerService | None",
+        own: "QuorumController | None",
     ) -> None:
         self._env = env
         self._node = node
@@ -63,28 +63,28 @@ class Channel:
         self._links: dict[int, NodeConnection] = {}
         self._calls: dict[_Call, None] = {}
         """Those without an answer, in their order."""
-        self._turn = 0
+        self._next_voter = 0
         """Which voter is asked while no leader is known."""
         self._timer: Timer | None = None
         self._scheduled = False
         self._stopped = False
 
-    def request(self, api: Api, message: Message, answered: ResponseCallback, timeout: int) -> None:
-        call = _Call(api, message, answered)
+    def request(self, api: Api, message: Message, callback: ResponseCallback, timeout: int) -> None:
+        call = _Call(api, message, callback)
 
-        def late() -> None:
+        def expire() -> None:
             self._end(call, KafkaError(ErrorCode.REQUEST_TIMED_OUT, "The controllers did not answer in time."))
 
-        call.timer = self._env.call_at(self._env.now() + timeout, late)
+        call.timer = self._env.call_at(self._env.now() + timeout, expire)
         self._calls[call] = None
-        self.go_on()
+        self.send_pending()
 
-    def learn(self, voters: Mapping[int, tuple[str, int]]) -> None:
+    def update_voters(self, voters: Mapping[int, tuple[str, int]]) -> None:
         """The controllers' addresses, as one of them tells."""
         if voters:
             self._voters = dict(voters)
 
-    def go_on(self) -> None:
+    def send_pending(self) -> None:
         """Send what waits: somebody may lead now."""
         if not self._scheduled and not self._stopped:
             self._scheduled = True
@@ -105,62 +105,66 @@ class Channel:
             call.sent = True
             # what comes from this process must not differ from what comes over the network
             message = complete_request(call.api, VERSIONS[call.api], call.message)
-            own.request(call.api, message, lambda answer: self._answered(call, _complete(call.api, answer)))
+            own.request(call.api, message, lambda response: self._on_response(call, _complete(call.api, response)))
             return
         leader = self._leader()
         # numbers below 0 stand for controllers whose numbers are not known
         known = leader >= 0 and leader in self._voters
         if not known and (own is None or self._node not in self._voters):
-            leader = sorted(self._voters)[self._turn % len(self._voters)]
+            leader = sorted(self._voters)[self._next_voter % len(self._voters)]
         if leader == self._node or leader not in self._voters:
-            self._pause()
+            self._back_off()
             return
         call.sent = True
         link = self._links.get(leader)
         if link is None:
             link = self._links[leader] = NodeConnection(
-                self._env, self._voters[leader], f"node-{self._node}", lambda link: self._lost(leader, link), _SILENCE
+                self._env,
+                self._voters[leader],
+                f"node-{self._node}",
+                lambda link: self._connection_closed(leader, link),
+                _RESPONSE_TIMEOUT,
             )
 
-        def told(answer: Message | None) -> None:
-            if answer is None:
-                self._answered(call, KafkaError(ErrorCode.NOT_CONTROLLER))
+        def on_response(response: Message | None) -> None:
+            if response is None:
+                self._on_response(call, KafkaError(ErrorCode.NOT_CONTROLLER))
             elif own is None or call.api in _INTERNAL:
-                self._answered(call, answer)
+                self._on_response(call, response)
             else:
                 # the client may ask this broker next for what it has just made
-                own.catch_up(lambda: self._answered(call, answer))
+                own.catch_up(lambda: self._on_response(call, response))
 
-        link.send_request(call.api, VERSIONS[call.api], call.message, told)
+        link.send_request(call.api, VERSIONS[call.api], call.message, on_response)
 
-    def _lost(self, leader: int, link: NodeConnection) -> None:
+    def _connection_closed(self, leader: int, link: NodeConnection) -> None:
         if self._links.get(leader) is link:
             del self._links[leader]
             if not self._stopped:
                 self.moved()
 
-    def _answered(self, call: _Call, answer: Message | KafkaError) -> None:
+    def _on_response(self, call: _Call, response: Message | KafkaError) -> None:
         if call.done:
             return
-        if refused(answer):
+        if is_not_controller(response):
             call.sent = False
-            self._turn += 1
-            self._pause()
+            self._next_voter += 1
+            self._back_off()
         else:
-            self._end(call, answer)
+            self._end(call, response)
 
-    def _end(self, call: _Call, answer: Message | KafkaError) -> None:
+    def _end(self, call: _Call, response: Message | KafkaError) -> None:
         if call.done:
             return
         call.done = True
         if call.timer is not None:
             call.timer.cancel()
         del self._calls[call]
-        call.answered(answer)
+        call.callback(response)
 
-    def _pause(self) -> None:
+    def _back_off(self) -> None:
         if self._timer is None and not self._stopped:
-            self._timer = self._env.call_at(self._env.now() + _PAUSE, self.go_on)
+            self._timer = self._env.call_at(self._env.now() + _RETRY_BACKOFF, self.send_pending)
 
     def stop(self) -> None:
         """Calls that wait are not answered any more."""
@@ -176,20 +180,20 @@ class Channel:
             link.abort()
 
 
-def _complete(api: Api, answer: Message | KafkaError) -> Message | KafkaError:
-    return answer if isinstance(answer, KafkaError) else complete_response(api, VERSIONS[api], answer)
+def _complete(api: Api, response: Message | KafkaError) -> Message | KafkaError:
+    return response if isinstance(response, KafkaError) else complete_response(api, VERSIONS[api], response)
 
 
-def refused(answer: Message | KafkaError) -> bool:
+def is_not_controller(response: Message | KafkaError) -> bool:
     """Whether the one that was asked does not lead. Some answers say so of each thing that was asked for, instead of once."""
-    if isinstance(answer, KafkaError):
-        return answer.code == ErrorCode.NOT_CONTROLLER
-    if answer.get("error_code", ErrorCode.NONE) == ErrorCode.NOT_CONTROLLER:
+    if isinstance(response, KafkaError):
+        return response.code == ErrorCode.NOT_CONTROLLER
+    if response.get("error_code", ErrorCode.NONE) == ErrorCode.NOT_CONTROLLER:
         return True
     return any(
         isinstance(rows, list)
         and bool(rows)
         and isinstance(rows[0], dict)
         and rows[0].get("error_code") == ErrorCode.NOT_CONTROLLER
-        for rows in answer.values()
+        for rows in response.values()
     )

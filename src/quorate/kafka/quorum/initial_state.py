@@ -7,33 +7,35 @@ had committed, for that was on a majority too.
 from collections.abc import Callable, Mapping
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.kafka.controller.metadata_fetch import LEGACY, TOPIC
+from quorate.kafka.controller.metadata_fetch import KRAFT_SNAPSHOT, TOPIC
 from quorate.kafka.controller.versions import VERSIONS
 from quorate.kafka.metadata.snapshot import snapshot
 from quorate.kafka.network.network_client import NodeConnection
 from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.quorum.kraft_import import Legacy
+from quorate.kafka.quorum.kraft_import import KraftMetadata
 
-_SILENCE = 2_000 * MILLISECOND
-_PAUSE = 50 * MILLISECOND
+_RESPONSE_TIMEOUT = 2_000 * MILLISECOND
+_RETRY_BACKOFF = 50 * MILLISECOND
 
-Found = Callable[[bytes], None]
+SnapshotCallback = Callable[[bytes], None]
 """Called with a snapshot of the metadata; empty if there is none."""
 
 
-class Origin:
+class InitialState:
     """``own``: of this node's folder. ``voters``: the controllers' addresses, this one's among them."""
 
-    def __init__(self, env: Environment, node: int, voters: Mapping[int, tuple[str, int]], own: Legacy | None) -> None:
+    def __init__(
+        self, env: Environment, node: int, voters: Mapping[int, tuple[str, int]], own: KraftMetadata | None
+    ) -> None:
         self.data = b"" if own is None else b"".join(snapshot(own.image))
         """What this controller offers the others."""
-        self.reach = (-1, -1) if own is None else (own.epoch, own.end)
+        self.log_end = (-1, -1) if own is None else (own.epoch, own.end)
         self._env = env
         self._node = node
         self._voters = voters
         self._search: _Search | None = None
 
-    def find(self, found: Found) -> None:
+    def find(self, found: SnapshotCallback) -> None:
         """As the leader. Another call ends the search before."""
         self.stop()
         self._search = _Search(self._env, self._node, self._voters, self, found)
@@ -46,57 +48,66 @@ class Origin:
 
 class _Search:
     def __init__(
-        self, env: Environment, node: int, voters: Mapping[int, tuple[str, int]], origin: Origin, found: Found
+        self,
+        env: Environment,
+        node: int,
+        voters: Mapping[int, tuple[str, int]],
+        initial: InitialState,
+        found: SnapshotCallback,
     ) -> None:
         self._env = env
         self._node = node
         self._found = found
         self._missing = len(voters) // 2
         """Answers that are still needed for a majority."""
-        self._reach, self._best = origin.reach, origin.data
+        self._log_end, self._best = initial.log_end, initial.data
         self._links: dict[int, NodeConnection] = {}
         self._stopped = False
         if not self._missing:
             self._end()
         for other, address in voters.items():
             if other != node and not self._stopped:
-                self._ask(other, address)
+                self._fetch_from(other, address)
 
-    def _ask(self, other: int, address: tuple[str, int]) -> None:
+    def _fetch_from(self, other: int, address: tuple[str, int]) -> None:
         if self._stopped:
             return
         parts: list[bytes] = []
 
         def lost(_: NodeConnection) -> None:
             if self._links.pop(other, None) is not None and not self._stopped:
-                self._env.call_at(self._env.now() + _PAUSE, lambda: self._ask(other, address))
+                self._env.call_at(self._env.now() + _RETRY_BACKOFF, lambda: self._fetch_from(other, address))
 
-        def told(answer: Message | None) -> None:
-            if answer is None or self._stopped:
+        def on_response(response: Message | None) -> None:
+            if response is None or self._stopped:
                 return
-            row = answer["topics"][0]["partitions"][0]
-            reach = row["snapshot_id"]["epoch"], row["snapshot_id"]["end_offset"]
+            row = response["topics"][0]["partitions"][0]
+            log_end = row["snapshot_id"]["epoch"], row["snapshot_id"]["end_offset"]
             if row["error_code"] == ErrorCode.NONE:
                 parts.append(row["unaligned_records"])
-                if reach > self._reach and sum(map(len, parts)) < row["size"]:
-                    ask()
+                if log_end > self._log_end and sum(map(len, parts)) < row["size"]:
+                    fetch_next_part()
                     return
             del self._links[other]
             link.abort()
-            if reach > self._reach:
-                self._reach, self._best = reach, b"".join(parts)
+            if log_end > self._log_end:
+                self._log_end, self._best = log_end, b"".join(parts)
             self._missing -= 1
             if not self._missing:
                 self._end()
 
-        def ask() -> None:
+        def fetch_next_part() -> None:
             position = sum(map(len, parts))
-            partition = {"partition": 0, "snapshot_id": {"end_offset": LEGACY, "epoch": 0}, "position": position}
+            partition = {
+                "partition": 0,
+                "snapshot_id": {"end_offset": KRAFT_SNAPSHOT, "epoch": 0},
+                "position": position,
+            }
             request = {"replica_id": self._node, "topics": [{"name": TOPIC, "partitions": [partition]}]}
-            link.send_request(Api.FETCH_SNAPSHOT, VERSIONS[Api.FETCH_SNAPSHOT], request, told)
+            link.send_request(Api.FETCH_SNAPSHOT, VERSIONS[Api.FETCH_SNAPSHOT], request, on_response)
 
-        link = self._links[other] = NodeConnection(self._env, address, f"node-{self._node}", lost, _SILENCE)
-        ask()
+        link = self._links[other] = NodeConnection(self._env, address, f"node-{self._node}", lost, _RESPONSE_TIMEOUT)
+        fetch_next_part()
 
     def _end(self) -> None:
         self.stop()

@@ -22,14 +22,14 @@ log = getLogger(__name__)
 FOLDER = "__cluster_metadata-0"
 _CHECKPOINT = re.compile(r"(\d{20})-(\d{10})\.checkpoint")
 _SEGMENT = re.compile(r"(\d{20})\.log")
-_PIECE = 8 << 20
+_READ_SIZE = 8 << 20
 """Bytes that are read at once, if no batch is longer."""
-_OPENED_MAX = 1 << 30
+_DECOMPRESSED_MAX = 1 << 30
 _VOTERS = 6
 """The type of the control record that names the controllers."""
 
 
-class Legacy:
+class KraftMetadata:
     """``epoch`` and ``end``: how far this controller's copy of Kafka's log went. The one that went furthest has everything that was committed."""
 
     __slots__ = ("end", "epoch", "image", "voters")
@@ -42,7 +42,7 @@ class Legacy:
         """The controllers' addresses, if the log has them: of clusters that were formatted with ``--standalone`` or ``--initial-controllers``."""
 
 
-def read(disk: Disk, cluster_id: str) -> Legacy | None:
+def read(disk: Disk, cluster_id: str) -> KraftMetadata | None:
     """``disk``: of FOLDER. None if Kafka left nothing. Raises StorageError, CorruptionError."""
     names = disk.list("")
     checkpoints = [match for match in map(_CHECKPOINT.fullmatch, names) if match is not None]
@@ -63,13 +63,13 @@ def read(disk: Disk, cluster_id: str) -> Legacy | None:
 
 class _Reader:
     def __init__(self, image: MetadataImage) -> None:
-        self.found = Legacy(image)
+        self.found = KraftMetadata(image)
         self._dropped: Counter[str] = Counter()
         self._transaction: list[tuple[int, MetadataRecord]] | None = None
         """Records that count only if their end comes."""
 
     def file(self, disk: Disk, name: str, *, checkpoint: bool = False) -> None:
-        at, length, size = 0, _PIECE, disk.size(name)
+        at, length, size = 0, _READ_SIZE, disk.size(name)
         try:
             while at < size:
                 data = disk.read(name, at, length)
@@ -94,7 +94,7 @@ class _Reader:
             if batch.next_offset <= found.end:
                 return
             found.end, found.epoch = batch.next_offset, max(found.epoch, batch.leader_epoch)
-        for record in records(data, at, batch, _OPENED_MAX):
+        for record in records(data, at, batch, _DECOMPRESSED_MAX):
             if batch.control:
                 if record.key is not None and int.from_bytes(record.key[2:4]) == _VOTERS:
                     self._voters(record.value or b"")
@@ -131,7 +131,7 @@ class _Reader:
         else:
             self._dropped[name] += 1
 
-    def finish(self) -> Legacy:
+    def finish(self) -> KraftMetadata:
         image = self.found.image
         for name in _unsupported(image):
             log.info("the cluster had finalized %s %d, which we do not have", name, image.features.pop(name))

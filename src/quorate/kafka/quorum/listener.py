@@ -3,11 +3,11 @@
 from typing import TYPE_CHECKING
 
 from quorate.common.environment import Environment
-from quorate.kafka.apis.admin.describe_configs import DescribingApis
+from quorate.kafka.apis.admin.describe_configs import DescribeConfigsApis
 from quorate.kafka.controller.bootstrap import SUPPORTED
 from quorate.kafka.controller.dispatch import HANDLERS
 from quorate.kafka.controller.node_ids import node_of
-from quorate.kafka.controller.service import ControllerService
+from quorate.kafka.controller.service import QuorumController
 from quorate.kafka.network.dispatch import Dispatcher
 from quorate.kafka.network.error_response import controller_error_response
 from quorate.kafka.network.request import Request, RequestChannel
@@ -22,17 +22,17 @@ _BROKERS, _CONTROLLERS = 1, 2
 """Types of endpoints, in DescribeCluster."""
 
 
-class ControllerPort:
+class ControllerApis:
     """``accept()``: a handler for one connection, as ``Environment.listen`` wants it."""
 
-    def __init__(self, env: Environment, config: "ServerConfig", service: ControllerService) -> None:
+    def __init__(self, env: Environment, config: "ServerConfig", service: QuorumController) -> None:
         self._service = service
         self.dispatcher = Dispatcher(config.node_id, service.image, SUPPORTED)
-        apis = {Api.BROKER_REGISTRATION, Api.BROKER_HEARTBEAT, *service.others, *HANDLERS}
+        apis = {Api.BROKER_REGISTRATION, Api.BROKER_HEARTBEAT, *service.leader_handlers, *HANDLERS}
         self.dispatcher.add(dict.fromkeys(apis, self._run))
-        self.dispatcher.add(service.feed.handlers())
+        self.dispatcher.add(service.fetch_apis.handlers())
         self.dispatcher.add({Api.DESCRIBE_CLUSTER: self._describe})
-        self.dispatcher.add(DescribingApis(config, service.image).handlers())
+        self.dispatcher.add(DescribeConfigsApis(config, service.image).handlers())
         self._connections = SocketServer(env, config, self.dispatcher.run)
         self._brokers: dict[RequestChannel, int] = {}
         """Which broker speaks over which connection."""
@@ -63,24 +63,24 @@ class ControllerPort:
     def _run(self, request: Request) -> None:
         api, message = request.header.api, request.message
         if api in (Api.BROKER_REGISTRATION, Api.BROKER_HEARTBEAT):
-            self._heard(request.connection, message["broker_id"])
+            self._track_broker(request.connection, message["broker_id"])
 
-        def answered(answer: Message | KafkaError) -> None:
+        def respond(response: Message | KafkaError) -> None:
             request.respond(
-                controller_error_response(api, message, answer) if isinstance(answer, KafkaError) else answer
+                controller_error_response(api, message, response) if isinstance(response, KafkaError) else response
             )
 
-        self._service.request(api, message, answered)
+        self._service.request(api, message, respond)
 
-    def _heard(self, connection: RequestChannel, broker: int) -> None:
-        def left() -> None:
+    def _track_broker(self, connection: RequestChannel, broker: int) -> None:
+        def closed() -> None:
             del self._brokers[connection]
             if broker not in self._brokers.values():
                 self._service.dropped(broker)
 
         if connection not in self._brokers:
             self._brokers[connection] = broker
-            connection.close_callbacks[left] = None
+            connection.close_callbacks[closed] = None
 
     def close(self) -> None:
         self._connections.close()

@@ -15,16 +15,16 @@ from quorate.consensus.state_machine import LogReplica
 from quorate.errors import UsageError
 from quorate.kafka.controller.broker_heartbeats import SILENCE
 from quorate.kafka.controller.node_ids import node_of, sid_of
-from quorate.kafka.controller.service import ControllerService
+from quorate.kafka.controller.service import QuorumController
 from quorate.kafka.metadata.image import MetadataListener
 from quorate.kafka.protocol import Message
 from quorate.kafka.quorum import kraft_import
-from quorate.kafka.quorum.authentication import Guard
-from quorate.kafka.quorum.auto_join import Joiner
-from quorate.kafka.quorum.channel import Channel
-from quorate.kafka.quorum.initial_state import Origin
-from quorate.kafka.quorum.listener import ControllerPort
-from quorate.kafka.quorum.voters import GROUP, Quorum, addresses
+from quorate.kafka.quorum.authentication import AuthenticatingEnvironment
+from quorate.kafka.quorum.auto_join import AutoJoiner
+from quorate.kafka.quorum.channel import ControllerChannel
+from quorate.kafka.quorum.initial_state import InitialState
+from quorate.kafka.quorum.listener import ControllerApis
+from quorate.kafka.quorum.voters import GROUP, QuorumApis, addresses
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
@@ -57,8 +57,8 @@ class ControllerMember:
         """``directory``: the id of the folder with the metadata. ``role_changed`` is called when another node leads, or none."""
         self._config = config
         self._cluster_id = cluster_id
-        self._tell_role = role_changed
-        self._services: list[ControllerService] = []
+        self._on_role_change = role_changed
+        self._services: list[QuorumController] = []
         self._lost: dict[int, int] = {}
         """Other controllers whose connection ended, and when (nanoseconds)."""
         folder = f"{config.metadata_dir}/{FOLDER}"
@@ -75,9 +75,11 @@ class ControllerMember:
                 f"{config.file}: the numbers of the controllers are not known: set controller.quorum.voters, or format {config.metadata_dir} with Kafka's tool;"
                 " a node that is to join a running cluster has controller.quorum.auto.join.enable=true"
             )
-        self._origin = Origin(env, config.node_id, config.voters, own)
-        asks = config.controller_listeners[0].protocol.startswith("SASL")
-        self._guard = Guard(env, config) if asks or config.get("authorizer.class.name") else None
+        self._initial_state = InitialState(env, config.node_id, config.voters, own)
+        requires_sasl = config.controller_listeners[0].protocol.startswith("SASL")
+        self._guard = (
+            AuthenticatingEnvironment(env, config) if requires_sasl or config.get("authorizer.class.name") else None
+        )
         self._host = _Host(
             self._guard or env,
             journal,
@@ -89,28 +91,30 @@ class ControllerMember:
             link_lost=self._link_lost,
         )
         (self.service,) = self._services
-        self.service.feed.legacy = (*self._origin.reach, self._origin.data)
+        self.service.fetch_apis.kraft_snapshot = (*self._initial_state.log_end, self._initial_state.data)
         self.image = self.service.image
-        self.quorum = Quorum(self._host, self.image, config.controller_listeners[0].name)
-        self.service.others = self.quorum.handlers()
-        self.controllers = Channel(env, config.node_id, config.voters, lambda: self.leader, self.service)
-        self.port = ControllerPort(env, config, self.service)
-        self._joiner = Joiner(env, self.controllers, _wish(config, cluster_id, directory), self._is_member)
+        self.quorum = QuorumApis(self._host, self.image, config.controller_listeners[0].name)
+        self.service.leader_handlers = self.quorum.handlers()
+        self.controllers = ControllerChannel(env, config.node_id, config.voters, lambda: self.leader, self.service)
+        self.port = ControllerApis(env, config, self.service)
+        self._joiner = AutoJoiner(
+            env, self.controllers, _add_voter_request(config, cluster_id, directory), self._is_member
+        )
         self._host.links.fallback = self.port.accept
         if self._guard is not None:
             self._guard.watch(self.image)
             self.listen(self._guard.authorizer)
 
-    def _service(self, env: Environment, replica: LogReplica) -> ControllerService:
+    def _service(self, env: Environment, replica: LogReplica) -> QuorumController:
         config = self._config
-        service = ControllerService(
+        service = QuorumController(
             env,
             replica,
             self._cluster_id,
             config.get,
             self._missing,
             self.voters,
-            self._origin.find,
+            self._initial_state.find,
             self._role_changed,
         )
         self._services.append(service)
@@ -124,7 +128,7 @@ class ControllerMember:
         return node == self._config.node_id or self._host.linked(sid_of(node))
 
     def _missing(self, broker: int) -> int | None:
-        """``ControllerService``'s ``missing``."""
+        """``QuorumController``'s ``missing``."""
         if broker not in self.voters() or self._present(broker):
             return None
         return SILENCE if self._host.links.timed_out(sid_of(broker)) else 0
@@ -142,9 +146,9 @@ class ControllerMember:
         self.service.dropped(node_of(sid), SILENCE)
 
     def _role_changed(self) -> None:
-        self.controllers.learn(addresses(self._host))
-        self.controllers.go_on()
-        self._tell_role()
+        self.controllers.update_voters(addresses(self._host))
+        self.controllers.send_pending()
+        self._on_role_change()
 
     @property
     def leader(self) -> int:
@@ -163,7 +167,7 @@ class ControllerMember:
 
     def stop(self) -> None:
         self._joiner.stop()
-        self._origin.stop()
+        self._initial_state.stop()
         self.controllers.stop()
         self.port.close()
         if self._guard is not None:
@@ -211,7 +215,7 @@ def _host_settings(config: "ServerConfig", cluster_id: str) -> HostSettings:
     )
 
 
-def _wish(config: "ServerConfig", cluster_id: str, directory: bytes) -> Message:
+def _add_voter_request(config: "ServerConfig", cluster_id: str, directory: bytes) -> Message:
     """AddRaftVoter for this node."""
     listener = config.controller_listeners[0]
     host, port = listener.advertised or (listener.host, listener.port)

@@ -13,7 +13,7 @@ from quorate.kafka.metadata.replay import replay
 from quorate.kafka.metadata.snapshot import SnapshotLoader
 from quorate.kafka.network.network_client import NodeConnection
 from quorate.kafka.protocol import Api, ErrorCode, Message
-from quorate.kafka.quorum.channel import Channel
+from quorate.kafka.quorum.channel import ControllerChannel
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
@@ -21,22 +21,22 @@ if TYPE_CHECKING:
 log = getLogger(__name__)
 
 _WAIT_MS = 1_000
-_SILENCE = 3_000 * MILLISECOND
-_ALONE = 1_000 * MILLISECOND
+_RESPONSE_TIMEOUT = 3_000 * MILLISECOND
+_LEADERLESS_MAX = 1_000 * MILLISECOND
 """A controller that has known no leader for so long may be cut from the others, and another one be followed."""
-_PAUSE = 50 * MILLISECOND
+_RETRY_BACKOFF = 50 * MILLISECOND
 """Before the next controller is tried."""
 
 
-class Observer:
+class MetadataObserver:
     def __init__(self, env: Environment, config: "ServerConfig", cluster_id: str) -> None:
         self.image = MetadataImage(cluster_id)
-        self.controllers = Channel(env, config.node_id, config.voters, lambda: self.leader, None)
+        self.controllers = ControllerChannel(env, config.node_id, config.voters, lambda: self.leader, None)
         self.leader = NO_LEADER
         self._env = env
         self._node = config.node_id
         self._servers = list(config.voters.values())
-        self._turn = config.node_id
+        self._next_server = config.node_id
         """Brokers begin with different controllers."""
         self._link: NodeConnection | None = None
         self._listeners: list[MetadataListener] = []
@@ -74,20 +74,20 @@ class Observer:
 
     def _connect(self) -> None:
         self._timer = None
-        self._turn += 1
-        server = self._servers[self._turn % len(self._servers)]
-        self._link = NodeConnection(self._env, server, f"node-{self._node}", self._lost, _SILENCE)
+        self._next_server += 1
+        server = self._servers[self._next_server % len(self._servers)]
+        self._link = NodeConnection(self._env, server, f"node-{self._node}", self._connection_closed, _RESPONSE_TIMEOUT)
         self._led_at = self._env.now()
-        self._ask()
+        self._fetch()
 
-    def _lost(self, link: NodeConnection) -> None:
+    def _connection_closed(self, link: NodeConnection) -> None:
         if link is self._link and not self._stopped:
             log.info("controller at %s:%d is gone", *link.address)
             self._link = None
             self._restorer = None
-            self._timer = self._env.call_at(self._env.now() + _PAUSE, self._connect)
+            self._timer = self._env.call_at(self._env.now() + _RETRY_BACKOFF, self._connect)
 
-    def _ask(self) -> None:
+    def _fetch(self) -> None:
         assert self._link is not None
         partition = {"partition": 0, "fetch_offset": self.image.offset + 1, "partition_max_bytes": 1 << 20}
         request = {
@@ -95,34 +95,34 @@ class Observer:
             "min_bytes": 1,
             "topics": [{"topic_id": TOPIC_ID, "partitions": [partition]}],
         }
-        self._link.send_request(Api.FETCH, VERSIONS[Api.FETCH], request, self._answered)
+        self._link.send_request(Api.FETCH, VERSIONS[Api.FETCH], request, self._on_fetch)
 
-    def _answered(self, answer: Message | None) -> None:
-        if answer is None or self._stopped:
+    def _on_fetch(self, response: Message | None) -> None:
+        if response is None or self._stopped:
             return
-        partition = answer["responses"][0]["partitions"][0]
-        controllers = {row["node_id"]: (row["host"], row["port"]) for row in answer["node_endpoints"]}
+        partition = response["responses"][0]["partitions"][0]
+        controllers = {row["node_id"]: (row["host"], row["port"]) for row in response["node_endpoints"]}
         if controllers:
-            self.controllers.learn(controllers)
+            self.controllers.update_voters(controllers)
             self._servers = list(controllers.values())
         leader = partition["current_leader"]["leader_id"]
         now = self._env.now()
         if leader != NO_LEADER:
             self._led_at = now
-        elif now - self._led_at >= _ALONE and len(self._servers) > 1:
+        elif now - self._led_at >= _LEADERLESS_MAX and len(self._servers) > 1:
             assert self._link is not None
             self._link.abort()
             return
         if leader != self.leader:
             self.leader = leader
-            self.controllers.go_on()
+            self.controllers.send_pending()
         end = partition["snapshot_id"]["end_offset"]
         if end >= 0:
             self._restorer = SnapshotLoader(self.image.cluster_id)
-            self._ask_snapshot(end, 0)
+            self._fetch_snapshot(end, 0)
             return
         self._apply(partition["records"] or b"")
-        self._ask()
+        self._fetch()
 
     def _apply(self, entries: bytes) -> None:
         """Raises RemoteProtocolError."""
@@ -135,37 +135,37 @@ class Observer:
                 raise RemoteProtocolError(f"metadata from offset {first}, expected {self.image.offset + 1}")
             replay(self.image, unpack_entry(entries[at : at + length]), delta)
             at += length
-        self._tell(delta)
+        self._publish(delta)
 
-    def _tell(self, delta: MetadataDelta) -> None:
+    def _publish(self, delta: MetadataDelta) -> None:
         if delta:
             for listener in self._listeners:
                 listener.metadata_changed(self.image, delta)
 
     # ---- snapshots
 
-    def _ask_snapshot(self, end: int, position: int) -> None:
+    def _fetch_snapshot(self, end: int, position: int) -> None:
         assert self._link is not None
         partition = {"partition": 0, "snapshot_id": {"end_offset": end, "epoch": 0}, "position": position}
         request = {"replica_id": self._node, "topics": [{"name": TOPIC, "partitions": [partition]}]}
-        self._link.send_request(Api.FETCH_SNAPSHOT, VERSIONS[Api.FETCH_SNAPSHOT], request, self._snapshot_answered)
+        self._link.send_request(Api.FETCH_SNAPSHOT, VERSIONS[Api.FETCH_SNAPSHOT], request, self._on_snapshot)
 
-    def _snapshot_answered(self, answer: Message | None) -> None:
+    def _on_snapshot(self, response: Message | None) -> None:
         restorer = self._restorer
-        if answer is None or restorer is None or self._stopped:
+        if response is None or restorer is None or self._stopped:
             return
-        partition = answer["topics"][0]["partitions"][0]
+        partition = response["topics"][0]["partitions"][0]
         if partition["error_code"] != ErrorCode.NONE:
             # there is a newer one
             self._restorer = None
-            self._ask()
+            self._fetch()
             return
         data = partition["unaligned_records"]
         position = partition["position"] + len(data)
         try:
             restorer.feed(data)
             if position < partition["size"]:
-                self._ask_snapshot(partition["snapshot_id"]["end_offset"], position)
+                self._fetch_snapshot(partition["snapshot_id"]["end_offset"], position)
                 return
             restorer.finish()
         except CorruptionError as error:
@@ -174,5 +174,5 @@ class Observer:
         self.image.replace_with(restorer.image)
         delta = MetadataDelta()
         delta.is_snapshot = True
-        self._tell(delta)
-        self._ask()
+        self._publish(delta)
+        self._fetch()

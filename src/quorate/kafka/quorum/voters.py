@@ -18,8 +18,8 @@ GROUP = 1
 DIRECTORY = "directory"
 """What a member that was added has beside its address: the id of its metadata's folder."""
 _UNKNOWN = bytes(16)
-_PATIENCE = 30_000 * MILLISECOND
-_ROUND = 16
+_TIMEOUT = 30_000 * MILLISECOND
+_MEMBER_BITS = 16
 """Of a ballot, the bits that name the member."""
 
 
@@ -31,7 +31,7 @@ def addresses(host: Host) -> dict[int, tuple[str, int]]:
     return found
 
 
-class Quorum:
+class QuorumApis:
     """``listener``: the name of the controllers' listener."""
 
     def __init__(self, host: Host, image: MetadataImage, listener: str) -> None:
@@ -50,7 +50,7 @@ class Quorum:
     @property
     def epoch(self) -> int:
         """Grows with every election, as far as this member knows."""
-        return self._host.groups[GROUP].peer.acceptor.promised >> _ROUND
+        return self._host.groups[GROUP].peer.acceptor.promised >> _MEMBER_BITS
 
     # ---- members
 
@@ -58,69 +58,69 @@ class Quorum:
         members = self._host.groups[GROUP].peer.members
         return next((member for member in members if member.sid == sid_of(node)), None)
 
-    def _add(self, request: Message, answered: ResponseCallback) -> None:
+    def _add(self, request: Message, callback: ResponseCallback) -> None:
         node, directory = request["voter_id"], id_text(request["voter_directory_id"])
         found = [row for row in request["listeners"] if row["name"].upper() == self._listener]
-        if self._foreign(request, answered):
+        if self._reject_other_cluster(request, callback):
             return
         if not found:
             text = f"Add voter request didn't include the endpoint for the default listener {self._listener}"
-            answered(_error(ErrorCode.INVALID_REQUEST, text))
+            callback(_error(ErrorCode.INVALID_REQUEST, text))
         elif self._member(node) is not None:
             numbers = ", ".join(str(node_of(member.sid)) for member in self._host.groups[GROUP].peer.members)
             text = f"The voter id for ReplicaKey(id={node}, directoryId={directory}) is already part of the set of voters [{numbers}]."
-            answered(_error(ErrorCode.DUPLICATE_VOTER, text))
+            callback(_error(ErrorCode.DUPLICATE_VOTER, text))
         else:
-            patience = request["timeout_ms"] * MILLISECOND or _PATIENCE
+            timeout = request["timeout_ms"] * MILLISECOND or _TIMEOUT
             member = PaxosMember(sid_of(node), {PEER: f"{found[0]['host']}:{found[0]['port']}", DIRECTORY: directory})
-            self._host.add_member(GROUP, member, patience, _ended(answered))
+            self._host.add_member(GROUP, member, timeout, _completion(callback))
 
-    def _remove(self, request: Message, answered: ResponseCallback) -> None:
+    def _remove(self, request: Message, callback: ResponseCallback) -> None:
         node, directory = request["voter_id"], request["voter_directory_id"]
         member, host = self._member(node), self._host
-        if self._foreign(request, answered):
+        if self._reject_other_cluster(request, callback):
             return
         if member is None or directory != _directory(member):
             text = f"Cannot remove voter ReplicaKey(id={node}, directoryId={id_text(directory)}) from the set of voters"
-            answered(_error(ErrorCode.VOTER_NOT_FOUND, text))
+            callback(_error(ErrorCode.VOTER_NOT_FOUND, text))
         elif member.sid == host.settings.sid:
-            self._leave(answered)
+            self._resign(callback)
         elif host.linked(member.sid) and node in self._image.brokers and not self._image.brokers[node].fenced:
             text = f"Node {node} is a broker, too, and knows the metadata as a controller only: stop it first."
-            answered(_error(ErrorCode.INVALID_REQUEST, text))
+            callback(_error(ErrorCode.INVALID_REQUEST, text))
         else:
-            host.remove_member(GROUP, member.sid, _PATIENCE, _ended(answered))
+            host.remove_member(GROUP, member.sid, _TIMEOUT, _completion(callback))
 
-    def _leave(self, answered: ResponseCallback) -> None:
+    def _resign(self, callback: ResponseCallback) -> None:
         """Another controller has to lead first; it is asked again then."""
         host = self._host
         others = [member.sid for member in host.groups[GROUP].peer.members if host.linked(member.sid)]
         if not others:
-            answered(_error(ErrorCode.INVALID_REQUEST, "The last controller cannot be removed."))
+            callback(_error(ErrorCode.INVALID_REQUEST, "The last controller cannot be removed."))
             return
-        host.hand_over(GROUP, others[0], lambda error: answered(KafkaError(ErrorCode.NOT_CONTROLLER)))
+        host.hand_over(GROUP, others[0], lambda error: callback(KafkaError(ErrorCode.NOT_CONTROLLER)))
 
-    def _foreign(self, request: Message, answered: ResponseCallback) -> bool:
+    def _reject_other_cluster(self, request: Message, callback: ResponseCallback) -> bool:
         foreign = request["cluster_id"] not in (None, self._image.cluster_id)
         if foreign:
-            answered(_error(ErrorCode.INCONSISTENT_CLUSTER_ID, None))
+            callback(_error(ErrorCode.INCONSISTENT_CLUSTER_ID, None))
         return foreign
 
     # ---- DescribeQuorum
 
-    def _describe(self, request: Message, answered: ResponseCallback) -> None:
+    def _describe(self, request: Message, callback: ResponseCallback) -> None:
         wanted = [
             (topic["topic_name"], row["partition_index"]) for topic in request["topics"] for row in topic["partitions"]
         ]
         if wanted != [(TOPIC, 0)]:
-            answered({"error_code": ErrorCode.NONE, "topics": [_unknown(topic) for topic in request["topics"]]})
+            callback({"error_code": ErrorCode.NONE, "topics": [_unknown(topic) for topic in request["topics"]]})
             return
         nodes = [
             {"node_id": node, "listeners": [{"name": self._listener, "host": host, "port": port}]}
             for node, (host, port) in addresses(self._host).items()
         ]
         topics = [{"topic_name": TOPIC, "partitions": [self._partition()]}]
-        answered({"error_code": ErrorCode.NONE, "topics": topics, "nodes": nodes})
+        callback({"error_code": ErrorCode.NONE, "topics": topics, "nodes": nodes})
 
     def _partition(self) -> Message:
         """How far a voter lags is known in entries of our log, each of which has one record or more."""
@@ -171,16 +171,16 @@ def _error(code: ErrorCode, text: str | None) -> Message:
     return {"error_code": code, "error_message": text}
 
 
-def _ended(answered: ResponseCallback) -> Callable[[QuorateError | None], None]:
+def _completion(callback: ResponseCallback) -> Callable[[QuorateError | None], None]:
     """Answers when a change of members is chosen, or has failed."""
 
     def ended(error: QuorateError | None) -> None:
         if isinstance(error, LocalProtocolError):
-            answered(KafkaError(ErrorCode.NOT_CONTROLLER))
+            callback(KafkaError(ErrorCode.NOT_CONTROLLER))
         elif error is None:
-            answered({"error_code": ErrorCode.NONE})
+            callback({"error_code": ErrorCode.NONE})
         else:
             code = ErrorCode.INVALID_REQUEST if isinstance(error, UsageError) else ErrorCode.REQUEST_TIMED_OUT
-            answered(_error(code, str(error)))
+            callback(_error(code, str(error)))
 
     return ended

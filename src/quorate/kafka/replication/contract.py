@@ -7,11 +7,11 @@ from collections.abc import Callable
 from enum import IntEnum
 from typing import Protocol
 
-Alive = Callable[[int], int | None]
+BrokerEpochLookup = Callable[[int], int | None]
 """The broker epoch of a broker that may be in sync: registered, neither fenced nor shutting down; None for any other (``Image.broker_epoch``)."""
 
 
-class Epochs(Protocol):
+class LeaderEpochLookup(Protocol):
     """The log's leader epochs, each with the offset of its first record (``leader-epoch-checkpoint``)."""
 
     @property
@@ -28,13 +28,13 @@ class Epochs(Protocol):
         """``epoch`` begins at ``start``, if it is newer than all that are known."""
 
 
-class Log(Protocol):
+class ReplicaLog(Protocol):
     """What a replica reads of its log, and the high watermark, which it keeps there."""
 
     high_watermark: int
 
     @property
-    def epochs(self) -> Epochs: ...
+    def epochs(self) -> LeaderEpochLookup: ...
 
     @property
     def start_offset(self) -> int: ...
@@ -86,7 +86,7 @@ class FetchPosition:
         """The epoch of the leader that is asked (``current_leader_epoch``)."""
 
 
-class Diverging:
+class DivergingEpoch:
     """The leader's answer to a follower whose log it can't go on from: no records, and where the logs part (``diverging_epoch`` in Fetch).
 
     With ``out_of_range`` the error is OFFSET_OUT_OF_RANGE, ``epoch`` is -1 and ``end_offset`` the leader's log end. The answer's
@@ -101,7 +101,7 @@ class Diverging:
         self.out_of_range = out_of_range
 
 
-class Action(IntEnum):
+class FollowerAction(IntEnum):
     """What the follower's log has to do with the leader's answer, together with an offset."""
 
     APPEND = 0
@@ -127,7 +127,7 @@ class HighWatermark:
 
 class ProposeIsr:
     """Ask the controller for these in-sync replicas with AlterPartition (``leader_recovery_state`` 0), and bring the answer with this object to
-    ``Partition.altered``."""
+    ``Partition.on_alter_partition``."""
 
     __slots__ = ("damaged", "isr", "leader_epoch", "partition_epoch")
 

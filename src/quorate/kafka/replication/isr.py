@@ -12,14 +12,14 @@ from quorate.kafka.config.replication import ReplicationSettings
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
 from quorate.kafka.replication.contract import (
-    Alive,
-    Diverging,
+    BrokerEpochLookup,
+    DivergingEpoch,
     Event,
     HighWatermark,
-    Log,
     ProposeIsr,
+    ReplicaLog,
 )
-from quorate.kafka.replication.follower_state import NEVER, Progress
+from quorate.kafka.replication.follower_state import NEVER, FollowerState
 
 REJECTED = frozenset((ErrorCode.OPERATION_NOT_ATTEMPTED, ErrorCode.INELIGIBLE_REPLICA))
 """The proposal was not carried out, and never will be."""
@@ -37,15 +37,15 @@ OUTDATED = frozenset(
 """The controller knows more than we do: the proposal stands, and counts, until its metadata comes."""
 
 
-class Leadership:
+class LeaderState:
     """One leader epoch of ours."""
 
     __slots__ = (
         "alive",
         "broker",
+        "epoch_start_offset",
         "events",
         "expanding",
-        "first",
         "followers",
         "log",
         "pending",
@@ -60,8 +60,8 @@ class Leadership:
         broker: int,
         state: PartitionState,
         settings: ReplicationSettings,
-        alive: Alive,
-        log: Log,
+        alive: BrokerEpochLookup,
+        log: ReplicaLog,
         events: list[Event],
     ) -> None:
         self.broker = broker
@@ -70,16 +70,16 @@ class Leadership:
         self.alive = alive
         self.log = log
         self.events = events
-        self.first = log.end_offset
+        self.epoch_start_offset = log.end_offset
         """Where this epoch begins."""
-        self.followers = {id: Progress(now if id in state.isr else NEVER) for id in state.replicas if id != broker}
+        self.followers = {id: FollowerState(now if id in state.isr else NEVER) for id in state.replicas if id != broker}
         self.pending: ProposeIsr | None = None
         self.expanding = -1
         """The follower that ``pending`` adds; -1 if it removes some."""
         self.retry = False
         # Cut followers must find where this epoch begins even if it never gets a record.
         log.epochs.assign(state.leader_epoch, log.end_offset)
-        self.advance(now)
+        self.advance_high_watermark(now)
 
     def adopt(self, now: int, state: PartitionState) -> None:
         """The metadata moved on within this leader epoch. A proposal for an older partition epoch can't be carried out any more."""
@@ -87,9 +87,9 @@ class Leadership:
             self.pending = None
         self.state = state
         followers = self.followers
-        self.followers = {id: followers.get(id) or Progress(NEVER) for id in state.replicas if id != self.broker}
-        self.advance(now)
-        self.invite(now)
+        self.followers = {id: followers.get(id) or FollowerState(NEVER) for id in state.replicas if id != self.broker}
+        self.advance_high_watermark(now)
+        self.maybe_expand_isr(now)
 
     @property
     def min_isr(self) -> int:
@@ -97,15 +97,15 @@ class Leadership:
         return min(self.settings.min_insync_replicas, len(self.state.replicas))
 
     @property
-    def enough(self) -> bool:
+    def has_min_isr(self) -> bool:
         return len(self.state.isr) >= self.min_isr
 
     # followers
 
-    def fetched(
+    def on_fetch(
         self, now: int, follower: int, broker_epoch: int, offset: int, last_fetched_epoch: int, log_start: int
-    ) -> Diverging | None:
-        """See ``Partition.fetched``."""
+    ) -> DivergingEpoch | None:
+        """See ``Partition.on_fetch``."""
         progress = self.followers.get(follower)
         if progress is None:
             # A replica that a reassignment adds may know of it before us.
@@ -115,8 +115,8 @@ class Leadership:
         log = self.log
         log_end = log.end_offset
         if offset < log.start_offset or (last_fetched_epoch < 0 and offset > log_end):
-            return Diverging(-1, log_end, out_of_range=True)
-        diverging = parted(log, offset, last_fetched_epoch)
+            return DivergingEpoch(-1, log_end, out_of_range=True)
+        diverging = find_divergence(log, offset, last_fetched_epoch)
         if diverging is not None:
             return diverging
         if broker_epoch >= 0:
@@ -131,10 +131,10 @@ class Leadership:
             self.expanding = follower
             self.propose((*self.state.isr, follower))
         if moved:
-            self.advance(now)
+            self.advance_high_watermark(now)
         return None
 
-    def invite(self, now: int) -> None:
+    def maybe_expand_isr(self, now: int) -> None:
         """Add a follower that could not join when it asked last, because it was fenced or another change was under way. It may not ask again for as long as there is nothing new."""
         if self.pending is not None:
             return
@@ -142,29 +142,31 @@ class Leadership:
         for follower, progress in self.followers.items():
             if (
                 follower not in self.state.isr
-                and progress.in_time(now, log_end, lag_time)
+                and progress.is_caught_up(now, log_end, lag_time)
                 and self.may_join(follower, progress)
             ):
                 self.expanding = follower
                 self.propose((*self.state.isr, follower))
                 return
 
-    def may_join(self, follower: int, progress: Progress) -> bool:
+    def may_join(self, follower: int, progress: FollowerState) -> bool:
         """It has all that is committed: up to the high watermark, and up to where this epoch begins, as an older leader may have committed more than we
         know. And it runs as the controller knows it (KIP-903): a broker that has started again may have lost what it had."""
         return (
-            progress.end >= self.log.high_watermark and progress.end >= self.first and self.eligible(follower, progress)
+            progress.end >= self.log.high_watermark
+            and progress.end >= self.epoch_start_offset
+            and self.eligible(follower, progress)
         )
 
-    def eligible(self, follower: int, progress: Progress) -> bool:
+    def eligible(self, follower: int, progress: FollowerState) -> bool:
         known = self.alive(follower)
         return known is not None and progress.broker_epoch is not None and progress.broker_epoch in (-1, known)
 
     # committed records
 
-    def advance(self, now: int) -> None:
+    def advance_high_watermark(self, now: int) -> None:
         """Move the high watermark as far as it may go."""
-        if not self.enough:
+        if not self.has_min_isr:
             return
         log = self.log
         log_end = log.end_offset
@@ -174,14 +176,14 @@ class Leadership:
             if progress.end < offset and (
                 follower in isr
                 or (follower == self.expanding and self.pending is not None)
-                or (progress.in_time(now, log_end, self.settings.lag_time) and self.eligible(follower, progress))
+                or (progress.is_caught_up(now, log_end, self.settings.lag_time) and self.eligible(follower, progress))
             ):
                 offset = progress.end
         if offset > log.high_watermark:
             log.high_watermark = offset
             self.events.append(HighWatermark(offset))
 
-    def holders(self, offset: int) -> list[tuple[int, int]]:
+    def followers_with(self, offset: int) -> list[tuple[int, int]]:
         isr = self.state.isr
         return [
             (id, progress.end)
@@ -196,7 +198,7 @@ class Leadership:
 
     # in-sync replicas
 
-    def shrink(self, now: int) -> None:
+    def maybe_shrink_isr(self, now: int) -> None:
         """Propose to remove who lags; repeat a proposal that got no answer."""
         if self.pending is not None:
             if self.retry:
@@ -206,7 +208,7 @@ class Leadership:
         isr = self.state.isr
         end = self.log.end_offset
         lag_time = self.settings.lag_time
-        kept = tuple(id for id in isr if id == self.broker or self.followers[id].in_time(now, end, lag_time))
+        kept = tuple(id for id in isr if id == self.broker or self.followers[id].is_caught_up(now, end, lag_time))
         if len(kept) < len(isr):
             self.expanding = -1
             self.propose(kept)
@@ -222,41 +224,41 @@ class Leadership:
         self.retry = False
         self.events.append(proposal)
 
-    def altered(self, now: int, proposal: ProposeIsr, answer: PartitionState | ErrorCode) -> None:
-        """See ``Partition.altered``. An answer to an older proposal says nothing: its outcome came with the metadata."""
+    def on_alter_partition(self, now: int, proposal: ProposeIsr, response: PartitionState | ErrorCode) -> None:
+        """See ``Partition.on_alter_partition``. An answer to an older proposal says nothing: its outcome came with the metadata."""
         if proposal is not self.pending:
             return
-        if isinstance(answer, PartitionState):
+        if isinstance(response, PartitionState):
             state = self.state
-            if answer.leader_epoch == state.leader_epoch and answer.partition_epoch >= state.partition_epoch:
+            if response.leader_epoch == state.leader_epoch and response.partition_epoch >= state.partition_epoch:
                 self.pending = None
                 self.state = PartitionState(
                     state.leader,
                     state.leader_epoch,
-                    answer.partition_epoch,
-                    answer.isr,
+                    response.partition_epoch,
+                    response.isr,
                     state.replicas,
                     state.adding,
                     state.removing,
                     state.elr,
-                    answer.recovering,
+                    response.recovering,
                     state.last_known_elr,
                     state.directories,
                 )
-                self.advance(now)
-                self.invite(now)
-        elif answer in REJECTED:
+                self.advance_high_watermark(now)
+                self.maybe_expand_isr(now)
+        elif response in REJECTED:
             self.pending = None
-            self.advance(now)
-        elif answer not in OUTDATED:
+            self.advance_high_watermark(now)
+        elif response not in OUTDATED:
             self.retry = True
 
 
-def parted(log: Log, offset: int, last_fetched_epoch: int) -> Diverging | None:
+def find_divergence(log: ReplicaLog, offset: int, last_fetched_epoch: int) -> DivergingEpoch | None:
     """Where another log that ends at ``offset``, with a batch of that epoch, parts from ours; None if it does not, or if the epoch is -1."""
     if last_fetched_epoch < 0:
         return None
     epoch, end = log.epochs.end_of(last_fetched_epoch, log.end_offset)
     if epoch < 0:
-        return Diverging(-1, log.end_offset, out_of_range=True)
-    return Diverging(epoch, end) if epoch < last_fetched_epoch or end < offset else None
+        return DivergingEpoch(-1, log.end_offset, out_of_range=True)
+    return DivergingEpoch(epoch, end) if epoch < last_fetched_epoch or end < offset else None

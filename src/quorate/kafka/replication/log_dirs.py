@@ -33,7 +33,7 @@ _TIMEOUT: Final = 30_000 * MILLISECOND
 _RETRY: Final = 1_000 * MILLISECOND
 _REPLACED: Final = "its log directory was replaced or removed"
 _PIECE: Final = 1 << 20
-_LOOK: Final = MILLISECOND
+_POLL_INTERVAL: Final = MILLISECOND
 """How often a copy that has everything looks for more, until the last writes are in the file."""
 
 
@@ -58,19 +58,19 @@ def _sort_copies(directories: list[LogDirectory], key: Key) -> None:
     directories.sort(key=lambda each: (epochs[each] if known else 0, logs[each].end_offset, logs[each].high_watermark))
 
 
-class Directories:
+class LogDirManager:
     def __init__(self, replicas: ReplicaOwner, all: Sequence[LogDirectory], controllers: ControllerClient) -> None:
         self._replicas = replicas
         self._controllers = controllers
         self.all = all
-        self.moves: dict[Key, Move] = {}
+        self.moves: dict[Key, ReplicaMove] = {}
         self.wanted: dict[Key, LogDirectory] = {}
         """Where replicas shall be that this broker does not have yet: a reassignment names their directories before they are made."""
         self.deleted_topics: set[bytes] = set()
         """Ids of topics whose deletion this process has seen in the metadata, until their logs are deleted."""
-        self._untold: dict[Key, bytes] = {}
+        self._unreported: dict[Key, bytes] = {}
         """Directory ids that the controllers do not know yet."""
-        self._telling = False
+        self._reporting = False
 
     def of(self, found: PartitionLog) -> LogDirectory | None:
         return next((each for each in self.all if each.logs.get((found.topic, found.partition)) is found), None)
@@ -187,21 +187,21 @@ class Directories:
 
     def _report(self, key: Key, directory: bytes, state: PartitionState) -> None:
         if state.directory_of(self._replicas.broker) != directory:
-            self._untold[key] = directory
-            self._tell()
+            self._unreported[key] = directory
+            self._schedule_report()
 
-    def _tell(self) -> None:
-        if not self._telling:
-            self._telling = True
-            self._replicas.env.call_soon(self._ask)
+    def _schedule_report(self) -> None:
+        if not self._reporting:
+            self._reporting = True
+            self._replicas.env.call_soon(self._send_assignments)
 
-    def _ask(self) -> None:
-        untold, self._untold = self._untold, {}
-        places: dict[bytes, dict[bytes, list[Message]]] = {}
-        for (topic, partition), directory in untold.items():
+    def _send_assignments(self) -> None:
+        unreported, self._unreported = self._unreported, {}
+        by_directory: dict[bytes, dict[bytes, list[Message]]] = {}
+        for (topic, partition), directory in unreported.items():
             known = self._replicas.image.topics.get(topic)
             if known is not None:
-                rows = places.setdefault(directory, {}).setdefault(known.id, [])
+                rows = by_directory.setdefault(directory, {}).setdefault(known.id, [])
                 rows.append({"partition_index": partition})
         message: Message = {
             "broker_id": self._replicas.broker,
@@ -211,20 +211,20 @@ class Directories:
                     "id": directory,
                     "topics": [{"topic_id": topic, "partitions": rows} for topic, rows in topics.items()],
                 }
-                for directory, topics in places.items()
+                for directory, topics in by_directory.items()
             ],
         }
 
-        def answered(answer: Message | KafkaError) -> None:
-            self._telling = False
-            if isinstance(answer, KafkaError) or answer["error_code"]:
-                self._untold = {**untold, **self._untold}
+        def on_response(response: Message | KafkaError) -> None:
+            self._reporting = False
+            if isinstance(response, KafkaError) or response["error_code"]:
+                self._unreported = {**unreported, **self._unreported}
                 env = self._replicas.env
-                env.call_at(env.now() + _RETRY, self._tell)
-            elif self._untold:
-                self._tell()
+                env.call_at(env.now() + _RETRY, self._schedule_report)
+            elif self._unreported:
+                self._schedule_report()
 
-        self._controllers.request(Api.ASSIGN_REPLICAS_TO_DIRS, message, answered, _TIMEOUT)
+        self._controllers.request(Api.ASSIGN_REPLICAS_TO_DIRS, message, on_response, _TIMEOUT)
 
     # ---- moves
 
@@ -236,27 +236,27 @@ class Directories:
     def move(self, replica: PartitionReplica, target: LogDirectory) -> None:
         """Begin to move; a move to the directory where the replica is ends another one. Raises KafkaError."""
         key = (replica.log.topic, replica.log.partition)
-        under_way = self.moves.get(key)
-        if under_way is not None:
-            if under_way.target is target:
+        current = self.moves.get(key)
+        if current is not None:
+            if current.target is target:
                 return
-            under_way.end()
+            current.end()
         if self.of(replica.log) is not target:
             if any(key in each.missing for each in self.all):
                 # the metadata may still name the target, where a restart would take the unfinished copy for the log
                 raise KafkaError(ErrorCode.REPLICA_NOT_AVAILABLE, "the controllers do not know its last move yet")
-            self.moves[key] = Move(self, replica, target, self._replicas)
+            self.moves[key] = ReplicaMove(self, replica, target, self._replicas)
 
 
-class Move:
+class ReplicaMove:
     """``source``: the replica's log; ``copy``: the one in the other directory."""
 
     def __init__(
-        self, places: Directories, replica: PartitionReplica, target: LogDirectory, replicas: ReplicaOwner
+        self, manager: LogDirManager, replica: PartitionReplica, target: LogDirectory, replicas: ReplicaOwner
     ) -> None:
         """Raises KafkaError."""
         self.target = target
-        self._places = places
+        self._manager = manager
         self._replicas = replicas
         self._replica = replica
         source = self.source = replica.log
@@ -264,12 +264,12 @@ class Move:
         self.copy = target.create(source.topic, source.partition, source.topic_id)
         source.moving = True
         self._detached = False
-        self._over = False
+        self._finished = False
         self._steps = iter((self._harden, self._detach, self._harden, self._switch))
         """The remaining steps. The next one runs each time that the copy has caught up."""
         self._goal: int | None = None
         """Where the source ended at the last read. Producers may never pause, so reaching it counts as catching up."""
-        self._later(self._go_on, 0)
+        self._later(self._continue, 0)
 
     def end(self) -> None:
         """Give it up."""
@@ -279,16 +279,16 @@ class Move:
             self._replicas.attach(*self._key)
 
     def _finish(self) -> None:
-        self._over = True
+        self._finished = True
         self.source.moving = False
-        del self._places.moves[self._key]
+        del self._manager.moves[self._key]
 
     def _later(self, work: Callable[[], None], delay: int) -> None:
         env = self._replicas.env
         env.call_at(env.now() + delay, work)
 
-    def _go_on(self) -> None:
-        if self._over:
+    def _continue(self) -> None:
+        if self._finished:
             return
         source, copy = self.source, self.copy
         if source.deleted or copy.deleted or (self._replica.gone and not self._detached):
@@ -298,7 +298,7 @@ class Move:
             for each in (source, copy):
                 if each.volume.error is not None:
                     raise each.volume.failure()
-            self._cut()
+            self._truncate_diverged()
             if copy.end_offset < source.start_offset:
                 copy.truncate_fully(source.start_offset)  # retention or DeleteRecords has passed the copy
         except KafkaError as error:
@@ -307,14 +307,14 @@ class Move:
         if source.damaged:
             self._failed(KafkaError(ErrorCode.CORRUPT_MESSAGE, "its log is damaged"))
         elif copy.truncating:
-            self._later(self._go_on, _LOOK)
+            self._later(self._continue, _POLL_INTERVAL)
         elif self._goal is not None and self._goal <= copy.end_offset and not self._detached:
             self._step()
         elif copy.end_offset < source.written_offset:
             self._goal = source.written_offset
             source.read(copy.end_offset, _PIECE, source.written_offset, self._found)
         elif copy.written_offset < (source.end_offset if self._detached else source.written_offset):
-            self._later(self._go_on, _LOOK)
+            self._later(self._continue, _POLL_INTERVAL)
         else:
             self._step()
 
@@ -331,7 +331,7 @@ class Move:
             except StorageError as error:
                 self._failed(KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, str(error)))
                 raise
-            self._go_on()
+            self._continue()
 
         self.copy.run(work())
 
@@ -339,7 +339,7 @@ class Move:
         """From here on nobody can append."""
         self._detached = True
         self._replicas.detach(self._replica)
-        self._go_on()
+        self._continue()
 
     def _switch(self) -> None:
         source, copy = self.source, self.copy
@@ -350,7 +350,7 @@ class Move:
             self._failed(error)
             return
         self._finish()
-        directory = self._places.of(source)
+        directory = self._manager.of(source)
         if directory is not None:
             directory.delete(source)
             # Until the metadata names the target, nothing else shows that there was a log if the target is lost.
@@ -358,7 +358,7 @@ class Move:
         log.info("%s-%d has moved to another log directory", *self._key)
         self._replicas.attach(*self._key)
 
-    def _cut(self) -> None:
+    def _truncate_diverged(self) -> None:
         """The source may have been cut, as a follower's log is, and have gone on otherwise. Raises KafkaError."""
         source, copy = self.source, self.copy
         latest = copy.epochs.latest
@@ -374,12 +374,12 @@ class Move:
         if isinstance(found, KafkaError) and found.code != ErrorCode.OFFSET_OUT_OF_RANGE:
             self._failed(found)
         elif isinstance(found, KafkaError) or not found.length:
-            self._later(self._go_on, _LOOK)
+            self._later(self._continue, _POLL_INTERVAL)
         else:
             found.file.read(found.position, found.length, self._read)
 
     def _read(self, data: bytes | StorageError) -> None:
-        if self._over:
+        if self._finished:
             return
         try:
             if isinstance(data, StorageError):
@@ -388,9 +388,9 @@ class Move:
         except KafkaError as error:
             self._failed(error)
             return
-        self._go_on()
+        self._continue()
 
     def _failed(self, error: KafkaError) -> None:
-        if not self._over:
+        if not self._finished:
             log.error("%s-%d cannot move to another log directory: %s", *self._key, error)
             self.end()

@@ -5,8 +5,8 @@ How the broker composes it with the log:
 1. The metadata changed: ``state_changed``. Only with metadata in which this process is registered: before that the controller may still take
    it for the one that ran here before a crash, with records that are gone.
 2. ``stored`` after each append as the leader, whenever the log's ``changed`` is called, and after all that a follower was told to do.
-3. A leader asks ``check_append`` before it appends, ``fetched`` for each follower's Fetch, and ``outcome`` for each acks=-1 write that waits.
-4. A follower asks ``fetch_position`` for its next Fetch, gives each answer to ``answered``, and does what that says. It has no position while a part of its log
+3. A leader asks ``check_append`` before it appends, ``on_fetch`` for each follower's Fetch, and ``outcome`` for each acks=-1 write that waits.
+4. A follower asks ``fetch_position`` for its next Fetch, gives each answer to ``on_fetch_response``, and does what that says. It has no position while a part of its log
    is not stored yet, as the offset of a fetch promises that everything before it is. So it fetches again when the log's ``changed`` comes.
 5. ``tick`` every ``lag_time / 2``, and when brokers were fenced or unfenced. After any call but the checks: ``drain``.
 6. ``tick`` also when the log has found damage. A damaged replica asks the controller to take it out of the ISR and the
@@ -18,19 +18,19 @@ from quorate.kafka.config.replication import ReplicationSettings
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.protocol.errors import ErrorCode, KafkaError
 from quorate.kafka.replication.contract import (
-    Action,
-    Alive,
-    Diverging,
+    BrokerEpochLookup,
+    DivergingEpoch,
     Event,
     FetchPosition,
+    FollowerAction,
     HighWatermark,
-    Log,
     Poll,
     ProposeIsr,
     Recovered,
+    ReplicaLog,
 )
-from quorate.kafka.replication.isr import Leadership, parted
-from quorate.kafka.replication.unclean_recovery import Recovery
+from quorate.kafka.replication.isr import LeaderState, find_divergence
+from quorate.kafka.replication.unclean_recovery import UncleanRecovery
 
 
 class Partition:
@@ -39,9 +39,9 @@ class Partition:
         "_compared_in",
         "_counted",
         "_events",
-        "_leadership",
+        "_leader_high_watermark",
+        "_leader_state",
         "_log",
-        "_promised",
         "_recovery",
         "_released",
         "_report",
@@ -50,7 +50,7 @@ class Partition:
         "state",
     )
 
-    def __init__(self, broker: int, settings: ReplicationSettings, log: Log) -> None:
+    def __init__(self, broker: int, settings: ReplicationSettings, log: ReplicaLog) -> None:
         """``broker``: our id. ``log.high_watermark`` is what the checkpoint had."""
         self.broker = broker
         self.settings = settings
@@ -58,9 +58,9 @@ class Partition:
         """As the metadata had it last; None before the first ``state_changed``."""
         self._log = log
         self._events: list[Event] = []
-        self._leadership: Leadership | None = None
-        self._recovery: Recovery | None = None
-        self._alive: Alive = lambda broker: None
+        self._leader_state: LeaderState | None = None
+        self._recovery: UncleanRecovery | None = None
+        self._alive: BrokerEpochLookup = lambda broker: None
         self._report: ProposeIsr | None = None
         """The report of damage that the controller has not answered yet."""
         self._released: tuple[int, int] | None = None
@@ -69,11 +69,11 @@ class Partition:
         """In this leader epoch the leader compares logs, so a damaged follower fetches from its real end."""
         self._counted = False
         """Whether this process has led or fetched, so that a leader may count on its records."""
-        self._promised = 0
+        self._leader_high_watermark = 0
         """The leader's high watermark, which may lie beyond our end."""
         log.high_watermark = max(log.start_offset, min(log.high_watermark, log.end_offset))
 
-    def state_changed(self, now: int, state: PartitionState, alive: Alive) -> bool:
+    def state_changed(self, now: int, state: PartitionState, alive: BrokerEpochLookup) -> bool:
         """The metadata changed, for this partition or the brokers that hold it. New ``settings`` take effect here.
 
         Returns whether a new leader epoch began: then the writes that wait are answered NOT_LEADER_OR_FOLLOWER, and a follower fetches from its new leader.
@@ -84,23 +84,23 @@ class Partition:
         self.state, self._alive = state, alive
         changed = before is None or state.leader_epoch != before.leader_epoch
         if changed:
-            self._promised = 0
-            self._leadership = self._recovery = None
+            self._leader_high_watermark = 0
+            self._leader_state = self._recovery = None
             if state.leader == self.broker:
-                self._recovery = Recovery(now, self.broker)
+                self._recovery = UncleanRecovery(now, self.broker)
                 if not (self._log.incomplete or (state.recovering and not self.settings.unclean)):
                     self._begin_to_lead(now, state)
-        elif self._leadership is not None:
-            self._leadership.alive, self._leadership.settings = alive, self.settings
-            self._leadership.adopt(now, state)
-        self._heal(now)
+        elif self._leader_state is not None:
+            self._leader_state.alive, self._leader_state.settings = alive, self.settings
+            self._leader_state.adopt(now, state)
+        self._advance_recovery(now)
         return changed
 
     def _begin_to_lead(self, now: int, state: PartitionState) -> None:
         self._recovery, self._counted = None, True
-        self._leadership = Leadership(now, self.broker, state, self.settings, self._alive, self._log, self._events)
+        self._leader_state = LeaderState(now, self.broker, state, self.settings, self._alive, self._log, self._events)
 
-    def _heal(self, now: int) -> None:
+    def _advance_recovery(self, now: int) -> None:
         """Take the next step of an unclean recovery, or of the way out of the ISR for a damaged log."""
         state, log = self.state, self._log
         if state is None or self._report is not None or not (log.damaged or self._recovery is not None):
@@ -125,7 +125,7 @@ class Partition:
             # the leader may be about to add us, by a fetch from before the damage was found
             self._report_damage(state, ())
 
-    def _recover(self, now: int, state: PartitionState, recovery: Recovery) -> None:
+    def _recover(self, now: int, state: PartitionState, recovery: UncleanRecovery) -> None:
         best = recovery.choose(now, state, self._log, self._alive, self.settings.unclean)
         if best is None:
             self._events.append(Poll())
@@ -141,27 +141,27 @@ class Partition:
         self._report = ProposeIsr(successor, state.leader_epoch, state.partition_epoch, damaged=True)
         self._events.append(self._report)
 
-    def moved(self, log: Log) -> None:
+    def moved(self, log: ReplicaLog) -> None:
         """The same records are in another log now."""
         self._log = log
-        if self._leadership is not None:
-            self._leadership.log = log
+        if self._leader_state is not None:
+            self._leader_state.log = log
             # the copy has learned its epochs from batches, and ours may have none yet
             log.epochs.assign(self.leader_epoch, log.end_offset)
 
     def stored(self, now: int) -> None:
         """Our log has grown or was cut, or more of it is durable."""
-        if self._leadership is not None:
-            self._leadership.advance(now)
+        if self._leader_state is not None:
+            self._leader_state.advance_high_watermark(now)
         else:
             self._follow()
 
     def tick(self, now: int) -> None:
         """Drop followers that lag from the in-sync replicas; go by what has changed around us."""
-        if self._leadership is not None:
-            self._leadership.shrink(now)
-            self._leadership.advance(now)
-        self._heal(now)
+        if self._leader_state is not None:
+            self._leader_state.maybe_shrink_isr(now)
+            self._leader_state.advance_high_watermark(now)
+        self._advance_recovery(now)
 
     def drain(self) -> list[Event]:
         """What happened since the last call."""
@@ -176,7 +176,7 @@ class Partition:
 
     @property
     def leading(self) -> bool:
-        return self._leadership is not None
+        return self._leader_state is not None
 
     @property
     def recovering(self) -> bool:
@@ -218,26 +218,26 @@ class Partition:
         Raises KafkaError: as ``check_epoch``; NOT_LEADER_OR_FOLLOWER if we do not lead, and our log may lack records.
         """
         self.check_epoch(leader_epoch)
-        if self._leadership is None and (self._recovery is not None or self._log.damaged):
+        if self._leader_state is None and (self._recovery is not None or self._log.damaged):
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER, "this broker's replica is being repaired")
 
     def check_leader(self, leader_epoch: int = -1) -> None:
         """Raises KafkaError: as ``check_epoch``, then NOT_LEADER_OR_FOLLOWER."""
-        self._lead(leader_epoch)
+        self._require_leader(leader_epoch)
 
-    def parted(self, offset: int, last_fetched_epoch: int) -> Diverging | None:
+    def find_divergence(self, offset: int, last_fetched_epoch: int) -> DivergingEpoch | None:
         """Where the log of a consumer that has read up to ``offset`` is no longer ours, None if it is; -1: it does not say what it read last."""
-        return parted(self._log, offset, last_fetched_epoch)
+        return find_divergence(self._log, offset, last_fetched_epoch)
 
     # leader
 
     def check_append(self, acks: int) -> None:
         """Raises KafkaError: NOT_LEADER_OR_FOLLOWER; NOT_ENOUGH_REPLICAS with acks=-1 and too few in-sync replicas."""
-        leadership = self._lead()
-        if acks == -1 and not leadership.enough:
+        leader_state = self._require_leader()
+        if acks == -1 and not leader_state.has_min_isr:
             raise KafkaError(
                 ErrorCode.NOT_ENOUGH_REPLICAS,
-                f"{len(leadership.state.isr)} in-sync replicas, need {leadership.min_isr}",
+                f"{len(leader_state.state.isr)} in-sync replicas, need {leader_state.min_isr}",
             )
 
     def outcome(self, required: int) -> ErrorCode | None:
@@ -245,11 +245,11 @@ class Partition:
 
         NOT_ENOUGH_REPLICAS_AFTER_APPEND is no outcome: while replicas are too few the high watermark stands still, and the write waits.
         """
-        if self._leadership is None:
+        if self._leader_state is None:
             return ErrorCode.NOT_LEADER_OR_FOLLOWER
         return ErrorCode.NONE if self._log.high_watermark >= required else None
 
-    def fetched(
+    def on_fetch(
         self,
         now: int,
         follower: int,
@@ -258,7 +258,7 @@ class Partition:
         last_fetched_epoch: int,
         leader_epoch: int,
         log_start: int,
-    ) -> Diverging | None:
+    ) -> DivergingEpoch | None:
         """A follower's Fetch, before the log is read for it: None if it is answered with records from ``fetch_offset`` up to our log's end.
 
         -1 stands for an epoch that the request does not have. Raises KafkaError: as ``check_leader``; UNKNOWN_LEADER_EPOCH if ``follower`` is no
@@ -266,17 +266,17 @@ class Partition:
         """
         if self._recovery is not None and leader_epoch == self.leader_epoch:
             if log_start >= 0:  # or it is a repair, which does not tell where the follower's log ends
-                self._recovery.fetched(follower, broker_epoch, fetch_offset, last_fetched_epoch)
-                self._heal(now)
-            if self._leadership is None:
+                self._recovery.on_fetch(follower, broker_epoch, fetch_offset, last_fetched_epoch)
+                self._advance_recovery(now)
+            if self._leader_state is None:
                 raise KafkaError(ErrorCode.LEADER_NOT_AVAILABLE, "the leader compares logs with its followers")
-        return self._lead(leader_epoch).fetched(
+        return self._require_leader(leader_epoch).on_fetch(
             now, follower, broker_epoch, fetch_offset, last_fetched_epoch, log_start
         )
 
     def end_of_epoch(self, epoch: int, leader_epoch: int = -1) -> tuple[int, int]:
         """OffsetForLeaderEpoch: (epoch, end offset), (-1, -1) if it can't be told. Raises KafkaError: as ``check_leader``."""
-        self._lead(leader_epoch)
+        self._require_leader(leader_epoch)
         return self._log.epochs.end_of(epoch, self._log.end_offset)
 
     def latest(self, leader_epoch: int = -1) -> int:
@@ -284,41 +284,41 @@ class Partition:
 
         Raises KafkaError: as ``check_leader``; OFFSET_NOT_AVAILABLE while a new leader does not know yet how much is committed (KIP-207).
         """
-        leadership = self._lead(leader_epoch)
+        leader_state = self._require_leader(leader_epoch)
         high_watermark = self._log.high_watermark
-        if high_watermark < leadership.first:
+        if high_watermark < leader_state.epoch_start_offset:
             raise KafkaError(
                 ErrorCode.OFFSET_NOT_AVAILABLE,
-                f"the high watermark {high_watermark} has not reached offset {leadership.first}, where this leader began",
+                f"the high watermark {high_watermark} has not reached offset {leader_state.epoch_start_offset}, where this leader began",
             )
         return high_watermark
 
-    def holders(self, offset: int) -> list[tuple[int, int]]:
+    def followers_with(self, offset: int) -> list[tuple[int, int]]:
         """In-sync followers that have the offset, each with its log end: consumers may read from them. Raises KafkaError: NOT_LEADER_OR_FOLLOWER."""
-        return self._lead().holders(offset)
+        return self._require_leader().followers_with(offset)
 
     def low_watermark(self) -> int:
         """The least log start of the live replicas: what DeleteRecords waits for. Raises KafkaError: NOT_LEADER_OR_FOLLOWER."""
-        return self._lead().low_watermark()
+        return self._require_leader().low_watermark()
 
-    def altered(self, now: int, proposal: ProposeIsr, answer: PartitionState | ErrorCode) -> None:
+    def on_alter_partition(self, now: int, proposal: ProposeIsr, response: PartitionState | ErrorCode) -> None:
         """The controller's answer to AlterPartition. Of the state, what the answer carries counts: leader epoch, partition epoch, isr, recovering."""
         if proposal is self._report:
             self._report = None
-            if isinstance(answer, PartitionState):
-                self._released = (answer.leader_epoch, self._log.repair_offset)
+            if isinstance(response, PartitionState):
+                self._released = (response.leader_epoch, self._log.repair_offset)
             self._events.append(Poll())
-        elif self._leadership is not None:
-            self._leadership.altered(now, proposal, answer)
-            self.state = self._leadership.state
-            self._heal(now)
+        elif self._leader_state is not None:
+            self._leader_state.on_alter_partition(now, proposal, response)
+            self.state = self._leader_state.state
+            self._advance_recovery(now)
 
-    def _lead(self, leader_epoch: int = -1) -> Leadership:
+    def _require_leader(self, leader_epoch: int = -1) -> LeaderState:
         if leader_epoch >= 0:
             self.check_epoch(leader_epoch)
-        if self._leadership is None:
+        if self._leader_state is None:
             raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER, "this broker does not lead the partition")
-        return self._leadership
+        return self._leader_state
 
     # follower
 
@@ -344,42 +344,42 @@ class Partition:
         released = self._released
         return released is not None and released[0] <= self.leader_epoch and released[1] == offset
 
-    def answered(
+    def on_fetch_response(
         self,
         position: FetchPosition,
         error: ErrorCode,
         high_watermark: int,
         log_start: int,
-        diverging: Diverging | None = None,
-    ) -> tuple[Action, int]:
+        diverging: DivergingEpoch | None = None,
+    ) -> tuple[FollowerAction, int]:
         """The leader's answer to a fetch from ``position``: what our log has to do."""
         log = self._log
-        if self._leadership is not None or position.leader_epoch != self.leader_epoch or log.truncating:
-            return Action.WAIT, 0
+        if self._leader_state is not None or position.leader_epoch != self.leader_epoch or log.truncating:
+            return FollowerAction.WAIT, 0
         if log.damaged:
-            return self._answered_damaged(position, error)
+            return self._on_damaged_fetch_response(position, error)
         if position.offset != log.end_offset or error not in (ErrorCode.NONE, ErrorCode.OFFSET_OUT_OF_RANGE):
-            return Action.WAIT, 0
+            return FollowerAction.WAIT, 0
         if error == ErrorCode.OFFSET_OUT_OF_RANGE:
             return self._out_of_range(log_start, diverging)
         if diverging is not None:
-            return self._cut(Action.TRUNCATE, self._common_end(diverging))
-        self._promised = high_watermark
+            return self._truncate_to(FollowerAction.TRUNCATE, self._common_end(diverging))
+        self._leader_high_watermark = high_watermark
         self._follow()
-        return Action.APPEND, log_start
+        return FollowerAction.APPEND, log_start
 
-    def _answered_damaged(self, position: FetchPosition, error: ErrorCode) -> tuple[Action, int]:
+    def _on_damaged_fetch_response(self, position: FetchPosition, error: ErrorCode) -> tuple[FollowerAction, int]:
         if error == ErrorCode.LEADER_NOT_AVAILABLE and position.repair:
             self._compared_in = position.leader_epoch
         elif error in (ErrorCode.NONE, ErrorCode.OFFSET_OUT_OF_RANGE, ErrorCode.CORRUPT_MESSAGE):
             if self._may_repair(position.offset) and position.offset == self._log.repair_offset:
-                return self._cut(Action.REPAIR, position.offset)
+                return self._truncate_to(FollowerAction.REPAIR, position.offset)
             # the leader serves, and counts on our whole log: the damage must be reported anew
             self._compared_in = -1
             self._events.append(Poll())
-        return Action.WAIT, 0
+        return FollowerAction.WAIT, 0
 
-    def _common_end(self, diverging: Diverging) -> int:
+    def _common_end(self, diverging: DivergingEpoch) -> int:
         """Up to where our log may agree with the leader's (KIP-279). If we don't know its epoch, the end of our last one before that: the next fetch goes on searching."""
         log = self._log
         epoch, end = log.epochs.end_of(diverging.epoch, log.end_offset)
@@ -387,25 +387,25 @@ class Partition:
             return min(end, log.end_offset)
         return min(diverging.end_offset, log.end_offset) if epoch < 0 else min(end, diverging.end_offset)
 
-    def _out_of_range(self, log_start: int, diverging: Diverging | None) -> tuple[Action, int]:
+    def _out_of_range(self, log_start: int, diverging: DivergingEpoch | None) -> tuple[FollowerAction, int]:
         """Either the leader has deleted what we ask for, or its log ends before ours: then it was elected uncleanly, and what it lacks is gone."""
         if log_start > self._log.end_offset:
-            return self._cut(Action.TRUNCATE_FULLY, log_start)
+            return self._truncate_to(FollowerAction.TRUNCATE_FULLY, log_start)
         if diverging is not None and diverging.end_offset < self._log.end_offset:
-            return self._cut(Action.TRUNCATE, diverging.end_offset)
-        return Action.WAIT, 0
+            return self._truncate_to(FollowerAction.TRUNCATE, diverging.end_offset)
+        return FollowerAction.WAIT, 0
 
     def _follow(self) -> None:
         """Our high watermark is the leader's as far as our log goes. A new leader's may lie below ours for a while; ours stays."""
         log = self._log
-        offset = min(self._promised, log.end_offset)
+        offset = min(self._leader_high_watermark, log.end_offset)
         if offset > log.high_watermark:
             log.high_watermark = offset
             self._events.append(HighWatermark(offset))
 
-    def _cut(self, action: Action, offset: int) -> tuple[Action, int]:
+    def _truncate_to(self, action: FollowerAction, offset: int) -> tuple[FollowerAction, int]:
         """Only an unclean election cuts what is committed; then the high watermark must not cover what comes in its place."""
-        if action == Action.TRUNCATE_FULLY or offset < self._log.high_watermark:
+        if action == FollowerAction.TRUNCATE_FULLY or offset < self._log.high_watermark:
             self._log.high_watermark = offset
             self._events.append(HighWatermark(offset))
         return action, offset

@@ -24,10 +24,10 @@ log = getLogger(__name__)
 
 _POLL = 100 * MILLISECOND
 
-Answered = Callable[[LogAppendInfo | KafkaError], None]
+AppendCallback = Callable[[LogAppendInfo | KafkaError], None]
 
 
-class Unreplicated(KafkaError):
+class ReplicationTimeoutError(KafkaError):
     """The time was up before all in-sync replicas had the batches. They stay in the log, at ``appended``."""
 
     def __init__(self, appended: LogAppendInfo) -> None:
@@ -35,17 +35,17 @@ class Unreplicated(KafkaError):
         self.appended = appended
 
 
-class Reader(Protocol):
+class LogWaiter(Protocol):
     """Something that waits for more of a log."""
 
-    def woken(self) -> None:
+    def wake(self) -> None:
         """There is more to read, or the replica's role has changed. To be acted on later: the replica is in the middle of something."""
 
-    def noted(self) -> None:
+    def notify(self) -> None:
         """The high watermark has moved, or a broker that may be in sync has come or gone: to be told with the next answer."""
 
 
-class Deletion(Protocol):
+class PendingDeletion(Protocol):
     """A request that waits until no live replica has the records before ``offset``."""
 
     offset: int
@@ -72,25 +72,25 @@ class ReplicaHost(Protocol):
 class _Write:
     """An append that waits. A deadlines.Waiting."""
 
-    __slots__ = ("answered", "appended", "client", "completed")
+    __slots__ = ("appended", "callback", "client", "completed")
 
-    def __init__(self, appended: LogAppendInfo, answered: Answered, client: bool) -> None:
+    def __init__(self, appended: LogAppendInfo, callback: AppendCallback, client: bool) -> None:
         self.client = client
         self.appended = appended
-        self.answered = answered
+        self.callback = callback
         self.completed = False
 
     def end(self, result: LogAppendInfo | KafkaError) -> None:
         if not self.completed:
             self.completed = True
             try:
-                self.answered(result)
+                self.callback(result)
             except Exception:
                 # others wait behind it
                 log.exception("an append is done, but its result could not be told")
 
     def on_expiration(self) -> None:
-        self.end(Unreplicated(self.appended))
+        self.end(ReplicationTimeoutError(self.appended))
 
 
 class _Suspended(NamedTuple):
@@ -98,7 +98,7 @@ class _Suspended(NamedTuple):
 
     storing: list[_Write]
     committing: list[_Write]
-    appends: list[tuple[Data | ClientBatch, int, int, Answered]]
+    appends: list[tuple[Data | ClientBatch, int, int, AppendCallback]]
 
 
 class PartitionReplica:
@@ -106,7 +106,7 @@ class PartitionReplica:
 
     __slots__ = (
         "_committing",
-        "_hub",
+        "_manager",
         "_polling",
         "_storing",
         "_suspended",
@@ -120,14 +120,14 @@ class PartitionReplica:
         "traffic",
     )
 
-    def __init__(self, hub: ReplicaHost, log: PartitionLog, partition: Partition) -> None:
-        self._hub = hub
+    def __init__(self, manager: ReplicaHost, log: PartitionLog, partition: Partition) -> None:
+        self._manager = manager
         self.log = log
         self.partition = partition
-        self.traffic = hub.traffic.of(log.topic)
-        self.consumers: dict[Reader, None] = {}
-        self.followers: dict[Reader, None] = {}
-        self.deletions: list[Deletion] = []
+        self.traffic = manager.traffic.of(log.topic)
+        self.consumers: dict[LogWaiter, None] = {}
+        self.followers: dict[LogWaiter, None] = {}
+        self.deletions: list[PendingDeletion] = []
         self.gone = False
         """This broker has no replica of the partition any more."""
         self.successor: PartitionReplica | None = None
@@ -151,15 +151,15 @@ class PartitionReplica:
     # ---- as the leader
 
     def append(
-        self, data: Data | ClientBatch, acks: int, timeout: int, answered: Answered, *, client: bool = True
+        self, data: Data | ClientBatch, acks: int, timeout: int, callback: AppendCallback, *, client: bool = True
     ) -> None:
-        """Append batches as the leader. ``answered`` is called once, maybe at once.
+        """Append batches as the leader. ``callback`` is called once, maybe at once.
 
         ``acks``: 0, 1 when the leader's file has them, -1 when all in-sync replicas have them. ``timeout`` is nanoseconds; when it is over, the answer is
-        :class:`Unreplicated`, and the batches stay. ``client`` False: batches of the broker's own, as in ``__consumer_offsets``.
+        :class:`ReplicationTimeoutError`, and the batches stay. ``client`` False: batches of the broker's own, as in ``__consumer_offsets``.
         """
         if self._suspended is not None and client:
-            self._suspended.appends.append((data, acks, timeout, answered))
+            self._suspended.appends.append((data, acks, timeout, callback))
             return
         partition, traffic = self.partition, self.traffic
         traffic.produces += 1
@@ -167,37 +167,39 @@ class PartitionReplica:
             if self.gone:
                 raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
             partition.check_append(acks)
-            appended = self.log.append_as_leader(data, partition.leader_epoch, self._hub.env.wall_ms(), client=client)
+            appended = self.log.append_as_leader(
+                data, partition.leader_epoch, self._manager.env.wall_ms(), client=client
+            )
         except KafkaError as error:
             if error.code != ErrorCode.DUPLICATE_SEQUENCE_NUMBER:
                 if error.code not in EXPECTED_ERRORS:
                     traffic.failed_produces += 1
-                answered(error)
+                callback(error)
                 return
             # Clients take this error for success. The batch's offsets are forgotten, so the answer waits for the whole log.
             appended = LogAppendInfo(-1, self.log.end_offset - 1, -1, self.log.start_offset, duplicate=True)
-            answered = partial(_answer_duplicate, answered)
+            callback = partial(_report_duplicate, callback)
         if not appended.duplicate:
             traffic.bytes_in += len(data)
             traffic.messages_in += appended.last_offset - appended.first_offset + 1
         if acks == 0:
-            answered(appended)
+            callback(appended)
             return
         required = appended.last_offset + 1
         if appended.duplicate and required <= (partition.high_watermark if acks == -1 else self.log.durable_offset):
-            answered(appended)
+            callback(appended)
             return
-        write = _Write(appended, answered, client)
+        write = _Write(appended, callback, client)
         if acks == -1:
             self._committing.append(write)
-            self._hub.deadlines.add(timeout, write)
+            self._manager.deadlines.add(timeout, write)
         else:
             self._storing.append(write)
 
     def stored(self) -> None:
         """The file has more, or less, than before."""
         log = self.log
-        self.partition.stored(self._hub.env.now())
+        self.partition.stored(self._manager.env.now())
         storing = self._storing
         while storing and storing[0].appended.last_offset < log.durable_offset:
             write = storing.popleft()
@@ -205,13 +207,13 @@ class PartitionReplica:
         self.drain()
         if self.followers:
             for reader in tuple(self.followers):
-                reader.woken()
+                reader.wake()
         if not self.partition.leading:
-            self._hub.stored(self)
+            self._manager.stored(self)
 
     def followed(self) -> None:
         """The leader has told something, and the log has done what that means."""
-        self.partition.stored(self._hub.env.now())
+        self.partition.stored(self._manager.env.now())
         self.drain()
 
     def drain(self) -> None:
@@ -221,11 +223,11 @@ class PartitionReplica:
             if isinstance(event, HighWatermark):
                 moved = True
             elif isinstance(event, ProposeIsr):
-                self._hub.propose(self, event)
+                self._manager.propose(self, event)
             elif isinstance(event, Poll):
                 self._poll_later()
             else:
-                self._hub.env.call_soon(self._hub.recovered)
+                self._manager.env.call_soon(self._manager.recovered)
         if moved:
             self._committed()
         if self.deletions and self.partition.leading:
@@ -233,11 +235,11 @@ class PartitionReplica:
 
     def tick(self) -> None:
         """Let the core act on the time, and on damage that the log has found."""
-        if not (self.gone or self._hub.stopped):
-            self.partition.tick(self._hub.env.now())
+        if not (self.gone or self._manager.stopped):
+            self.partition.tick(self._manager.env.now())
             self.drain()
             if not self.partition.leading:
-                self._hub.stored(self)  # it may have a position to fetch from now
+                self._manager.stored(self)  # it may have a position to fetch from now
 
     def _poll_later(self) -> None:
         def poll() -> None:
@@ -246,7 +248,7 @@ class PartitionReplica:
 
         if not self._polling:
             self._polling = True
-            self._hub.env.call_at(self._hub.env.now() + _POLL, poll)
+            self._manager.env.call_at(self._manager.env.now() + _POLL, poll)
 
     def _deleted(self) -> None:
         low = self.partition.low_watermark()
@@ -270,9 +272,9 @@ class PartitionReplica:
             else:
                 committing.popleft()
         for reader in tuple(self.consumers):
-            reader.woken()
+            reader.wake()
         for reader in self.followers:
-            reader.noted()
+            reader.notify()
 
     # ---- the metadata
 
@@ -282,14 +284,14 @@ class PartitionReplica:
             own.cancel_truncation()  # the leader that asked for it is gone
         if partition.state is None:
             own.check_epochs(state.leader_epoch, replicated=len(state.replicas) > 1)
-        if partition.state_changed(self._hub.env.now(), state, self._hub.image.broker_epoch):
+        if partition.state_changed(self._manager.env.now(), state, self._manager.image.broker_epoch):
             self.abandon(KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER))
             if partition.recovering:
                 log.warning("%s: this leader may have lost records; it compares logs with its followers", own.folder)
         if own.set_aside and partition.broker in state.isr and not own.damaged:
             own.discard_set_aside()
         for reader in self.followers:
-            reader.noted()
+            reader.notify()
         self.drain()
 
     def suspend(self) -> None:
@@ -313,8 +315,8 @@ class PartitionReplica:
             error = KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
             for write in (*held.storing, *held.committing):
                 write.end(error)
-            for *_, answered in held.appends:
-                answered(error)
+            for *_, callback in held.appends:
+                callback(error)
             return
         successor._storing += held.storing
         successor._committing += held.committing
@@ -334,8 +336,8 @@ class PartitionReplica:
         for deletion in deletions:
             deletion.end(error)
         for reader in (*self.consumers, *self.followers):
-            reader.woken()
+            reader.wake()
 
 
-def _answer_duplicate(answered: Answered, result: LogAppendInfo | KafkaError) -> None:
-    answered(result if isinstance(result, KafkaError) else KafkaError(ErrorCode.DUPLICATE_SEQUENCE_NUMBER))
+def _report_duplicate(callback: AppendCallback, result: LogAppendInfo | KafkaError) -> None:
+    callback(result if isinstance(result, KafkaError) else KafkaError(ErrorCode.DUPLICATE_SEQUENCE_NUMBER))

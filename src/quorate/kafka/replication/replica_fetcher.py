@@ -21,9 +21,9 @@ from quorate.kafka.protocol.fetch import (
     read_fetch_response,
     write_fetch_request,
 )
-from quorate.kafka.replication.contract import Action, Diverging, FetchPosition
+from quorate.kafka.replication.contract import DivergingEpoch, FetchPosition, FollowerAction
 from quorate.kafka.replication.replica import PartitionReplica
-from quorate.kafka.replication.replica_manager import Replicas
+from quorate.kafka.replication.replica_manager import ReplicaManager
 
 if TYPE_CHECKING:
     from quorate.kafka.config.server import ServerConfig
@@ -31,9 +31,9 @@ if TYPE_CHECKING:
 log = getLogger(__name__)
 
 _VERSION: Final = 17
-_UNDER_WAY_MAX: Final = 2
+_IN_FLIGHT_MAX: Final = 2
 _BACKOFF_MIN: Final = 20 * MILLISECOND
-_AT_ONCE: Final = 500
+_PARTITIONS_PER_REQUEST: Final = 500
 """Partitions in one request. The next request has the others."""
 _EPOCH_MAX: Final = (1 << 31) - 1
 
@@ -41,10 +41,10 @@ Key = tuple[bytes, int]
 """A topic's id and a partition's number."""
 
 
-class _Place:
+class _PartitionFetchState:
     """One partition that is followed. ``position``: as the leader's session has it; None if the session does not have the partition."""
 
-    __slots__ = ("backoff", "diverged", "moved_in", "position", "replica", "resting")
+    __slots__ = ("backoff", "delayed", "diverged", "moved_in", "position", "replica")
 
     def __init__(self, replica: PartitionReplica) -> None:
         self.replica = replica
@@ -55,14 +55,14 @@ class _Place:
         """Nanoseconds to wait after the next error."""
         self.diverged: tuple[int, tuple[int, int]] | None = None
         """The leader epoch of the last truncation, and the leader's diverging epoch with its end offset."""
-        self.resting = False
+        self.delayed = False
         """It had an error, and is asked for again later."""
 
 
-class Fetchers:
+class ReplicaFetcherManager:
     """Told by ``replicas`` of every replica that changes its role."""
 
-    def __init__(self, env: Environment, config: "ServerConfig", replicas: Replicas) -> None:
+    def __init__(self, env: Environment, config: "ServerConfig", replicas: ReplicaManager) -> None:
         self.env = env
         self.replicas = replicas
         self.listener = config.inter_broker_listener
@@ -73,8 +73,8 @@ class Fetchers:
         self.partition_bytes: int = config.get("replica.fetch.max.bytes")
         self.backoff: int = config.get("replica.fetch.backoff.ms") * MILLISECOND
         self.timeout: int = config.get("replica.socket.timeout.ms") * MILLISECOND
-        self._by_leader: dict[int, Fetcher] = {}
-        self._leaders: dict[PartitionReplica, Fetcher] = {}
+        self._by_leader: dict[int, ReplicaFetcher] = {}
+        self._leaders: dict[PartitionReplica, ReplicaFetcher] = {}
         self._stopped = False
         replicas.follow = self.follow
         replicas.stored = self.stored
@@ -86,14 +86,14 @@ class Fetchers:
         before = self._leaders.get(replica)
         if before is not None and before.leader != leader:
             del self._leaders[replica]
-            before.leave(replica)
+            before.remove_partition(replica)
         if leader < 0 or leader == self.replicas.broker or self._stopped:
             return
         fetcher = self._by_leader.get(leader)
         if fetcher is None:
-            fetcher = self._by_leader[leader] = Fetcher(self, leader)
+            fetcher = self._by_leader[leader] = ReplicaFetcher(self, leader)
         self._leaders[replica] = fetcher
-        fetcher.join(replica)
+        fetcher.add_partition(replica)
 
     def stored(self, replica: PartitionReplica) -> None:
         """The file of a follower has all that it got."""
@@ -101,7 +101,7 @@ class Fetchers:
         if fetcher is not None:
             fetcher.stored(replica)
 
-    def idle(self, fetcher: "Fetcher") -> None:
+    def idle(self, fetcher: "ReplicaFetcher") -> None:
         """It has no partitions any more."""
         if self._by_leader.get(fetcher.leader) is fetcher:
             del self._by_leader[fetcher.leader]
@@ -113,15 +113,16 @@ class Fetchers:
         self._leaders.clear()
 
 
-class Fetcher:
+class ReplicaFetcher:
     """Fetches from one broker."""
 
     __slots__ = (
         "_backoff",
         "_changed",
         "_forgotten",
-        "_hub",
-        "_places",
+        "_in_flight",
+        "_manager",
+        "_partitions",
         "_scheduled",
         "_sent",
         "_server",
@@ -129,20 +130,19 @@ class Fetcher:
         "_session_epoch",
         "_stopped",
         "_timer",
-        "_under_way",
         "leader",
     )
 
-    def __init__(self, hub: Fetchers, leader: int) -> None:
-        self._hub = hub
+    def __init__(self, manager: ReplicaFetcherManager, leader: int) -> None:
+        self._manager = manager
         self.leader = leader
-        self._places: dict[Key, _Place] = {}
+        self._partitions: dict[Key, _PartitionFetchState] = {}
         self._changed: dict[Key, None] = {}
         """Partitions of which the leader does not know where we are."""
         self._forgotten: dict[Key, None] = {}
         """Partitions that the leader's session has and should not have."""
         self._server: NodeConnection | None = None
-        self._under_way = 0
+        self._in_flight = 0
         """Requests without an answer."""
         self._sent = 0
         """The number of the last request."""
@@ -156,113 +156,115 @@ class Fetcher:
 
     # ---- partitions
 
-    def join(self, replica: PartitionReplica) -> None:
+    def add_partition(self, replica: PartitionReplica) -> None:
         key = (replica.log.topic_id, replica.log.partition)
-        place = self._places.get(key)
-        if place is None or place.replica is not replica:
-            self._places[key] = place = _Place(replica)
-        elif place.position is not None:
-            if place.position.leader_epoch == replica.partition.leader_epoch:
+        fetch_state = self._partitions.get(key)
+        if fetch_state is None or fetch_state.replica is not replica:
+            self._partitions[key] = fetch_state = _PartitionFetchState(replica)
+        elif fetch_state.position is not None:
+            if fetch_state.position.leader_epoch == replica.partition.leader_epoch:
                 return
             self._forgotten[key] = None
-        place.backoff = 0
-        place.resting = False
+        fetch_state.backoff = 0
+        fetch_state.delayed = False
         self._changed[key] = None
         self._schedule()
 
-    def leave(self, replica: PartitionReplica) -> None:
+    def remove_partition(self, replica: PartitionReplica) -> None:
         key = (replica.log.topic_id, replica.log.partition)
-        place = self._places.get(key)
-        if place is None or place.replica is not replica:
+        fetch_state = self._partitions.get(key)
+        if fetch_state is None or fetch_state.replica is not replica:
             return
-        del self._places[key]
+        del self._partitions[key]
         self._changed.pop(key, None)
-        if place.position is not None:
+        if fetch_state.position is not None:
             self._forgotten[key] = None
-        if not self._places:
+        if not self._partitions:
             self.stop()
-            self._hub.idle(self)
+            self._manager.idle(self)
         else:
             # the next request may have waited for this partition's records to be stored
             self._schedule()
 
     def stored(self, replica: PartitionReplica) -> None:
         key = (replica.log.topic_id, replica.log.partition)
-        place = self._places.get(key)
-        if place is not None and not place.resting:
+        fetch_state = self._partitions.get(key)
+        if fetch_state is not None and not fetch_state.delayed:
             self._changed[key] = None
             self._schedule()
 
-    def _rest(self, key: Key, place: _Place) -> None:
+    def _delay(self, key: Key, fetch_state: _PartitionFetchState) -> None:
         """Ask for it later: the leader would say the same at once."""
-        place.resting = True
-        place.backoff = min(max(2 * place.backoff, _BACKOFF_MIN), self._hub.backoff)
-        if place.position is not None:
-            place.position = None
+        fetch_state.delayed = True
+        fetch_state.backoff = min(max(2 * fetch_state.backoff, _BACKOFF_MIN), self._manager.backoff)
+        if fetch_state.position is not None:
+            fetch_state.position = None
             self._forgotten[key] = None
         self._changed.pop(key, None)
 
-        def again() -> None:
-            if place.resting and self._places.get(key) is place:
-                place.resting = False
+        def resume() -> None:
+            if fetch_state.delayed and self._partitions.get(key) is fetch_state:
+                fetch_state.delayed = False
                 self._changed[key] = None
                 self._schedule()
 
-        self._hub.env.call_at(self._hub.env.now() + place.backoff, again)
+        self._manager.env.call_at(self._manager.env.now() + fetch_state.backoff, resume)
 
     # ---- requests
 
     def _schedule(self) -> None:
         if not self._scheduled:
             self._scheduled = True
-            self._hub.env.call_soon(self._send)
+            self._manager.env.call_soon(self._send)
 
     def _send(self) -> None:
         """Ask for more, if everything that came is stored."""
         self._scheduled = False
-        if self._stopped or not self._places:
+        if self._stopped or not self._partitions:
             return
         server = self._server or self._connect()
         if server is None:
             return
         # without a session yet, a second request would make a second one
-        if self._under_way >= (_UNDER_WAY_MAX if self._session else 1):
+        if self._in_flight >= (_IN_FLIGHT_MAX if self._session else 1):
             return
-        if self._under_way and not (self._changed or self._forgotten):
+        if self._in_flight and not (self._changed or self._forgotten):
             return
         if not self._session:
-            self._changed.update(dict.fromkeys(key for key, place in self._places.items() if not place.resting))
+            self._changed.update(
+                dict.fromkeys(key for key, fetch_state in self._partitions.items() if not fetch_state.delayed)
+            )
             self._forgotten.clear()
-        hub = self._hub
+        manager = self._manager
         wanted: list[FetchPartition] = []
-        asked = [*islice(self._changed, _AT_ONCE)]
-        for key in asked:
-            place = self._places[key]
-            position = place.replica.partition.fetch_position()
-            own = place.replica.log
+        keys = [*islice(self._changed, _PARTITIONS_PER_REQUEST)]
+        for key in keys:
+            fetch_state = self._partitions[key]
+            position = fetch_state.replica.partition.fetch_position()
+            own = fetch_state.replica.log
             if position is None:
                 if own.durable_offset < own.end_offset:
                     return  # it will be told when that is stored
                 continue
-            if place.position is None or place.position.offset != position.offset:
-                place.moved_in = self._sent + 1
-            place.position = position
+            if fetch_state.position is None or fetch_state.position.offset != position.offset:
+                fetch_state.moved_in = self._sent + 1
+            fetch_state.position = position
             wanted.append(
                 FetchPartition(
                     key[0],
                     key[1],
                     position.offset,
-                    hub.partition_bytes,
+                    manager.partition_bytes,
                     position.leader_epoch,
                     position.last_fetched_epoch,
                     -1 if position.repair else own.start_offset,
                 )
             )
-        for key in asked:
+        for key in keys:
             del self._changed[key]
         if not (wanted or self._session):
             return
-        if not (wanted or self._forgotten) and all(place.resting for place in self._places.values()):
+        if not (wanted or self._forgotten) and all(fetch_state.delayed for fetch_state in self._partitions.values()):
             return  # the leader would answer an empty session at once
         # one that is wanted, too, begins anew: the leader tells again how far it is committed, which we may not have heeded
         forgotten = sorted(self._forgotten)
@@ -270,28 +272,28 @@ class Fetcher:
         wanted.sort(key=lambda partition: partition.topic)
         request = FetchRequest(
             wanted,
-            0 if self._changed else hub.wait_ms,
-            hub.min_bytes,
-            hub.max_bytes,
-            hub.replicas.broker,
-            hub.replicas.broker_epoch(),
+            0 if self._changed else manager.wait_ms,
+            manager.min_bytes,
+            manager.max_bytes,
+            manager.replicas.broker,
+            manager.replicas.broker_epoch(),
             session_id=self._session,
             session_epoch=self._session_epoch,
             forgotten=forgotten,
         )
         if self._session:
             self._session_epoch = 1 if self._session_epoch == _EPOCH_MAX else self._session_epoch + 1
-        self._under_way += 1
+        self._in_flight += 1
         self._sent += 1
         correlation = server.next_correlation_id()
         frame = write_fetch_request(_VERSION, correlation, server.client_id, request)
-        server.send_frame(correlation, frame, partial(self._answered, server))
+        server.send_frame(correlation, frame, partial(self._on_response, server))
 
-    def _answered(self, server: NodeConnection, frame: bytes | None) -> None:
+    def _on_response(self, server: NodeConnection, frame: bytes | None) -> None:
         """Raises RemoteProtocolError."""
         if frame is None or server is not self._server:
             return  # the connection has ended
-        self._under_way -= 1
+        self._in_flight -= 1
         self._backoff = 0
         _, response = read_fetch_response(_VERSION, frame)
         if response.error_code:
@@ -300,82 +302,85 @@ class Fetcher:
         else:
             if not self._session and response.session_id:
                 self._session, self._session_epoch = response.session_id, 1
-            self._take(response)
+            self._handle_response(response)
         self._schedule()
 
-    def _take(self, response: FetchResponse) -> None:
+    def _handle_response(self, response: FetchResponse) -> None:
         for row in response.partitions:
             assert isinstance(row.topic, bytes)
             key = (row.topic, row.partition)
-            place = self._places.get(key)
-            if place is None or place.position is None:
+            fetch_state = self._partitions.get(key)
+            if fetch_state is None or fetch_state.position is None:
                 continue  # not followed here any more
-            if place.position.offset != place.replica.log.end_offset and not place.replica.log.damaged:
+            if (
+                fetch_state.position.offset != fetch_state.replica.log.end_offset
+                and not fetch_state.replica.log.damaged
+            ):
                 # a second answer with the same records
                 self._changed[key] = self._forgotten[key] = None
                 continue
-            if row.records and self._sent - self._under_way < place.moved_in:
+            if row.records and self._sent - self._in_flight < fetch_state.moved_in:
                 # the same, after the next request has left: its response has the records that follow
                 continue
-            start = place.replica.log.start_offset
+            start = fetch_state.replica.log.start_offset
             try:
-                _check(row, self._hub.env)
-                acted = _act(place.replica, place.position, row)
+                _check(row, self._manager.env)
+                applied = _apply(fetch_state.replica, fetch_state.position, row)
             except KafkaError as error:
-                log.warning("%s-%d: records from broker %d: %s", *_name(place.replica), self.leader, error)
-                acted = False
-            if acted and row.diverging is not None:
-                before, place.diverged = place.diverged, (place.position.leader_epoch, row.diverging)
-                if before == place.diverged:
+                log.warning("%s-%d: records from broker %d: %s", *_name(fetch_state.replica), self.leader, error)
+                applied = False
+            if applied and row.diverging is not None:
+                before, fetch_state.diverged = fetch_state.diverged, (fetch_state.position.leader_epoch, row.diverging)
+                if before == fetch_state.diverged:
                     log.warning(
                         "%s-%d: broker %d reports the same divergence again; a batch there may have a damaged "
                         "leader epoch, at or after offset %d",
-                        *(*_name(place.replica), self.leader, place.replica.log.end_offset),
+                        *(*_name(fetch_state.replica), self.leader, fetch_state.replica.log.end_offset),
                     )
-                    place.backoff, acted = self._hub.backoff, False
-            if not acted:
-                self._rest(key, place)
+                    fetch_state.backoff, applied = self._manager.backoff, False
+            if not applied:
+                self._delay(key, fetch_state)
                 continue
-            place.backoff = 0
-            own = place.replica.log
-            moved = place.position.offset != own.end_offset or start != own.start_offset
+            fetch_state.backoff = 0
+            own = fetch_state.replica.log
+            moved = fetch_state.position.offset != own.end_offset or start != own.start_offset
             if moved or row.diverging is not None or row.error_code:
                 self._changed[key] = None
 
     def _new_session(self) -> None:
         self._session = self._session_epoch = 0
-        for place in self._places.values():
-            place.position = None
+        for fetch_state in self._partitions.values():
+            fetch_state.position = None
 
     # ---- the connection
 
     def _connect(self) -> NodeConnection | None:
         """None if it is too early, or if the broker has no address."""
-        hub = self._hub
+        manager = self._manager
         if self._timer is not None:
             return None
-        broker = hub.replicas.image.brokers.get(self.leader)
-        endpoint = None if broker is None else broker.listeners.get(hub.listener)
+        broker = manager.replicas.image.brokers.get(self.leader)
+        endpoint = None if broker is None else broker.listeners.get(manager.listener)
         if endpoint is None:
             self._retry()
             return None
         address = (endpoint.host, endpoint.port)
-        self._server = NodeConnection(hub.env, address, hub.client_id, self._ended, hub.timeout)
+        self._server = NodeConnection(manager.env, address, manager.client_id, self._connection_closed, manager.timeout)
         return self._server
 
-    def _ended(self, server: NodeConnection) -> None:
+    def _connection_closed(self, server: NodeConnection) -> None:
         if server is self._server:
             self._server = None
-            self._under_way = 0
+            self._in_flight = 0
             self._new_session()
             self._retry()
 
     def _retry(self) -> None:
         if not self._stopped:
-            self._backoff = min(max(2 * self._backoff, _BACKOFF_MIN), self._hub.backoff)
-            self._timer = self._hub.env.call_at(self._hub.env.now() + self._backoff, self._due)
+            self._backoff = min(max(2 * self._backoff, _BACKOFF_MIN), self._manager.backoff)
+            self._timer = self._manager.env.call_at(self._manager.env.now() + self._backoff, self._reconnect)
 
-    def _due(self) -> None:
+    def _reconnect(self) -> None:
         self._timer = None
         self._schedule()
 
@@ -396,22 +401,22 @@ def _check(row: FetchedPartition, env: Environment) -> None:
         check_offset("end of the diverging epoch", row.diverging[1], 0, env.wall_ms)
 
 
-def _act(replica: PartitionReplica, position: FetchPosition, row: FetchedPartition) -> bool:
+def _apply(replica: PartitionReplica, position: FetchPosition, row: FetchedPartition) -> bool:
     """Do what the leader's answer means for our log; whether to go on at once. Raises KafkaError."""
     own = replica.log
-    diverging = None if row.diverging is None else Diverging(*row.diverging)
-    action, offset = replica.partition.answered(
+    diverging = None if row.diverging is None else DivergingEpoch(*row.diverging)
+    action, offset = replica.partition.on_fetch_response(
         position, ErrorCode(row.error_code), row.high_watermark, row.log_start_offset, diverging
     )
-    if action == Action.WAIT:
+    if action == FollowerAction.WAIT:
         if row.error_code == ErrorCode.CORRUPT_MESSAGE and position.leader_epoch == replica.partition.leader_epoch:
             own.refill(position.leader_epoch)
         replica.drain()
         return False
-    if action == Action.REPAIR:
+    if action == FollowerAction.REPAIR:
         own.repair()
         return False
-    if action == Action.APPEND:
+    if action == FollowerAction.APPEND:
         assert not isinstance(row.records, int)
         # first, because the leader's first batch may begin before its log start, where we have diverged records
         own.delete_before(min(offset, own.high_watermark))
@@ -421,7 +426,7 @@ def _act(replica: PartitionReplica, position: FetchPosition, row: FetchedPartiti
             replica.traffic.replicated_in += len(row.records)
             if own.end_offset == end:
                 return False  # they are of a leader that was deposed, or too new: the metadata will tell
-    elif action == Action.TRUNCATE:
+    elif action == FollowerAction.TRUNCATE:
         own.truncate(offset)
     else:
         own.truncate_fully(offset)

@@ -15,18 +15,18 @@ from quorate.kafka.network.purgatory import Purgatory
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.replication import Partition
 from quorate.kafka.replication.contract import ProposeIsr
-from quorate.kafka.replication.log_dirs import Directories
+from quorate.kafka.replication.log_dirs import LogDirManager
 from quorate.kafka.replication.replica import PartitionReplica
 
 log = getLogger(__name__)
 
 _ALTER_TIMEOUT = 30_000 * MILLISECOND
 _SETTLE_POLL = 50 * MILLISECOND
-_AT_ONCE = 32
+_UPDATES_PER_TURN = 32
 """Partitions that are brought up to the metadata in one turn of the loop: some milliseconds of work."""
 
 
-class Replicas:
+class ReplicaManager:
     """A controller.MetadataListener. ``settings(topic)`` reads the configs as they are now; ``broker_epoch()`` is of this process's registration, -1 before.
 
     The fetchers set ``follow``, which is told of each replica whose role may have changed, and ``stored``, of each follower whose file has what it got.
@@ -44,7 +44,7 @@ class Replicas:
         self.env = env
         self.broker = broker
         self.image: MetadataImage = metadata.image
-        self.places = Directories(self, directories, metadata.controllers)
+        self.log_dirs = LogDirManager(self, directories, metadata.controllers)
         self.deadlines = Purgatory(env)
         self.broker_epoch: Callable[[], int] = lambda: -1
         self.follow: Callable[[PartitionReplica], None] = lambda replica: None
@@ -103,7 +103,7 @@ class Replicas:
         state = self.image.partition(topic, partition)
         if replica is None and state is None:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-        if replica is None and state is not None and self.places.is_offline(state):
+        if replica is None and state is not None and self.log_dirs.is_offline(state):
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR)
         raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
 
@@ -112,10 +112,10 @@ class Replicas:
     def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
         """Nothing is done before this process is in the image: until then the controller may take it for the one that ran here before, and think that it still has
         all that one had."""
-        self.places.deleted_topics.update(delta.deleted)
+        self.log_dirs.deleted_topics.update(delta.deleted)
         if self.stopped or not (self._registered or self._is_registered()):
             return
-        for directory in self.places.all:
+        for directory in self.log_dirs.all:
             directory.metadata_offset = max(directory.metadata_offset, image.offset)
         if delta.is_snapshot or not self._registered:
             self._registered = True
@@ -135,7 +135,7 @@ class Replicas:
                 due.update(dict.fromkeys(self.all))
             elif type_ == TOPIC and name in image.topics:
                 due.update(dict.fromkeys((name, number) for number in range(len(image.topics[name].partitions))))
-        self._go_on()
+        self._update_some()
 
     def _is_registered(self) -> bool:
         own = self.image.brokers.get(self.broker)
@@ -158,28 +158,28 @@ class Replicas:
     def _replace(self, image: MetadataImage) -> None:
         """The image is another one: compare everything."""
         self.traffic.retain(image.topics)
-        for directory in self.places.all:
+        for directory in self.log_dirs.all:
             self._due.update(dict.fromkeys((*directory.logs, *directory.missing)))
         for topic in image.topics.values():
             self._due.update(dict.fromkeys((topic.name, number) for number in range(len(topic.partitions))))
-        self._go_on()
+        self._update_some()
 
-    def _go_on(self) -> None:
+    def _update_some(self) -> None:
         """Bring some partitions up to the image. The loop serves requests and heartbeats before the next ones."""
         due = self._due
-        if len(due) > _AT_ONCE and not self._scheduled:
+        if len(due) > _UPDATES_PER_TURN and not self._scheduled:
             self._scheduled = True
-            self.env.call_soon(self._later)
-        for key in [*islice(due, _AT_ONCE)]:
+            self.env.call_soon(self._update_more)
+        for key in [*islice(due, _UPDATES_PER_TURN)]:
             if key in due:
                 self._update(key)
         if not due and not self._detached:
-            self.places.deleted_topics.clear()
+            self.log_dirs.deleted_topics.clear()
 
-    def _later(self) -> None:
+    def _update_more(self) -> None:
         self._scheduled = False
         if not self.stopped:
-            self._go_on()
+            self._update_some()
 
     def _update(self, key: tuple[str, int]) -> None:
         """Make the partition's replica what the image says."""
@@ -200,8 +200,8 @@ class Replicas:
             topic = self.image.topic_ids.get(replica.log.topic_id)
             if self._is_registered() and (topic is None or self.broker not in topic.partitions[key[1]].replicas):
                 # the metadata that gave the replica to this process has taken it away
-                self.places.delete(replica.log)
-        self.places.discard(key)
+                self.log_dirs.delete(replica.log)
+        self.log_dirs.discard(key)
 
     def detach(self, replica: PartitionReplica) -> None:
         """Serve the partition no more, until ``attach``: its log is about to be another one."""
@@ -214,7 +214,7 @@ class Replicas:
         leader_epoch = old.partition.leader_epoch
         state = self.image.partition(name, number)
         if state is None or self.broker not in state.replicas:
-            self.places.discard((name, number))
+            self.log_dirs.discard((name, number))
             old.resume(None)
             return
         topic = self.image.topics[name]
@@ -247,19 +247,19 @@ class Replicas:
                 # the failure of the directory was logged once, and this repeats at each change of the partition
                 log.info("%s-%d has no replica here: %s", topic.name, number, error)
                 return
-        self._become(replica, state)
+        self._apply_state(replica, state)
 
-    def _become(self, replica: PartitionReplica, state: PartitionState) -> None:
+    def _apply_state(self, replica: PartitionReplica, state: PartitionState) -> None:
         # Settings and state change together: the min.insync.replicas of one image is unsafe with the ISR of another.
         settings = self._settings(replica.log.topic)
         replica.log.settings, replica.partition.settings = settings.log, settings.replication
         replica.state_changed(state)
         self.follow(replica)
-        self.places.placed(replica, state)
+        self.log_dirs.placed(replica, state)
 
     def _open(self, topic: TopicImage, number: int, partition: Partition | None) -> PartitionReplica:
         """Raises KafkaError."""
-        found = self.places.open(topic.name, number, topic.id, topic.partitions[number])
+        found = self.log_dirs.open(topic.name, number, topic.id, topic.partitions[number])
         if partition is None:
             partition = Partition(self.broker, self._settings(topic.name).replication, found)
         else:
@@ -272,11 +272,11 @@ class Replicas:
     def propose(self, replica: PartitionReplica, proposal: ProposeIsr) -> None:
         """Ask the controllers, once for all partitions that ask in this turn."""
         if not self._proposals:
-            self.env.call_soon(self._propose)
+            self.env.call_soon(self._send_alter_partition)
         state = replica.partition.state
         self._proposals.append((replica, proposal, state is not None and len(proposal.isr) > len(state.isr)))
 
-    def _propose(self) -> None:
+    def _send_alter_partition(self) -> None:
         proposals, self._proposals = self._proposals, []
         own_epoch = self.broker_epoch()
         by_topic: dict[bytes, list[Message]] = {}
@@ -299,18 +299,18 @@ class Replicas:
             "topics": [{"topic_id": topic_id, "partitions": rows} for topic_id, rows in by_topic.items()],
         }
 
-        def answered(answer: Message | KafkaError) -> None:
-            self._altered(proposals, answer)
+        def on_response(response: Message | KafkaError) -> None:
+            self._on_alter_partition(proposals, response)
 
-        self._controllers.request(Api.ALTER_PARTITION, message, answered, _ALTER_TIMEOUT)
+        self._controllers.request(Api.ALTER_PARTITION, message, on_response, _ALTER_TIMEOUT)
 
-    def _altered(
-        self, proposals: Iterable[tuple[PartitionReplica, ProposeIsr, bool]], answer: Message | KafkaError
+    def _on_alter_partition(
+        self, proposals: Iterable[tuple[PartitionReplica, ProposeIsr, bool]], response: Message | KafkaError
     ) -> None:
-        error = answer.code if isinstance(answer, KafkaError) else ErrorCode(answer["error_code"])
+        error = response.code if isinstance(response, KafkaError) else ErrorCode(response["error_code"])
         rows: dict[tuple[bytes, int], Message] = {}
-        if not isinstance(answer, KafkaError):
-            for topic in answer["topics"]:
+        if not isinstance(response, KafkaError):
+            for topic in response["topics"]:
                 for row in topic["partitions"]:
                     rows[topic["topic_id"], row["partition_index"]] = row
         now = self.env.now()
@@ -322,7 +322,7 @@ class Replicas:
                 self.isr_expands += 1
             else:
                 self.isr_shrinks += 1
-            replica.partition.altered(now, proposal, outcome)
+            replica.partition.on_alter_partition(now, proposal, outcome)
             replica.current().drain()
 
     def _tick(self) -> None:

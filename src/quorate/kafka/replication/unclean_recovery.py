@@ -10,13 +10,13 @@ log takes over. This is the balanced strategy of KIP-966, which Kafka 4.4 does n
 from typing import Final
 
 from quorate.kafka.metadata.partition_state import PartitionState
-from quorate.kafka.replication.contract import Alive, Log
+from quorate.kafka.replication.contract import BrokerEpochLookup, ReplicaLog
 
 TIMEOUT: Final = 5_000_000_000
 """Nanoseconds that a leader waits for absent replicas, unless it knows that it has lost records."""
 
 
-class Recovery:
+class UncleanRecovery:
     """One leader epoch in which this broker leads, but does not serve yet."""
 
     __slots__ = ("_broker", "_deadline", "_ends")
@@ -27,10 +27,12 @@ class Recovery:
         self._ends: dict[int, tuple[int, int, int]] = {}
         """By follower: the last leader epoch and the end offset of its log, and its broker epoch."""
 
-    def fetched(self, follower: int, broker_epoch: int, offset: int, last_fetched_epoch: int) -> None:
+    def on_fetch(self, follower: int, broker_epoch: int, offset: int, last_fetched_epoch: int) -> None:
         self._ends[follower] = (last_fetched_epoch, offset, broker_epoch)
 
-    def choose(self, now: int, state: PartitionState, log: Log, alive: Alive, unclean: bool) -> int | None:
+    def choose(
+        self, now: int, state: PartitionState, log: ReplicaLog, alive: BrokerEpochLookup, unclean: bool
+    ) -> int | None:
         """The broker that is to lead, which may be this one; None while more followers have to be heard.
 
         ``unclean`` is the topic's ``unclean.leader.election.enable``: with it, no replica is awaited for long.

@@ -8,8 +8,8 @@ import pytest
 from tests.support.clock import Clock
 from tests.unit.kafka.clients import Client
 
-from quorate.kafka.apis.admin.alter_configs import AlteringApis
-from quorate.kafka.apis.admin.describe_configs import DescribingApis
+from quorate.kafka.apis.admin.alter_configs import AlterConfigsApis
+from quorate.kafka.apis.admin.describe_configs import DescribeConfigsApis
 from quorate.kafka.config import groups
 from quorate.kafka.config.server import Listener, ServerConfig
 from quorate.kafka.metadata.image import (
@@ -64,8 +64,8 @@ class Bench:
         )
         self.controllers = Controllers()
         dispatcher = Dispatcher(1, image, {})
-        dispatcher.add(DescribingApis(config, image).handlers())
-        dispatcher.add(AlteringApis(1, image, self.controllers).handlers())
+        dispatcher.add(DescribeConfigsApis(config, image).handlers())
+        dispatcher.add(AlterConfigsApis(1, image, self.controllers).handlers())
         self.client = Client(SocketServer(Clock(), config, dispatcher.run))
 
     def ask(self, api: Api, version: int, **message: Any) -> Message:

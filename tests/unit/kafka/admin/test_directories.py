@@ -199,16 +199,16 @@ def test_a_move_ends_although_producers_never_pause(monkeypatch: pytest.MonkeyPa
     """During each read of the copy, the log grows."""
     nodes, client = ready()
     assert produce(client, "t", batch("0000"))["error_code"] == 0
-    found, written = log_dirs.Move._found, ["0000"]
+    found, written = log_dirs.ReplicaMove._found, ["0000"]
 
-    def write_first(self: log_dirs.Move, result: Any) -> None:
+    def write_first(self: log_dirs.ReplicaMove, result: Any) -> None:
         assert len(written) < 300, "the move does not end"
         if not self._replica.gone:
             written.append(f"{len(written):04}")
             self._replica.append(batch(written[-1]), 0, 0, lambda appended: None)
         self.source.volume.disk.submit([], lambda error: found(self, result))
 
-    monkeypatch.setattr(log_dirs.Move, "_found", write_first)
+    monkeypatch.setattr(log_dirs.ReplicaMove, "_found", write_first)
     target = other(client)
     assert move(client, target) == 0
     nodes.go(5)

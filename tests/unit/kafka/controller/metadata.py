@@ -6,7 +6,7 @@ from typing import Any
 
 from quorate.kafka.config.server import ServerConfig
 from quorate.kafka.controller import bootstrap, brokers, topics
-from quorate.kafka.controller.result_builder import Draft
+from quorate.kafka.controller.result_builder import ResultBuilder
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.metadata.partition_state import PartitionState
 from quorate.kafka.metadata.records import pack_entry, unpack_entry
@@ -52,14 +52,14 @@ class Metadata:
         for broker in range(1, brokers_ + 1):
             self.start(broker)
 
-    def draft(self) -> Draft:
-        return Draft(self.image, self._random, self.get, lambda broker: broker in self.alive)
+    def builder(self) -> ResultBuilder:
+        return ResultBuilder(self.image, self._random, self.get, lambda broker: broker in self.alive)
 
     def do(self, decide: Callable[..., Any], *arguments: Any) -> Any:
         """Raises KafkaError."""
-        draft = self.draft()
-        answer = decide(draft, *arguments)
-        replay(self.image, unpack_entry(pack_entry(draft.records)), MetadataDelta())
+        builder = self.builder()
+        answer = decide(builder, *arguments)
+        replay(self.image, unpack_entry(pack_entry(builder.records)), MetadataDelta())
         return answer
 
     def start(self, broker: int, life: int = 0, **others: Any) -> None:

@@ -3,7 +3,7 @@
 from tests.unit.kafka.controller.metadata import Metadata
 
 from quorate.kafka.controller import alter_partition, brokers, leader_election, reassignment
-from quorate.kafka.controller.result_builder import ELR_FEATURE, Draft
+from quorate.kafka.controller.result_builder import ELR_FEATURE, ResultBuilder
 from quorate.kafka.metadata.partition_state import DAMAGED
 from quorate.kafka.protocol import ErrorCode
 
@@ -49,9 +49,9 @@ def test_apache_kafkas_record_empties_the_eligible_replicas() -> None:
     metadata.create("t", [1, 2])
     metadata.create("u", [1, 2])
     metadata.fence(2)
-    metadata.do(Draft.add, "ClearElrRecord", {"topic_name": "t"})
+    metadata.do(ResultBuilder.add, "ClearElrRecord", {"topic_name": "t"})
     assert (metadata.partition("t").elr, metadata.partition("u").elr) == ((), (2,))
-    metadata.do(Draft.add, "ClearElrRecord", {"topic_name": ""})
+    metadata.do(ResultBuilder.add, "ClearElrRecord", {"topic_name": ""})
     assert metadata.partition("u").elr == ()
 
 
@@ -194,7 +194,7 @@ def test_a_damaged_leader_stays_if_eligible_replicas_were_disabled() -> None:
     metadata = Metadata(min_insync_replicas=2)
     metadata.create("t", [1, 2])
     metadata.fence(2)
-    metadata.do(lambda draft: draft.add("FeatureLevelRecord", {"name": ELR_FEATURE, "feature_level": 0}))
+    metadata.do(lambda builder: builder.add("FeatureLevelRecord", {"name": ELR_FEATURE, "feature_level": 0}))
     state = metadata.partition()
     report = {
         "partition_index": 0,

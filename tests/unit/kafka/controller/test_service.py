@@ -8,7 +8,7 @@ from tests.unit.kafka.controller.metadata import registration, settings
 
 from quorate.common.environment import MILLISECOND
 from quorate.kafka.controller.broker_heartbeats import GRACE
-from quorate.kafka.controller.service import ControllerService
+from quorate.kafka.controller.service import QuorumController
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
@@ -42,8 +42,8 @@ class Bench:
         self.service = self.controller(self.log)
         self.service.listen(self)
 
-    def controller(self, log: Log) -> ControllerService:
-        return ControllerService(
+    def controller(self, log: Log) -> QuorumController:
+        return QuorumController(
             self.env,
             log,
             "cluster",

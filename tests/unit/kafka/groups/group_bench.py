@@ -4,7 +4,7 @@ from random import Random
 from typing import Any
 
 from quorate.common.environment import MILLISECOND
-from quorate.kafka.coordinator.group.classic.events import Answer, Join, Store
+from quorate.kafka.coordinator.group.classic.events import JoinRequest, SendResponse, StoreGroup
 from quorate.kafka.coordinator.group.classic.group import ClassicGroup
 from quorate.kafka.coordinator.group.settings import GroupSettings
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
@@ -49,7 +49,7 @@ class Bench:
         self.answers: dict[str, Message] = {}
         self.hold = hold
         """Stored records wait for ``commit`` or ``fail``."""
-        self.stores: list[Store] = []
+        self.stores: list[StoreGroup] = []
         self.records: list[Message] = []
         self.group = ClassicGroup("g", settings(**changes), Random(1), 0)
 
@@ -68,7 +68,7 @@ class Bench:
         chosen = {"range": subscription("t")} if protocols is None else protocols
         self.group.join(
             self.now * MILLISECOND,
-            Join(
+            JoinRequest(
                 request,
                 version,
                 member_id,
@@ -149,7 +149,7 @@ class Bench:
     def settled(self, request: str) -> Message | None:
         while events := self.group.drain():
             for event in events:
-                if isinstance(event, Answer):
+                if isinstance(event, SendResponse):
                     assert isinstance(event.request, str)
                     assert event.request not in self.answers, f"{event.request} was answered twice"
                     self.answers[event.request] = event.message

@@ -265,7 +265,7 @@ def test_a_loaded_group_that_is_too_large_shrinks() -> None:
     ids = old.stable("a", "b", "c")
     bench = Bench(max_size=2)
     bench.group.restore(0, old.records[-1], 0)
-    bench.group.watch(0)
+    bench.group.start_sessions(0)
     assert bench.beat(ids["a"], 1) == ErrorCode.REBALANCE_IN_PROGRESS
     for name, member_id in ids.items():
         bench.join(name, member_id)
@@ -310,7 +310,7 @@ def test_sessions_go_on_after_a_load() -> None:
     ids = old.stable("a", "b")
     bench = Bench()
     bench.group.restore(0, old.records[-1], 0)
-    bench.group.watch(0)
+    bench.group.start_sessions(0)
     assert bench.group.state == "Stable"
     assert bench.group.consumes("t")
     assert not bench.group.consumes("u")

@@ -10,9 +10,9 @@ from tests.unit.kafka.groups.test_coordinator import commit, committed, coordina
 
 from quorate.common.environment import MILLISECOND
 from quorate.kafka.coordinator.group.consumer import records
-from quorate.kafka.coordinator.group.consumer.assignors import ASSIGNORS, Places
-from quorate.kafka.coordinator.group.consumer.group import Beat, Changes, ConsumerGroup
-from quorate.kafka.coordinator.group.consumer.topics import Topics, matcher
+from quorate.kafka.coordinator.group.consumer.assignors import ASSIGNORS, PartitionSet
+from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup, GroupChanges, MemberHeartbeat
+from quorate.kafka.coordinator.group.consumer.topics import TopicResolver, matcher
 from quorate.kafka.metadata.image import MetadataImage, TopicImage
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
@@ -32,8 +32,8 @@ def test_assignors_give_each_partition_to_one_subscriber(name: str) -> None:
             f"m{number}": frozenset(topic for topic in topics if alike or random.random() < 0.6)
             for number in range(random.randrange(1, 6))
         }
-        before: dict[str, Places] = {}
-        found: dict[str, Places] = {}
+        before: dict[str, PartitionSet] = {}
+        found: dict[str, PartitionSet] = {}
         for _ in range(3):
             found = ASSIGNORS[name](subscriptions, topics, before)
             before = found
@@ -67,14 +67,14 @@ class Consumer:
         self.bench = bench
         self.name = name
         self.epoch = 0
-        self.owned: Places = frozenset()
+        self.owned: PartitionSet = frozenset()
         self.whole = True
         """The next heartbeat says everything."""
 
     def beat(self, *, lost: bool = False, dropped: bool = False) -> None:
         bench = self.bench
         whole = self.whole or self.epoch == 0
-        beat = Beat(
+        beat = MemberHeartbeat(
             self.name, self.epoch, None, "", "", None, 60_000 if whole else None, ("t",) if whole else None, None, None,
             self.owned if whole or bench.random.random() < 0.5 else None,
         )  # fmt: skip
@@ -100,7 +100,7 @@ class Bench:
         self.random = Random(seed)
         self.now = 0
         self.image = MetadataImage("test")
-        self.topics = Topics(self.image)
+        self.topics = TopicResolver(self.image)
         self.partitions(3)
         self.group = ConsumerGroup("g", self.random, 0)
         self.log: list[tuple[bytes, bytes | None]] = []
@@ -111,7 +111,7 @@ class Bench:
         self.image.topic_ids[topic.id] = topic
         self.topics.version += 1
 
-    def apply(self, changes: Changes) -> None:
+    def apply(self, changes: GroupChanges) -> None:
         found = records.pack_changes(self.group, changes, 0)
         assert found
         self.log += found
@@ -136,7 +136,7 @@ def test_no_partition_has_two_owners_and_all_get_one_in_the_end(seed: int) -> No
         elif chance < 0.09:
             gone = consumers.pop(random.randrange(len(consumers)))
             if gone.epoch:
-                beat = Beat(gone.name, -1, None, "", "", None, None, None, None, None, None)
+                beat = MemberHeartbeat(gone.name, -1, None, "", "", None, None, None, None, None, None)
                 bench.apply(bench.group.leave(beat))
         elif chance < 0.11:
             bench.partitions(len(bench.image.topics["t"].partitions) + 1)

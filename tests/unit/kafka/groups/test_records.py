@@ -4,7 +4,7 @@ import pytest
 
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.coordinator.group import records
-from quorate.kafka.coordinator.group.offsets import CommittedOffset, Offsets
+from quorate.kafka.coordinator.group.offsets import CommittedOffset, OffsetStore
 from quorate.kafka.coordinator.group.subscription import subscribed_topics
 from quorate.kafka.coordinator.internal_topics import java_hash, partition_of
 from quorate.kafka.protocol import pack
@@ -88,10 +88,10 @@ def test_the_least_hash_belongs_to_the_first_partition() -> None:
 
 
 def test_offsets_of_a_transaction_count_when_it_commits() -> None:
-    offsets = Offsets()
+    offsets = OffsetStore()
     key = ("g", "t", 0)
-    offsets.pend(1, key, CommittedOffset(5, -1, "", 0))
-    offsets.pend(2, ("g", "t", 1), CommittedOffset(6, -1, "", 0))
+    offsets.put_pending(1, key, CommittedOffset(5, -1, "", 0))
+    offsets.put_pending(2, ("g", "t", 1), CommittedOffset(6, -1, "", 0))
     assert offsets.get(key) is None
     assert offsets.unstable(key)
     assert offsets.in_transaction("g")
@@ -106,11 +106,11 @@ def test_offsets_of_a_transaction_count_when_it_commits() -> None:
 
 def test_the_record_that_is_later_in_the_log_wins() -> None:
     """However late a transaction ends."""
-    offsets = Offsets()
+    offsets = OffsetStore()
     key = ("g", "t", 0)
     early, late = CommittedOffset(5, -1, "", 0), CommittedOffset(6, -1, "", 0)
     early.record, late.record = 10, 11
-    offsets.pend(1, key, early)
+    offsets.put_pending(1, key, early)
     offsets.put(key, late)
     offsets.end(1, commit=True)
     assert offsets.get(key) is late

@@ -3,7 +3,7 @@
 from typing import Final
 
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.apis.forwarding import Forwarding
+from quorate.kafka.apis.forwarding import ForwardingManager
 from quorate.kafka.metadata.acls import UNKNOWN, Acl, has_unknown_fields, matches_filter
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.request import Handler, Request
@@ -15,10 +15,10 @@ _NO_AUTHORIZER: Final = {
 }
 
 
-class AccessApis:
+class AclApis:
     """``authorizing``: whether this broker has an authorizer."""
 
-    def __init__(self, image: MetadataImage, forwarding: Forwarding, authorizing: bool) -> None:
+    def __init__(self, image: MetadataImage, forwarding: ForwardingManager, authorizing: bool) -> None:
         self._image = image
         self._forwarding = forwarding
         self._authorizing = authorizing

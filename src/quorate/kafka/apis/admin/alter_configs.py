@@ -20,7 +20,7 @@ Key = tuple[int, str]
 """A resource's type and name."""
 
 
-class AlteringApis:
+class AlterConfigsApis:
     def __init__(self, node: int, image: MetadataImage, controllers: ControllerClient) -> None:
         self._node = node
         self._image = image
@@ -36,7 +36,7 @@ class AlteringApis:
         """``check`` tells whether a resource is dealt with, and raises KafkaError."""
         message, api = request.message, request.header.api
         outcomes: dict[Key, KafkaError | None] = {}
-        left: list[Message] = []
+        forwarded: list[Message] = []
         keys = [(row["resource_type"], row["resource_name"]) for row in message["resources"]]
         count = Counter(keys)
         for key, row in zip(keys, message["resources"], strict=True):
@@ -46,11 +46,11 @@ class AlteringApis:
                 if check(row, message["validate_only"]):
                     outcomes[key] = None
                 else:
-                    left.append(row)
+                    forwarded.append(row)
             except KafkaError as error:
                 outcomes[key] = error
 
-        def answer(stored: Message) -> None:
+        def respond(stored: Message) -> None:
             rows = {(row["resource_type"], row["resource_name"]): row for row in stored["responses"]}
             for key, error in outcomes.items():
                 rows[key] = {
@@ -61,13 +61,13 @@ class AlteringApis:
                 }
             request.respond({"responses": [rows[key] for key in keys if key in rows]})
 
-        if not left:
-            answer({"responses": []})
+        if not forwarded:
+            respond({"responses": []})
             return
-        rest = {"resources": left, "validate_only": message["validate_only"]}
+        rest = {"resources": forwarded, "validate_only": message["validate_only"]}
 
-        def stored(answered: Message | KafkaError) -> None:
-            answer(controller_error_response(api, rest, answered) if isinstance(answered, KafkaError) else answered)
+        def stored(response: Message | KafkaError) -> None:
+            respond(controller_error_response(api, rest, response) if isinstance(response, KafkaError) else response)
 
         self._controllers.request(api, rest, stored, _TIMEOUT)
 
@@ -103,7 +103,7 @@ class AlteringApis:
         known = definitions.broker()
         fixed = [key for key in settings if key in known and not known[key].update]
         if fixed:
-            raise _refused("Cannot update these configs dynamically", fixed)
+            raise _invalid_configs("Cannot update these configs dynamically", fixed)
         for key, value in settings.items():
             if key in known:
                 try:
@@ -112,10 +112,12 @@ class AlteringApis:
                     raise KafkaError(ErrorCode.INVALID_REQUEST, error.message) from None
         own = [key for key in settings if key in known and known[key].update == "each"]
         if own and not name:
-            raise _refused("Cannot update these configs at default cluster level, broker id must be specified", own)
+            raise _invalid_configs(
+                "Cannot update these configs at default cluster level, broker id must be specified", own
+            )
 
 
-def _refused(why: str, names: list[str]) -> KafkaError:
+def _invalid_configs(why: str, names: list[str]) -> KafkaError:
     return KafkaError(ErrorCode.INVALID_REQUEST, f"{why}: [{', '.join(names)}]")
 
 

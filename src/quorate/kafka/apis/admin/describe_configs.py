@@ -19,7 +19,7 @@ LOGGER_SOURCE, METRICS_SOURCE, GROUP_SOURCE = 6, 7, 8
 _RESOURCES: Final = (TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP)
 
 
-class DescribingApis:
+class DescribeConfigsApis:
     def __init__(self, config: ServerConfig, image: MetadataImage) -> None:
         self._config = config
         self._image = image
@@ -56,14 +56,14 @@ class DescribingApis:
     def describe_configs(self, request: Request) -> None:
         message = request.message
         results = []
-        for asked in message["resources"]:
-            named = {"resource_type": asked["resource_type"], "resource_name": asked["resource_name"]}
+        for requested in message["resources"]:
+            named = {"resource_type": requested["resource_type"], "resource_name": requested["resource_name"]}
             try:
-                rows = self._describe(asked["resource_type"], asked["resource_name"])
+                rows = self._describe(requested["resource_type"], requested["resource_name"])
             except KafkaError as error:
                 results.append({**named, "error_code": error.code, "error_message": error.message})
                 continue
-            keys = asked["configuration_keys"]
+            keys = requested["configuration_keys"]
             if keys:
                 rows = [row for row in rows if row["name"] in keys]
             if not message["include_synonyms"]:

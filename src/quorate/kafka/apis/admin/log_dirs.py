@@ -7,7 +7,7 @@ from quorate.errors import StorageError
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.replication.replica import PartitionReplica
-from quorate.kafka.replication.replica_manager import Replicas
+from quorate.kafka.replication.replica_manager import ReplicaManager
 
 _UNKNOWN = -1
 _INTERNAL = ("__consumer_offsets", "__transaction_state", "__share_group_state")
@@ -15,13 +15,13 @@ HIGH_WATERMARK = -1
 """As an offset in DeleteRecords: everything that is committed."""
 
 
-class StorageApis:
-    """``paths``: of the log directories, in the order of ``Replicas.directories``. ``room(directory)``: bytes left on its disk; raises StorageError."""
+class LogDirApis:
+    """``paths``: of the log directories, in the order of ``ReplicaManager.directories``. ``usable_bytes(directory)``: bytes left on its disk; raises StorageError."""
 
-    def __init__(self, replicas: Replicas, paths: Sequence[str], room: Callable[[int], int]) -> None:
+    def __init__(self, replicas: ReplicaManager, paths: Sequence[str], usable_bytes: Callable[[int], int]) -> None:
         self._replicas = replicas
         self._paths = paths
-        self._room = room
+        self._usable_bytes = usable_bytes
 
     def handlers(self) -> dict[Api, Handler]:
         return {
@@ -38,17 +38,17 @@ class StorageApis:
         results = []
         for number, path in enumerate(self._paths):
             try:
-                room = None if self._replicas.places.all[number].offline else self._room(number)
+                usable_bytes = None if self._replicas.log_dirs.all[number].offline else self._usable_bytes(number)
             except StorageError:
-                room = None
-            if room is None:
+                usable_bytes = None
+            if usable_bytes is None:
                 results.append({"error_code": ErrorCode.KAFKA_STORAGE_ERROR, "log_dir": path, "topics": []})
                 continue
             by_topic: dict[str, list[Message]] = {}
-            places = self._replicas.places
-            for key, log in places.all[number].logs.items():
+            log_dirs = self._replicas.log_dirs
+            for key, log in log_dirs.all[number].logs.items():
                 if wanted is None or key in wanted:
-                    move = places.moves.get(key)
+                    move = log_dirs.moves.get(key)
                     moves = move is not None and move.copy is log
                     goal = move.source.end_offset if move is not None and moves else log.high_watermark
                     row = {
@@ -63,7 +63,7 @@ class StorageApis:
                     "log_dir": path,
                     "topics": [{"name": name, "partitions": rows} for name, rows in by_topic.items()],
                     "total_bytes": _UNKNOWN,
-                    "usable_bytes": room,
+                    "usable_bytes": usable_bytes,
                 }
             )
         request.respond({"results": results})
@@ -87,33 +87,33 @@ class StorageApis:
         """Raises KafkaError."""
         if path not in self._paths:
             raise KafkaError(ErrorCode.LOG_DIR_NOT_FOUND)
-        places = self._replicas.places
-        target = places.all[self._paths.index(path)]
+        log_dirs = self._replicas.log_dirs
+        target = log_dirs.all[self._paths.index(path)]
         if target.offline:
             raise KafkaError(ErrorCode.KAFKA_STORAGE_ERROR)
         replica = self._replicas.find(topic, partition)
         if replica is not None:
-            places.move(replica, target)
+            log_dirs.move(replica, target)
             return
         if self._replicas.image.partition(topic, partition) is None:
             raise KafkaError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-        places.wanted[topic, partition] = target
+        log_dirs.wanted[topic, partition] = target
         raise KafkaError(ErrorCode.REPLICA_NOT_AVAILABLE)
 
     # ---- DeleteRecords
 
     def delete_records(self, request: Request) -> None:
-        deleting = _Deleting(request)
+        operation = _DeleteRecordsRequest(request)
         rows = [(topic["name"], row) for topic in request.message["topics"] for row in topic["partitions"]]
-        deleting.left = len(rows) + 1
+        operation.left = len(rows) + 1
         for topic, row in rows:
             try:
-                self._delete(deleting, topic, row["partition_index"], row["offset"])
+                self._delete(operation, topic, row["partition_index"], row["offset"])
             except KafkaError as error:
-                deleting.done(topic, row["partition_index"], error)
-        deleting.settle()
+                operation.done(topic, row["partition_index"], error)
+        operation.count_down()
 
-    def _delete(self, deleting: "_Deleting", topic: str, partition: int, offset: int) -> None:
+    def _delete(self, operation: "_DeleteRecordsRequest", topic: str, partition: int, offset: int) -> None:
         """Raises KafkaError."""
         if topic in _INTERNAL:
             raise KafkaError(ErrorCode.INVALID_TOPIC_EXCEPTION)
@@ -126,13 +126,13 @@ class StorageApis:
         if offset < 0:
             raise KafkaError(ErrorCode.OFFSET_OUT_OF_RANGE)
         log.delete_before(offset)
-        deletion = _Deletion(deleting, replica, offset)
+        deletion = _DelayedDeletion(operation, replica, offset)
         replica.deletions.append(deletion)
-        self._replicas.deadlines.add(deleting.request.message["timeout_ms"] * MILLISECOND, deletion)
+        self._replicas.deadlines.add(operation.request.message["timeout_ms"] * MILLISECOND, deletion)
         replica.drain()
 
 
-class _Deleting:
+class _DeleteRecordsRequest:
     """One request under way. ``left``: partitions without an outcome, and one more until all were begun."""
 
     __slots__ = ("_rows", "left", "request")
@@ -150,21 +150,21 @@ class _Deleting:
             "error_code": outcome.code if isinstance(outcome, KafkaError) else ErrorCode.NONE,
         }
         self._rows.setdefault(topic, []).append(row)
-        self.settle()
+        self.count_down()
 
-    def settle(self) -> None:
+    def count_down(self) -> None:
         self.left -= 1
         if not self.left:
             self.request.respond({"topics": [{"name": name, "partitions": rows} for name, rows in self._rows.items()]})
 
 
-class _Deletion:
+class _DelayedDeletion:
     """Waits until no live replica has the deleted records any more. A deadlines.Waiting, and a replica.Deletion."""
 
-    __slots__ = ("_deleting", "_replica", "completed", "offset")
+    __slots__ = ("_operation", "_replica", "completed", "offset")
 
-    def __init__(self, deleting: _Deleting, replica: PartitionReplica, offset: int) -> None:
-        self._deleting = deleting
+    def __init__(self, operation: _DeleteRecordsRequest, replica: PartitionReplica, offset: int) -> None:
+        self._operation = operation
         self._replica = replica
         self.offset = offset
         self.completed = False
@@ -173,7 +173,7 @@ class _Deletion:
         if not self.completed:
             self.completed = True
             log = self._replica.log
-            self._deleting.done(log.topic, log.partition, outcome)
+            self._operation.done(log.topic, log.partition, outcome)
 
     def on_expiration(self) -> None:
         self.end(KafkaError(ErrorCode.REQUEST_TIMED_OUT))

@@ -11,7 +11,7 @@ _EXACT, _DEFAULT, _ANY = 0, 1, 2
 _TYPES: Final = ("user", "client-id", "ip")
 
 
-class ClientApis:
+class QuotaAndCredentialApis:
     def __init__(self, image: MetadataImage) -> None:
         self._image = image
 
@@ -64,11 +64,11 @@ class ClientApis:
         by_user: dict[str, list[Message]] = {}
         for (user, mechanism), credential in self._image.scram.items():
             by_user.setdefault(user, []).append({"mechanism": mechanism, "iterations": credential[3]})
-        asked = [row["name"] for row in request.message["users"] or ()]
+        requested = [row["name"] for row in request.message["users"] or ()]
         results = []
-        for user in dict.fromkeys(asked or by_user):
+        for user in dict.fromkeys(requested or by_user):
             code, text = ErrorCode.NONE, None
-            if asked.count(user) > 1:
+            if requested.count(user) > 1:
                 code, text = (
                     ErrorCode.DUPLICATE_RESOURCE,
                     f"Cannot describe SCRAM credentials for the same user twice in a single request: {user}",

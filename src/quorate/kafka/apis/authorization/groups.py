@@ -4,16 +4,16 @@ from collections.abc import Callable
 
 from quorate.kafka.apis.authorization.partial import (
     CODES,
-    NOWHERE,
-    TEXTS,
+    MESSAGES,
+    NO_NODE,
     Rule,
-    divide,
-    identity,
-    limit,
+    limit_operations,
     may,
-    named,
-    partitions,
-    topics,
+    partition_errors,
+    per_topic,
+    split,
+    topic_key,
+    topic_name,
 )
 from quorate.kafka.metadata.acls import (
     DELETE,
@@ -40,9 +40,9 @@ def commit(transactional: bool) -> Rule:
         elif not request.authorize(READ, GROUP, message["group_id"]):
             code = ErrorCode.GROUP_AUTHORIZATION_FAILED
         if code:
-            request.respond({"topics": [partitions(code)(topic) for topic in message["topics"]]})
+            request.respond({"topics": [partition_errors(code)(topic) for topic in message["topics"]]})
         else:
-            topics(READ)(request, image, handler)
+            per_topic(READ)(request, image, handler)
 
     return rule
 
@@ -51,41 +51,41 @@ def fetch_offsets(request: Request, image: MetadataImage, handler: Handler) -> N
     message = request.message
     several = bool(message.get("groups"))
     groups = message["groups"] if several else [message]
-    answers: list[Callable[[Message | None], Message]] = []
+    builders: list[Callable[[Message | None], Message]] = []
     """For each group, what is made of the handler's answer; None if the handler was not asked."""
     rest = []
     for group in groups:
         if not request.authorize(DESCRIBE, GROUP, group["group_id"]):
-            answers.append(_no_offsets(group))
+            builders.append(_no_offsets(group))
             continue
         rest.append(group)
-        answers.append(_known_offsets(request, image, group))
+        builders.append(_known_offsets(request, image, group))
     if not several:
         if rest:
-            request.add_response_hook(lambda answer: answer.update(answers[0](answer)))
+            request.add_response_hook(lambda response: response.update(builders[0](response)))
             handler(request)
         elif request.header.version < 2:
-            refused = _offset_rows(ErrorCode.GROUP_AUTHORIZATION_FAILED)
-            request.respond({"topics": [refused(topic) for topic in message["topics"]]})
+            denied = _offset_rows(ErrorCode.GROUP_AUTHORIZATION_FAILED)
+            request.respond({"topics": [denied(topic) for topic in message["topics"]]})
         else:
             request.respond({"error_code": ErrorCode.GROUP_AUTHORIZATION_FAILED})
         return
     message["groups"] = rest
-    asked = [group["group_id"] for group in groups]
+    requested = [group["group_id"] for group in groups]
     served = [group["group_id"] for group in rest]
 
-    def amend(answer: Message) -> None:
-        found = iter(answer["groups"])
-        told = iter(served)
-        following = next(told, None)
+    def amend(response: Message) -> None:
+        found = iter(response["groups"])
+        served_ids = iter(served)
+        following = next(served_ids, None)
         rows = []
-        for name, make in zip(asked, answers, strict=True):
+        for name, make in zip(requested, builders, strict=True):
             if name == following:
                 rows.append(make(next(found)))
-                following = next(told, None)
+                following = next(served_ids, None)
             else:
                 rows.append(make(None))
-        answer["groups"] = rows
+        response["groups"] = rows
 
     request.add_response_hook(amend)
     if rest:
@@ -96,43 +96,43 @@ def fetch_offsets(request: Request, image: MetadataImage, handler: Handler) -> N
 
 def _no_offsets(group: Message) -> Callable[[Message | None], Message]:
     code = ErrorCode.GROUP_AUTHORIZATION_FAILED
-    return lambda answer: {"group_id": group["group_id"], "topics": [], "error_code": code}
+    return lambda response: {"group_id": group["group_id"], "topics": [], "error_code": code}
 
 
 def _known_offsets(request: Request, image: MetadataImage, group: Message) -> Callable[[Message | None], Message]:
     """Of the topics that the client may know."""
-    refused: list[Message] = []
+    denied: list[Message] = []
     everything = group["topics"] is None
     if not everything:
         rest = []
         for topic in group["topics"]:
-            if may(request, DESCRIBE, TOPIC, named(topic, image)):
+            if may(request, DESCRIBE, TOPIC, topic_name(topic, image)):
                 rest.append(topic)
             else:
-                refused.append(_offset_rows(ErrorCode.TOPIC_AUTHORIZATION_FAILED)(topic))
+                denied.append(_offset_rows(ErrorCode.TOPIC_AUTHORIZATION_FAILED)(topic))
         group["topics"] = rest
 
-    def make(answer: Message | None) -> Message:
-        assert answer is not None
-        if not answer.get("error_code"):
-            rows = answer["topics"]
+    def make(response: Message | None) -> Message:
+        assert response is not None
+        if not response.get("error_code"):
+            rows = response["topics"]
             if everything:
-                rows = [row for row in rows if may(request, DESCRIBE, TOPIC, named(row, image))]
-            answer["topics"] = [*rows, *refused]
-        return answer
+                rows = [row for row in rows if may(request, DESCRIBE, TOPIC, topic_name(row, image))]
+            response["topics"] = [*rows, *denied]
+        return response
 
     return make
 
 
 def _offset_rows(code: ErrorCode) -> Callable[[Message], Message]:
-    def refused(topic: Message) -> Message:
+    def denied(topic: Message) -> Message:
         rows = [
             {"partition_index": number, "committed_offset": -1, "metadata": "", "error_code": code}
             for number in topic["partition_indexes"]
         ]
-        return {**identity(topic), "partitions": rows}
+        return {**topic_key(topic), "partitions": rows}
 
-    return refused
+    return denied
 
 
 def find_coordinator(request: Request, image: MetadataImage, handler: Handler) -> None:
@@ -143,26 +143,26 @@ def find_coordinator(request: Request, image: MetadataImage, handler: Handler) -
         if request.authorize(DESCRIBE, type_, message["key"]):
             handler(request)
         else:
-            request.respond({"error_code": code, "error_message": TEXTS[type_], **NOWHERE})
+            request.respond({"error_code": code, "error_message": MESSAGES[type_], **NO_NODE})
         return
-    divide(
+    split(
         request,
         handler,
         "coordinator_keys",
         "coordinators",
-        lambda key: {"key": key, "error_code": code, **NOWHERE},
+        lambda key: {"key": key, "error_code": code, **NO_NODE},
         lambda key: request.authorize(DESCRIBE, type_, key),
     )
 
 
 def describe_groups(request: Request, image: MetadataImage, handler: Handler) -> None:
-    def amend(answer: Message) -> None:
-        for row in answer["groups"]:
-            limit(request, row, "authorized_operations", GROUP, row["group_id"])
+    def amend(response: Message) -> None:
+        for row in response["groups"]:
+            limit_operations(request, row, "authorized_operations", GROUP, row["group_id"])
 
     request.add_response_hook(amend)
     code = ErrorCode.GROUP_AUTHORIZATION_FAILED
-    divide(
+    split(
         request,
         handler,
         "groups",
@@ -172,7 +172,7 @@ def describe_groups(request: Request, image: MetadataImage, handler: Handler) ->
     )
 
 
-def join_refused(request: Request) -> Message:
+def join_denied(request: Request) -> Message:
     """Older versions have no room for a missing protocol."""
     return {
         "error_code": ErrorCode.GROUP_AUTHORIZATION_FAILED,
@@ -197,8 +197,8 @@ def consumer_heartbeat(request: Request, image: MetadataImage, handler: Handler)
 def describe_consumers(request: Request, image: MetadataImage, handler: Handler) -> None:
     """Who may not know all topics of a group is told nothing of its members."""
 
-    def amend(answer: Message) -> None:
-        for row in answer["groups"]:
+    def amend(response: Message) -> None:
+        for row in response["groups"]:
             names = {
                 topic["topic_name"]
                 for member in row.get("members") or ()
@@ -206,7 +206,7 @@ def describe_consumers(request: Request, image: MetadataImage, handler: Handler)
                 for topic in member.get(assigned, {}).get("topic_partitions", ())
             }
             if all(request.authorize(DESCRIBE, TOPIC, name) for name in names):
-                limit(request, row, "authorized_operations", GROUP, row["group_id"])
+                limit_operations(request, row, "authorized_operations", GROUP, row["group_id"])
                 continue
             kept = row["group_id"]
             row.clear()
@@ -217,7 +217,7 @@ def describe_consumers(request: Request, image: MetadataImage, handler: Handler)
             )
 
     request.add_response_hook(amend)
-    divide(
+    split(
         request,
         handler,
         "group_ids",
@@ -229,6 +229,6 @@ def describe_consumers(request: Request, image: MetadataImage, handler: Handler)
 
 def delete_offsets(request: Request, image: MetadataImage, handler: Handler) -> None:
     if request.authorize(DELETE, GROUP, request.message["group_id"]):
-        topics(READ)(request, image, handler)
+        per_topic(READ)(request, image, handler)
     else:
         request.respond({"error_code": ErrorCode.GROUP_AUTHORIZATION_FAILED})

@@ -24,60 +24,67 @@ CODES: Final = {
     CLUSTER: ErrorCode.CLUSTER_AUTHORIZATION_FAILED,
     TRANSACTIONAL_ID: ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
 }
-TEXTS: Final = {
+MESSAGES: Final = {
     TOPIC: "Topic authorization failed.",
     GROUP: "Group authorization failed.",
     CLUSTER: "Cluster authorization failed.",
     TRANSACTIONAL_ID: "Transactional Id authorization failed.",
 }
-NOWHERE: Final = {"node_id": -1, "host": "", "port": -1}
-ZEROS: Final = bytes(16)
-_UNSAID: Final = -(1 << 31)
+NO_NODE: Final = {"node_id": -1, "host": "", "port": -1}
+NO_TOPIC_ID: Final = bytes(16)
+_OPERATIONS_OMITTED: Final = -(1 << 31)
 """Of authorized operations: nobody asked."""
 
 
 # ---- requests that may be carried out or not
 
 
-def whole(operation: int, type: int, name: str = "", refused: Callable[[Request], Message] | None = None) -> Rule:
-    """``name``: the request's field that has the name; the cluster's is known. ``refused``: the answer to who may not; by default its error code."""
+def require(operation: int, type: int, name: str = "", denied: Callable[[Request], Message] | None = None) -> Rule:
+    """``name``: the request's field that has the name; the cluster's is known. ``denied``: the answer to who may not; by default its error code."""
 
     def rule(request: Request, image: MetadataImage, handler: Handler) -> None:
         if request.authorize(operation, type, request.message[name] if name else CLUSTER_NAME):
             handler(request)
-        elif refused is None:
+        elif denied is None:
             request.respond({"error_code": CODES[type]})
         else:
-            request.respond(refused(request))
+            request.respond(denied(request))
 
     return rule
 
 
-def _told(request: Request) -> Message:
+def _cluster_denied(request: Request) -> Message:
     """The answer of requests that the controllers carry out."""
-    error = KafkaError(ErrorCode.CLUSTER_AUTHORIZATION_FAILED, TEXTS[CLUSTER])
+    error = KafkaError(ErrorCode.CLUSTER_AUTHORIZATION_FAILED, MESSAGES[CLUSTER])
     return controller_error_response(request.header.api, request.message, error)
 
 
-def administer(operation: int) -> Rule:
-    return whole(operation, CLUSTER, refused=_told)
+def require_cluster(operation: int) -> Rule:
+    return require(operation, CLUSTER, denied=_cluster_denied)
 
 
 # ---- requests of several parts
 
 
-def parts(
+def per_item(
     items: str,
-    answers: str,
+    response_field: str,
     type: int,
     operation: int,
-    refused: Callable[[Any], Message],
+    denied: Callable[[Any], Message],
     name: Callable[[Any, MetadataImage], str | None],
 ) -> Rule:
-    """``items``: the parts of the request; ``answers``: where the answer tells of them. ``name``: of the resource that a part is about; None if there is none such."""
+    """``items``: the parts of the request; ``response_field``: where the answer tells of them. ``name``: of the resource that a part is about; None if there is none such."""
 
     def rule(request: Request, image: MetadataImage, handler: Handler) -> None:
-        divide(request, handler, items, answers, refused, lambda item: may(request, operation, type, name(item, image)))
+        split(
+            request,
+            handler,
+            items,
+            response_field,
+            denied,
+            lambda item: may(request, operation, type, name(item, image)),
+        )
 
     return rule
 
@@ -87,12 +94,12 @@ def may(request: Request, operation: int, type: int, name: str | None) -> bool:
     return name is None or request.authorize(operation, type, name)
 
 
-def divide(
+def split(
     request: Request,
     handler: Handler,
     items: str,
-    answers: str,
-    refused: Callable[[Any], Message],
+    response_field: str,
+    denied: Callable[[Any], Message],
     allowed: Callable[[Any], bool],
 ) -> None:
     message = request.message
@@ -101,59 +108,63 @@ def divide(
         if allowed(item):
             rest.append(item)
         else:
-            rows.append(refused(item))
+            rows.append(denied(item))
     if rows and not rest:
-        request.respond({answers: rows})
+        request.respond({response_field: rows})
         return
     if rows:
         message[items] = rest
-        request.add_response_hook(lambda answer: answer.update({answers: [*(answer.get(answers) or ()), *rows]}))
+        request.add_response_hook(
+            lambda response: response.update({response_field: [*(response.get(response_field) or ()), *rows]})
+        )
     handler(request)
 
 
-def named(item: Message, image: MetadataImage) -> str | None:
+def topic_name(item: Message, image: MetadataImage) -> str | None:
     """The topic of a row that has its name or its id."""
     name: str | None = item.get("name")
     if name:
         return name
-    topic = image.topic_ids.get(item.get("topic_id", ZEROS))
+    topic = image.topic_ids.get(item.get("topic_id", NO_TOPIC_ID))
     return None if topic is None else topic.name
 
 
-def itself(item: str, image: MetadataImage) -> str:
+def item_name(item: str, image: MetadataImage) -> str:
     return item
 
 
-def identity(topic: Message) -> Message:
+def topic_key(topic: Message) -> Message:
     """How the request calls a topic: by its name, its id, or both."""
     return {name: topic[name] for name in ("name", "topic_id") if name in topic}
 
 
-def partitions(code: ErrorCode, **fields: Any) -> Callable[[Message], Message]:
+def partition_errors(code: ErrorCode, **fields: Any) -> Callable[[Message], Message]:
     """A topic's row that says the same of all its partitions."""
 
-    def refused(topic: Message) -> Message:
+    def denied(topic: Message) -> Message:
         rows = [
             {"partition_index": row["partition_index"], "error_code": code, **fields} for row in topic["partitions"]
         ]
-        return {**identity(topic), "partitions": rows}
+        return {**topic_key(topic), "partitions": rows}
 
-    return refused
-
-
-_TOPIC_REFUSED: Final = partitions(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+    return denied
 
 
-def topics(operation: int, refused: Callable[[Message], Message] = _TOPIC_REFUSED) -> Rule:
-    return parts("topics", "topics", TOPIC, operation, refused, named)
+_TOPIC_DENIED: Final = partition_errors(ErrorCode.TOPIC_AUTHORIZATION_FAILED)
 
 
-def filtered(answers: str, name: str, type: int) -> Rule:
+def per_topic(operation: int, denied: Callable[[Message], Message] = _TOPIC_DENIED) -> Rule:
+    return per_item("topics", "topics", TOPIC, operation, denied, topic_name)
+
+
+def filter_response(response_field: str, name: str, type: int) -> Rule:
     """The answer tells only of what the client may know."""
 
     def rule(request: Request, image: MetadataImage, handler: Handler) -> None:
-        def amend(answer: Message) -> None:
-            answer[answers] = [row for row in answer.get(answers) or () if request.authorize(DESCRIBE, type, row[name])]
+        def amend(response: Message) -> None:
+            response[response_field] = [
+                row for row in response.get(response_field) or () if request.authorize(DESCRIBE, type, row[name])
+            ]
 
         if type != GROUP or not request.authorize(DESCRIBE, CLUSTER, CLUSTER_NAME):
             request.add_response_hook(amend)
@@ -165,8 +176,8 @@ def filtered(answers: str, name: str, type: int) -> Rule:
 # ---- operations that a client is told it may do
 
 
-def limit(request: Request, row: Message, field: str, type: int, name: str) -> None:
+def limit_operations(request: Request, row: Message, field: str, type: int, name: str) -> None:
     """Take out of a row's authorized operations those that the client may not do."""
-    operations = row.get(field, _UNSAID)
-    if operations != _UNSAID:
+    operations = row.get(field, _OPERATIONS_OMITTED)
+    if operations != _OPERATIONS_OMITTED:
         row[field] = sum(1 << bit for bit in range(16) if operations >> bit & 1 and request.authorize(bit, type, name))

@@ -15,19 +15,19 @@ from quorate.kafka.apis.authorization.groups import (
     describe_groups,
     fetch_offsets,
     find_coordinator,
-    join_refused,
+    join_denied,
 )
 from quorate.kafka.apis.authorization.partial import (
-    TEXTS,
+    MESSAGES,
     Rule,
-    administer,
-    filtered,
-    itself,
-    named,
-    partitions,
-    parts,
-    topics,
-    whole,
+    filter_response,
+    item_name,
+    partition_errors,
+    per_item,
+    per_topic,
+    require,
+    require_cluster,
+    topic_name,
 )
 from quorate.kafka.apis.authorization.topics import (
     config_resource,
@@ -38,13 +38,13 @@ from quorate.kafka.apis.authorization.topics import (
     metadata,
 )
 from quorate.kafka.apis.authorization.transactions import (
-    active_producers_refused,
+    active_producers_denied,
     add_offsets,
     add_partitions,
     describe_transactions,
-    epochs,
     init_producer_id,
-    markers_refused,
+    markers_denied,
+    offset_for_leader_epoch,
 )
 from quorate.kafka.metadata.acls import (
     ALTER,
@@ -65,13 +65,13 @@ from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, Message
 
 
-def _scram_refused(request: Request) -> Message:
+def _scram_denied(request: Request) -> Message:
     code = ErrorCode.CLUSTER_AUTHORIZATION_FAILED
     error = {"error_code": code, "error_message": None}
     return {**error, "results": [{"user": "", **error}]}
 
 
-def _moves_refused(request: Request) -> Message:
+def _moves_denied(request: Request) -> Message:
     """AlterReplicaLogDirs."""
     code = ErrorCode.CLUSTER_AUTHORIZATION_FAILED
     return {
@@ -86,8 +86,8 @@ def _moves_refused(request: Request) -> Message:
     }
 
 
-def _reassignments_refused(request: Request) -> Message:
-    error = {"error_code": ErrorCode.CLUSTER_AUTHORIZATION_FAILED, "error_message": TEXTS[CLUSTER]}
+def _reassignments_denied(request: Request) -> Message:
+    error = {"error_code": ErrorCode.CLUSTER_AUTHORIZATION_FAILED, "error_message": MESSAGES[CLUSTER]}
     rows = [
         {
             "name": topic["name"],
@@ -98,91 +98,91 @@ def _reassignments_refused(request: Request) -> Message:
     return {**error, "responses": rows}
 
 
-def _free(request: Request, image: MetadataImage, handler: Handler) -> None:
+def _unchecked(request: Request, image: MetadataImage, handler: Handler) -> None:
     """Anybody may ask, or the handler decides."""
     handler(request)
 
 
 RULES: Final[dict[Api, Rule]] = {
-    Api.API_VERSIONS: _free,
-    Api.SASL_HANDSHAKE: _free,
-    Api.SASL_AUTHENTICATE: _free,
-    Api.PRODUCE: _free,
-    Api.FETCH: _free,
+    Api.API_VERSIONS: _unchecked,
+    Api.SASL_HANDSHAKE: _unchecked,
+    Api.SASL_AUTHENTICATE: _unchecked,
+    Api.PRODUCE: _unchecked,
+    Api.FETCH: _unchecked,
     Api.METADATA: metadata,
     Api.DESCRIBE_CLUSTER: describe_cluster,
     Api.DESCRIBE_TOPIC_PARTITIONS: describe_topic_partitions,
-    Api.LIST_OFFSETS: topics(DESCRIBE),
-    Api.OFFSET_FOR_LEADER_EPOCH: epochs,
-    Api.DELETE_RECORDS: topics(DELETE, partitions(ErrorCode.TOPIC_AUTHORIZATION_FAILED, low_watermark=-1)),
+    Api.LIST_OFFSETS: per_topic(DESCRIBE),
+    Api.OFFSET_FOR_LEADER_EPOCH: offset_for_leader_epoch,
+    Api.DELETE_RECORDS: per_topic(DELETE, partition_errors(ErrorCode.TOPIC_AUTHORIZATION_FAILED, low_watermark=-1)),
     Api.CREATE_TOPICS: create_topics,
     Api.DELETE_TOPICS: delete_topics,
-    Api.CREATE_PARTITIONS: parts(
+    Api.CREATE_PARTITIONS: per_item(
         "topics",
         "results",
         TOPIC,
         ALTER,
         lambda row: {"name": row["name"], "error_code": ErrorCode.TOPIC_AUTHORIZATION_FAILED},
-        named,
+        topic_name,
     ),
     Api.FIND_COORDINATOR: find_coordinator,
-    Api.JOIN_GROUP: whole(READ, GROUP, "group_id", join_refused),
-    Api.SYNC_GROUP: whole(READ, GROUP, "group_id"),
-    Api.HEARTBEAT: whole(READ, GROUP, "group_id"),
-    Api.LEAVE_GROUP: whole(READ, GROUP, "group_id"),
+    Api.JOIN_GROUP: require(READ, GROUP, "group_id", join_denied),
+    Api.SYNC_GROUP: require(READ, GROUP, "group_id"),
+    Api.HEARTBEAT: require(READ, GROUP, "group_id"),
+    Api.LEAVE_GROUP: require(READ, GROUP, "group_id"),
     Api.CONSUMER_GROUP_HEARTBEAT: consumer_heartbeat,
     Api.CONSUMER_GROUP_DESCRIBE: describe_consumers,
     Api.OFFSET_COMMIT: commit(transactional=False),
     Api.OFFSET_FETCH: fetch_offsets,
     Api.OFFSET_DELETE: delete_offsets,
     Api.DESCRIBE_GROUPS: describe_groups,
-    Api.LIST_GROUPS: filtered("groups", "group_id", GROUP),
-    Api.DELETE_GROUPS: parts(
+    Api.LIST_GROUPS: filter_response("groups", "group_id", GROUP),
+    Api.DELETE_GROUPS: per_item(
         "groups_names",
         "results",
         GROUP,
         DELETE,
         lambda name: {"group_id": name, "error_code": ErrorCode.GROUP_AUTHORIZATION_FAILED},
-        itself,
+        item_name,
     ),
     Api.INIT_PRODUCER_ID: init_producer_id,
     Api.ADD_PARTITIONS_TO_TXN: add_partitions,
     Api.ADD_OFFSETS_TO_TXN: add_offsets,
-    Api.END_TXN: whole(WRITE, TRANSACTIONAL_ID, "transactional_id"),
+    Api.END_TXN: require(WRITE, TRANSACTIONAL_ID, "transactional_id"),
     Api.TXN_OFFSET_COMMIT: commit(transactional=True),
-    Api.WRITE_TXN_MARKERS: whole(CLUSTER_ACTION, CLUSTER, refused=markers_refused),
+    Api.WRITE_TXN_MARKERS: require(CLUSTER_ACTION, CLUSTER, denied=markers_denied),
     Api.DESCRIBE_TRANSACTIONS: describe_transactions,
-    Api.LIST_TRANSACTIONS: filtered("transaction_states", "transactional_id", TRANSACTIONAL_ID),
-    Api.DESCRIBE_PRODUCERS: topics(READ, active_producers_refused),
+    Api.LIST_TRANSACTIONS: filter_response("transaction_states", "transactional_id", TRANSACTIONAL_ID),
+    Api.DESCRIBE_PRODUCERS: per_topic(READ, active_producers_denied),
     Api.DESCRIBE_CONFIGS: config_resource(DESCRIBE_CONFIGS, "results", frozenset()),
     Api.ALTER_CONFIGS: config_resource(ALTER_CONFIGS, "responses", frozenset((BROKER, BROKER_LOGGER))),
     Api.INCREMENTAL_ALTER_CONFIGS: config_resource(ALTER_CONFIGS, "responses", frozenset((BROKER, BROKER_LOGGER))),
-    Api.LIST_CONFIG_RESOURCES: whole(DESCRIBE_CONFIGS, CLUSTER),
-    Api.DESCRIBE_LOG_DIRS: whole(DESCRIBE, CLUSTER),
-    Api.ALTER_REPLICA_LOG_DIRS: whole(ALTER, CLUSTER, refused=_moves_refused),
-    Api.ELECT_LEADERS: administer(ALTER),
-    Api.ALTER_PARTITION_REASSIGNMENTS: whole(ALTER, CLUSTER, refused=_reassignments_refused),
-    Api.LIST_PARTITION_REASSIGNMENTS: administer(DESCRIBE),
-    Api.DESCRIBE_CLIENT_QUOTAS: whole(
+    Api.LIST_CONFIG_RESOURCES: require(DESCRIBE_CONFIGS, CLUSTER),
+    Api.DESCRIBE_LOG_DIRS: require(DESCRIBE, CLUSTER),
+    Api.ALTER_REPLICA_LOG_DIRS: require(ALTER, CLUSTER, denied=_moves_denied),
+    Api.ELECT_LEADERS: require_cluster(ALTER),
+    Api.ALTER_PARTITION_REASSIGNMENTS: require(ALTER, CLUSTER, denied=_reassignments_denied),
+    Api.LIST_PARTITION_REASSIGNMENTS: require_cluster(DESCRIBE),
+    Api.DESCRIBE_CLIENT_QUOTAS: require(
         DESCRIBE_CONFIGS,
         CLUSTER,
-        refused=lambda request: {
+        denied=lambda request: {
             "error_code": ErrorCode.CLUSTER_AUTHORIZATION_FAILED,
             "error_message": None,
             "entries": None,
         },
     ),
-    Api.ALTER_CLIENT_QUOTAS: administer(ALTER_CONFIGS),
-    Api.DESCRIBE_USER_SCRAM_CREDENTIALS: whole(DESCRIBE, CLUSTER, refused=_scram_refused),
-    Api.ALTER_USER_SCRAM_CREDENTIALS: administer(ALTER),
-    Api.DESCRIBE_QUORUM: administer(DESCRIBE),
-    Api.ADD_RAFT_VOTER: administer(ALTER),
-    Api.REMOVE_RAFT_VOTER: administer(ALTER),
-    Api.UPDATE_FEATURES: administer(ALTER),
-    Api.UNREGISTER_BROKER: administer(ALTER),
-    Api.DESCRIBE_ACLS: administer(DESCRIBE),
-    Api.CREATE_ACLS: administer(ALTER),
-    Api.DELETE_ACLS: administer(ALTER),
+    Api.ALTER_CLIENT_QUOTAS: require_cluster(ALTER_CONFIGS),
+    Api.DESCRIBE_USER_SCRAM_CREDENTIALS: require(DESCRIBE, CLUSTER, denied=_scram_denied),
+    Api.ALTER_USER_SCRAM_CREDENTIALS: require_cluster(ALTER),
+    Api.DESCRIBE_QUORUM: require_cluster(DESCRIBE),
+    Api.ADD_RAFT_VOTER: require_cluster(ALTER),
+    Api.REMOVE_RAFT_VOTER: require_cluster(ALTER),
+    Api.UPDATE_FEATURES: require_cluster(ALTER),
+    Api.UNREGISTER_BROKER: require_cluster(ALTER),
+    Api.DESCRIBE_ACLS: require_cluster(DESCRIBE),
+    Api.CREATE_ACLS: require_cluster(ALTER),
+    Api.DELETE_ACLS: require_cluster(ALTER),
 }
 """Of all APIs that brokers serve: a request without a rule fails."""
 

@@ -1,6 +1,15 @@
 """Rules for requests about topics, the cluster, and their settings."""
 
-from quorate.kafka.apis.authorization.partial import CODES, TEXTS, ZEROS, Rule, divide, limit, may, named
+from quorate.kafka.apis.authorization.partial import (
+    CODES,
+    MESSAGES,
+    NO_TOPIC_ID,
+    Rule,
+    limit_operations,
+    may,
+    split,
+    topic_name,
+)
 from quorate.kafka.metadata.acls import (
     CLUSTER,
     CLUSTER_NAME,
@@ -20,38 +29,38 @@ from quorate.kafka.protocol import ErrorCode, Message
 
 def metadata(request: Request, image: MetadataImage, handler: Handler) -> None:
     message = request.message
-    asked = message["topics"]
-    everything = asked is None or (not asked and request.header.version == 0)
-    refused: list[Message] = []
+    requested = message["topics"]
+    everything = requested is None or (not requested and request.header.version == 0)
+    denied: list[Message] = []
     if not everything:
         rest = []
         creates = message.get("allow_auto_topic_creation", True)
-        for row in asked:
-            name = named(row, image)
+        for row in requested:
+            name = topic_name(row, image)
             if may(request, DESCRIBE, TOPIC, name) and (
                 name is None or name in image.topics or not creates or _may_create(request, name)
             ):
                 rest.append(row)
                 continue
             by_id = not row.get("name")
-            refused.append(
+            denied.append(
                 {
                     "error_code": ErrorCode.TOPIC_AUTHORIZATION_FAILED,
                     "name": None if by_id else name,
-                    "topic_id": row.get("topic_id", ZEROS) if by_id else ZEROS,
+                    "topic_id": row.get("topic_id", NO_TOPIC_ID) if by_id else NO_TOPIC_ID,
                     "partitions": [],
                 }
             )
         message["topics"] = rest
 
-    def amend(answer: Message) -> None:
-        rows = [row for row in answer["topics"] if not row["name"] or request.authorize(DESCRIBE, TOPIC, row["name"])]
+    def amend(response: Message) -> None:
+        rows = [row for row in response["topics"] if not row["name"] or request.authorize(DESCRIBE, TOPIC, row["name"])]
         if not (everything or message["topics"]):
             rows = []
         for row in rows:
-            limit(request, row, "topic_authorized_operations", TOPIC, row["name"] or "")
-        limit(request, answer, "cluster_authorized_operations", CLUSTER, CLUSTER_NAME)
-        answer["topics"] = [*rows, *refused]
+            limit_operations(request, row, "topic_authorized_operations", TOPIC, row["name"] or "")
+        limit_operations(request, response, "cluster_authorized_operations", CLUSTER, CLUSTER_NAME)
+        response["topics"] = [*rows, *denied]
 
     request.add_response_hook(amend)
     handler(request)
@@ -63,7 +72,7 @@ def _may_create(request: Request, name: str) -> bool:
 
 def describe_cluster(request: Request, image: MetadataImage, handler: Handler) -> None:
     request.add_response_hook(
-        lambda answer: limit(request, answer, "cluster_authorized_operations", CLUSTER, CLUSTER_NAME)
+        lambda response: limit_operations(request, response, "cluster_authorized_operations", CLUSTER, CLUSTER_NAME)
     )
     handler(request)
 
@@ -77,16 +86,16 @@ def describe_topic_partitions(request: Request, image: MetadataImage, handler: H
             request.respond({"topics": [], "next_cursor": None})
             return
 
-    def amend(answer: Message) -> None:
-        rows = answer.get("topics") or []
+    def amend(response: Message) -> None:
+        rows = response.get("topics") or []
         for row in rows:
             if not row["error_code"]:
-                limit(request, row, "topic_authorized_operations", TOPIC, row["name"])
-        answer["topics"] = rows
+                limit_operations(request, row, "topic_authorized_operations", TOPIC, row["name"])
+        response["topics"] = rows
 
     request.add_response_hook(amend)
     code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
-    divide(
+    split(
         request,
         handler,
         "topics",
@@ -102,14 +111,14 @@ def describe_topic_partitions(request: Request, image: MetadataImage, handler: H
 def create_topics(request: Request, image: MetadataImage, handler: Handler) -> None:
     code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
 
-    def amend(answer: Message) -> None:
+    def amend(response: Message) -> None:
         """Settings are told to those who may know them."""
-        for row in answer["topics"]:
+        for row in response["topics"]:
             if not row["error_code"] and not request.authorize(DESCRIBE_CONFIGS, TOPIC, row["name"]):
                 row.update(topic_config_error_code=code, num_partitions=-1, replication_factor=-1, configs=[])
 
     request.add_response_hook(amend)
-    divide(
+    split(
         request,
         handler,
         "topics",
@@ -128,22 +137,22 @@ def delete_topics(request: Request, image: MetadataImage, handler: Handler) -> N
 
     def unknown(row: Message) -> bool:
         """This broker cannot check rights for an id that it does not know, but the controller may know the id."""
-        return row.get("name") is None and row["topic_id"] != ZEROS and row["topic_id"] not in image.topic_ids
+        return row.get("name") is None and row["topic_id"] != NO_TOPIC_ID and row["topic_id"] not in image.topic_ids
 
     def allowed(row: Message) -> bool:
         if unknown(row):
             return request.authorize(DELETE, CLUSTER, CLUSTER_NAME)
-        return may(request, DELETE, TOPIC, named(row, image))
+        return may(request, DELETE, TOPIC, topic_name(row, image))
 
-    def refused(row: Message) -> Message:
+    def denied(row: Message) -> Message:
         if unknown(row):
             return {**row, "error_code": ErrorCode.UNKNOWN_TOPIC_ID}
-        return {**row, "error_code": ErrorCode.TOPIC_AUTHORIZATION_FAILED, "error_message": TEXTS[TOPIC]}
+        return {**row, "error_code": ErrorCode.TOPIC_AUTHORIZATION_FAILED, "error_message": MESSAGES[TOPIC]}
 
-    divide(request, handler, "topics", "responses", refused, allowed)
+    split(request, handler, "topics", "responses", denied, allowed)
 
 
-def config_resource(operation: int, answers: str, silent: frozenset[int]) -> Rule:
+def config_resource(operation: int, response_field: str, silent: frozenset[int]) -> Rule:
     """``silent``: types of resources whose refusal has no text."""
     types = {
         TOPIC_CONFIG: TOPIC,
@@ -153,11 +162,11 @@ def config_resource(operation: int, answers: str, silent: frozenset[int]) -> Rul
         GROUP_CONFIG: GROUP,
     }
 
-    def refused(row: Message) -> Message:
+    def denied(row: Message) -> Message:
         kind = row["resource_type"]
         return {
             "error_code": CODES[types[kind]],
-            "error_message": None if kind in silent else TEXTS[types[kind]],
+            "error_message": None if kind in silent else MESSAGES[types[kind]],
             "resource_type": kind,
             "resource_name": row["resource_name"],
         }
@@ -168,6 +177,6 @@ def config_resource(operation: int, answers: str, silent: frozenset[int]) -> Rul
             name = CLUSTER_NAME if type_ == CLUSTER else row["resource_name"]
             return type_ is None or request.authorize(operation, type_, name)
 
-        divide(request, handler, "resources", answers, refused, allowed)
+        split(request, handler, "resources", response_field, denied, allowed)
 
     return rule

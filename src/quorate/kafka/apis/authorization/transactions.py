@@ -1,6 +1,6 @@
 """Rules for transactions, and for what is asked of their producers."""
 
-from quorate.kafka.apis.authorization.partial import CODES, TEXTS, divide, whole
+from quorate.kafka.apis.authorization.partial import CODES, MESSAGES, require, split
 from quorate.kafka.metadata.acls import (
     CLUSTER,
     CLUSTER_ACTION,
@@ -37,7 +37,7 @@ def add_partitions(request: Request, image: MetadataImage, handler: Handler) -> 
     message = request.message
     if request.header.version >= 4:
         # only brokers ask so
-        whole(CLUSTER_ACTION, CLUSTER)(request, image, handler)
+        require(CLUSTER_ACTION, CLUSTER)(request, image, handler)
         return
     topics = message["v3_and_below_topics"]
     mine = request.authorize(WRITE, TRANSACTIONAL_ID, message["v3_and_below_transactional_id"])
@@ -67,12 +67,12 @@ def add_partitions(request: Request, image: MetadataImage, handler: Handler) -> 
 
 def add_offsets(request: Request, image: MetadataImage, handler: Handler) -> None:
     if request.authorize(WRITE, TRANSACTIONAL_ID, request.message["transactional_id"]):
-        whole(READ, GROUP, "group_id")(request, image, handler)
+        require(READ, GROUP, "group_id")(request, image, handler)
     else:
         request.respond({"error_code": ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED})
 
 
-def markers_refused(request: Request) -> Message:
+def markers_denied(request: Request) -> Message:
     code = ErrorCode.CLUSTER_AUTHORIZATION_FAILED
     return {
         "markers": [
@@ -94,15 +94,15 @@ def markers_refused(request: Request) -> Message:
 
 
 def describe_transactions(request: Request, image: MetadataImage, handler: Handler) -> None:
-    def amend(answer: Message) -> None:
-        for row in answer["transaction_states"]:
+    def amend(response: Message) -> None:
+        for row in response["transaction_states"]:
             row["topics"] = [
                 topic for topic in row.get("topics") or () if request.authorize(DESCRIBE, TOPIC, topic["topic"])
             ]
 
     request.add_response_hook(amend)
     code = ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-    divide(
+    split(
         request,
         handler,
         "transactional_ids",
@@ -112,23 +112,23 @@ def describe_transactions(request: Request, image: MetadataImage, handler: Handl
     )
 
 
-def active_producers_refused(topic: Message) -> Message:
-    error = {"error_code": ErrorCode.TOPIC_AUTHORIZATION_FAILED, "error_message": TEXTS[TOPIC]}
+def active_producers_denied(topic: Message) -> Message:
+    error = {"error_code": ErrorCode.TOPIC_AUTHORIZATION_FAILED, "error_message": MESSAGES[TOPIC]}
     rows = [{"partition_index": number, **error} for number in topic["partition_indexes"]]
     return {"name": topic["name"], "partitions": rows}
 
 
-def epochs(request: Request, image: MetadataImage, handler: Handler) -> None:
+def offset_for_leader_epoch(request: Request, image: MetadataImage, handler: Handler) -> None:
     """OffsetForLeaderEpoch: followers ask, too."""
     if request.authorize(CLUSTER_ACTION, CLUSTER, CLUSTER_NAME):
         handler(request)
         return
 
-    def refused(topic: Message) -> Message:
+    def denied(topic: Message) -> Message:
         code = ErrorCode.TOPIC_AUTHORIZATION_FAILED
         rows = [{"partition": row["partition"], "error_code": code} for row in topic["partitions"]]
         return {"topic": topic["topic"], "partitions": rows}
 
-    divide(
-        request, handler, "topics", "topics", refused, lambda topic: request.authorize(DESCRIBE, TOPIC, topic["topic"])
+    split(
+        request, handler, "topics", "topics", denied, lambda topic: request.authorize(DESCRIBE, TOPIC, topic["topic"])
     )

@@ -1,24 +1,24 @@
 """The group coordinator of one broker: which partitions of ``__consumer_offsets`` it leads, and so which groups are its own."""
 
 from quorate.common.environment import Environment
-from quorate.kafka.coordinator.find_coordinator import GROUP, Finder
-from quorate.kafka.coordinator.group.consumer.topics import Topics
-from quorate.kafka.coordinator.group.handlers.admin import Administration
-from quorate.kafka.coordinator.group.handlers.consumer_group import ConsumerRequests
-from quorate.kafka.coordinator.group.handlers.membership import Membership
-from quorate.kafka.coordinator.group.handlers.offset_commit import Commits
-from quorate.kafka.coordinator.group.handlers.offset_fetch import Lookups
+from quorate.kafka.coordinator.find_coordinator import GROUP, FindCoordinatorApi
+from quorate.kafka.coordinator.group.consumer.topics import TopicResolver
+from quorate.kafka.coordinator.group.handlers.admin import GroupAdminApis
+from quorate.kafka.coordinator.group.handlers.consumer_group import ConsumerGroupApis
+from quorate.kafka.coordinator.group.handlers.membership import MembershipApis
+from quorate.kafka.coordinator.group.handlers.offset_commit import OffsetCommitApis
+from quorate.kafka.coordinator.group.handlers.offset_fetch import OffsetFetchApis
 from quorate.kafka.coordinator.group.offsets import topic_deleted
 from quorate.kafka.coordinator.group.settings import GroupSettings
-from quorate.kafka.coordinator.group.shard import Shard
+from quorate.kafka.coordinator.group.shard import GroupShard
 from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC, InternalTopic
-from quorate.kafka.coordinator.shards import Shards
-from quorate.kafka.coordinator.transaction_verification import Admission
+from quorate.kafka.coordinator.shards import CoordinatorShards
+from quorate.kafka.coordinator.transaction_verification import AddPartitionsToTxnManager
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.network.request import Handler
 from quorate.kafka.protocol import Api
 from quorate.kafka.replication.replica import PartitionReplica
-from quorate.kafka.replication.replica_manager import Replicas
+from quorate.kafka.replication.replica_manager import ReplicaManager
 
 
 class GroupCoordinator:
@@ -29,15 +29,15 @@ class GroupCoordinator:
         env: Environment,
         settings: GroupSettings,
         image: MetadataImage,
-        replicas: Replicas,
-        admission: Admission,
-        finder: Finder,
+        replicas: ReplicaManager,
+        verifier: AddPartitionsToTxnManager,
+        finder: FindCoordinatorApi,
     ) -> None:
         self.env = env
         self.settings = settings
-        self.admission = admission
+        self.verifier = verifier
         self.image = image
-        self.topics = Topics(image)
+        self.topics = TopicResolver(image)
         topic = InternalTopic(
             OFFSETS_TOPIC,
             settings.partitions,
@@ -45,17 +45,17 @@ class GroupCoordinator:
             settings.segment_bytes,
             compression_type="producer",
         )
-        self.shards: Shards[Shard] = Shards(topic, self.image, replicas, self._begin)
-        self._membership = Membership(env, settings, self.topics, self.shards)
+        self.shards: CoordinatorShards[GroupShard] = CoordinatorShards(topic, self.image, replicas, self._begin)
+        self._membership = MembershipApis(env, settings, self.topics, self.shards)
         finder.add(GROUP, topic)
 
     def handlers(self) -> dict[Api, Handler]:
         return {
             **self._membership.handlers(),
-            **ConsumerRequests(self.env, self.settings, self.image, self.topics, self.shards).handlers(),
-            **Commits(self.env, self.settings, self.image, self.shards, self.admission).handlers(),
-            **Lookups(self.image, self.shards).handlers(),
-            **Administration(self.shards).handlers(),
+            **ConsumerGroupApis(self.env, self.settings, self.image, self.topics, self.shards).handlers(),
+            **OffsetCommitApis(self.env, self.settings, self.image, self.shards, self.verifier).handlers(),
+            **OffsetFetchApis(self.image, self.shards).handlers(),
+            **GroupAdminApis(self.shards).handlers(),
         }
 
     def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
@@ -65,17 +65,19 @@ class GroupCoordinator:
         if delta.is_snapshot or delta.deleted:
             # A tombstone also removes newer offsets that are not committed yet. For these names, there can be none.
             deleted = {topic.name for topic in delta.deleted.values()}
-            for shard in self.shards.led.values():
+            for shard in self.shards.by_partition.values():
                 if shard.loaded:
-                    shard.forget(lambda key, offset: key[1] in deleted or key[1] not in image.topics)
+                    shard.delete_offsets_if(lambda key, offset: key[1] in deleted or key[1] not in image.topics)
 
-    def _begin(self, replica: PartitionReplica) -> Shard:
-        return Shard(self.env, self.settings, self.topics, replica, self._loaded, self._membership.join_again)
+    def _begin(self, replica: PartitionReplica) -> GroupShard:
+        return GroupShard(self.env, self.settings, self.topics, replica, self._loaded, self._membership.rejoin)
 
-    def _loaded(self, shard: Shard) -> None:
+    def _loaded(self, shard: GroupShard) -> None:
         # Whatever an offset was committed for was in the metadata before this broker came to lead: what is missing was deleted since.
         # An open transaction may hold an offset of a newer topic with that name, which a tombstone would remove.
-        shard.forget(lambda key, offset: topic_deleted(self.image, key[1], offset) and not shard.offsets.unstable(key))
+        shard.delete_offsets_if(
+            lambda key, offset: topic_deleted(self.image, key[1], offset) and not shard.offsets.unstable(key)
+        )
 
     def stop(self) -> None:
         """Requests that wait are answered with NOT_COORDINATOR."""

@@ -37,17 +37,17 @@ class CommittedOffset:
         """The offset of its record in the log."""
 
 
-Topics = dict[str, dict[int, CommittedOffset]]
+TopicOffsets = dict[str, dict[int, CommittedOffset]]
 Key = tuple[str, str, int]
 """Group, topic, partition."""
-_NOTHING: Topics = {}
+_EMPTY: TopicOffsets = {}
 
 
-class Offsets:
+class OffsetStore:
     __slots__ = ("_groups", "_pending", "_producers")
 
     def __init__(self) -> None:
-        self._groups: dict[str, Topics] = {}
+        self._groups: dict[str, TopicOffsets] = {}
         self._pending: dict[int, dict[Key, CommittedOffset]] = {}
         """Of open transactions, by producer id."""
         self._producers: dict[str, set[int]] = {}
@@ -57,13 +57,13 @@ class Offsets:
         """Committed offsets of all groups."""
         return sum(len(partitions) for topics in self._groups.values() for partitions in topics.values())
 
-    def of_group(self, group: str) -> Topics:
+    def of_group(self, group: str) -> TopicOffsets:
         """Not to be changed."""
-        return self._groups.get(group, _NOTHING)
+        return self._groups.get(group, _EMPTY)
 
     def get(self, key: Key) -> CommittedOffset | None:
         group, topic, partition = key
-        return self._groups.get(group, _NOTHING).get(topic, {}).get(partition)
+        return self._groups.get(group, _EMPTY).get(topic, {}).get(partition)
 
     def groups(self) -> Iterator[str]:
         return iter(self._groups)
@@ -90,7 +90,7 @@ class Offsets:
 
     # ---- transactions
 
-    def pend(self, producer_id: int, key: Key, offset: CommittedOffset) -> None:
+    def put_pending(self, producer_id: int, key: Key, offset: CommittedOffset) -> None:
         self._pending.setdefault(producer_id, {})[key] = offset
         self._producers.setdefault(key[0], set()).add(producer_id)
 

@@ -10,19 +10,19 @@ from logging import DEBUG, INFO, getLogger
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.errors import RemoteProtocolError
 from quorate.kafka.coordinator.group import records
-from quorate.kafka.coordinator.group.classic.events import Answer, Store
+from quorate.kafka.coordinator.group.classic.events import SendResponse, StoreGroup
 from quorate.kafka.coordinator.group.classic.group import ClassicGroup
 from quorate.kafka.coordinator.group.classic.members import NEVER
 from quorate.kafka.coordinator.group.classic.rebalance import DEAD, EMPTY
 from quorate.kafka.coordinator.group.consumer import records as consumer_records
-from quorate.kafka.coordinator.group.consumer.group import Changes, ConsumerGroup
+from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup, GroupChanges
 from quorate.kafka.coordinator.group.consumer.migration import downgrade, upgrade
-from quorate.kafka.coordinator.group.consumer.topics import Topics
-from quorate.kafka.coordinator.group.offsets import CommittedOffset, Key, Offsets
+from quorate.kafka.coordinator.group.consumer.topics import TopicResolver
+from quorate.kafka.coordinator.group.offsets import CommittedOffset, Key, OffsetStore
 from quorate.kafka.coordinator.group.settings import GroupSettings
 from quorate.kafka.coordinator.group.subscription import CONSUMER
-from quorate.kafka.coordinator.loader import Loader
-from quorate.kafka.coordinator.writer import Answered, Records, Writer
+from quorate.kafka.coordinator.loader import CoordinatorLoader
+from quorate.kafka.coordinator.writer import CoordinatorWriter, Records, ResultCallback
 from quorate.kafka.network.request import Request
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message, unpack
 from quorate.kafka.protocol.batches import TRANSACTIONAL, BatchHeader, Record
@@ -33,16 +33,16 @@ log = getLogger(__name__)
 Group = ClassicGroup | ConsumerGroup
 
 
-class Shard:
+class GroupShard:
     """Loads at once and then calls ``ready``; until it is ``loaded`` nothing else may be asked of it."""
 
     def __init__(
         self,
         env: Environment,
         settings: GroupSettings,
-        topics: Topics,
+        topics: TopicResolver,
         replica: PartitionReplica,
-        ready: "Callable[[Shard], None]",
+        ready: "Callable[[GroupShard], None]",
         rejoin: Callable[[Request, str], None],
     ) -> None:
         """``rejoin`` takes a JoinGroup request that waited in a group which is another one now, with the member's id."""
@@ -50,8 +50,8 @@ class Shard:
         self.leader_epoch = replica.partition.leader_epoch
         self.loaded = False
         self.groups: dict[str, Group] = {}
-        self.offsets = Offsets()
-        self.writer = Writer(env, replica, settings.commit_timeout)
+        self.offsets = OffsetStore()
+        self.writer = CoordinatorWriter(env, replica, settings.commit_timeout)
         self._env = env
         self._settings = settings
         self._topics = topics
@@ -59,7 +59,7 @@ class Shard:
         self._rejoin = rejoin
         self._timers: dict[str, tuple[int, Timer]] = {}
         self._expiry: Timer | None = None
-        self._loader = Loader(env, replica, settings.load_buffer, self._begin, self._replay, self._load)
+        self._loader = CoordinatorLoader(env, replica, settings.load_buffer, self._begin, self._replay, self._load)
 
     def close(self) -> None:
         """This broker leads the partition no longer: whoever waits is told NOT_COORDINATOR."""
@@ -69,7 +69,7 @@ class Shard:
         # First the groups: what becomes of their records is nothing to them any more.
         for group in self.groups.values():
             group.close(ErrorCode.NOT_COORDINATOR)
-            self.settle(group)
+            self.process_events(group)
         self.writer.close()
         for _, timer in self._timers.values():
             timer.cancel()
@@ -79,7 +79,7 @@ class Shard:
 
     def _begin(self) -> None:
         self.groups.clear()
-        self.offsets = Offsets()
+        self.offsets = OffsetStore()
 
     def _replay(self, batch: BatchHeader, record: Record) -> None:
         """Raises RemoteProtocolError."""
@@ -91,16 +91,16 @@ class Shard:
             return
         version = records.key_version(key)
         if version in records.OFFSETS:
-            place = records.read_offset_key(key)
+            offset_key = records.read_offset_key(key)
             if value is None:
-                self.offsets.remove(place)
+                self.offsets.remove(offset_key)
                 return
             offset = records.read_offset_value(value)
             offset.record = record.offset
             if batch.transactional:
-                self.offsets.pend(batch.producer_id, place, offset)
+                self.offsets.put_pending(batch.producer_id, offset_key, offset)
             else:
-                self.offsets.put(place, offset)
+                self.offsets.put(offset_key, offset)
         elif version == records.GROUP:
             group = records.read_group_key(key)
             if value is not None:
@@ -138,10 +138,10 @@ class Shard:
         self.loaded = True
         for group in list(self.groups.values()):
             if isinstance(group, ClassicGroup):
-                group.watch(now)
+                group.start_sessions(now)
             else:
-                group.watch(now, self._settings.consumer_session_timeout)
-            self.settle(group)
+                group.start_sessions(now, self._settings.consumer_session_timeout)
+            self.process_events(group)
         self._expire_later()
         self._ready(self)
         log.log(
@@ -161,7 +161,7 @@ class Shard:
             group = self.groups[name] = ClassicGroup(name, self._settings, self._env.random, self._env.now())
         return group
 
-    def joined_group(self, name: str) -> Group:
+    def group_for_classic_join(self, name: str) -> Group:
         """The group, for somebody who wants to join it with the classic protocol. An empty one of consumers becomes a classic one."""
         group = self.group(name)
         if isinstance(group, ConsumerGroup) and group.idle:
@@ -186,19 +186,19 @@ class Shard:
         self._replace(group)
         waiting = group.release()
         group.close(ErrorCode.REBALANCE_IN_PROGRESS)
-        self.settle(group)
+        self.process_events(group)
         if changes is not None:
-            self.change(new, changes, _ignore, at_once=True)
+            self.change(new, changes, _ignore, immediately=True)
         for member_id, request in waiting:
             assert isinstance(request, Request)
             self._rejoin(request, member_id)
         return new
 
-    def _upgrade(self, group: ClassicGroup) -> Changes:
+    def _upgrade(self, group: ClassicGroup) -> GroupChanges:
         """Raises KafkaError."""
-        able = self._settings.migration in ("bidirectional", "upgrade") and group.protocol_type == CONSUMER
+        allowed = self._settings.migration in ("bidirectional", "upgrade") and group.protocol_type == CONSUMER
         try:
-            if able and len(group.members) <= self._settings.max_consumers:
+            if allowed and len(group.members) <= self._settings.max_consumers:
                 return upgrade(group, self._topics)
         except RemoteProtocolError as error:
             log.info("group %s can't be one of consumers: %s", group.id, error)
@@ -214,19 +214,19 @@ class Shard:
         classic.restore(now, value, 0)
         for member in group.members.values():
             assert member.classic is not None
-            classic.members.support(classic.members.by_id[member.id], member.classic.protocols)
+            classic.members.set_protocols(classic.members.by_id[member.id], member.classic.protocols)
         self.groups[group.id] = classic
         group.close(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
-        classic.watch(now)
+        classic.start_sessions(now)
         classic.rebalance(now)
-        self.settle(classic)
+        self.process_events(classic)
 
     def _replace(self, group: Group, *new: tuple[bytes, bytes | None]) -> None:
         """Its offsets stay."""
-        self._sleep(group.id)
+        self._cancel_timer(group.id)
         self.writer.write([*_tombstones(group), *new], lambda offset: None, _ignore)
 
-    def when_free(self, group: ConsumerGroup, action: Callable[[ErrorCode], None]) -> None:
+    def when_not_busy(self, group: ConsumerGroup, action: Callable[[ErrorCode], None]) -> None:
         """Do it when no change of the group is on its way; ``action`` gets the error if that can't be."""
         if group.state == DEAD:
             action(ErrorCode.COORDINATOR_NOT_AVAILABLE)
@@ -235,61 +235,63 @@ class Shard:
         else:
             action(ErrorCode.NONE)
 
-    def change(self, group: ConsumerGroup, changes: Changes, answered: Answered, *, at_once: bool = False) -> None:
+    def change(
+        self, group: ConsumerGroup, changes: GroupChanges, callback: ResultCallback, *, immediately: bool = False
+    ) -> None:
         """Store what becomes of a group that is not busy. It counts when it is committed.
 
-        ``at_once``: it counts already, since its members were known before; if it can't be stored, they have to come again.
+        ``immediately``: it counts already, since its members were known before; if it can't be stored, they have to come again.
         """
         found = consumer_records.pack_changes(group, changes, self._env.wall_ms())
         group.busy = True
-        if at_once:
+        if immediately:
             group.apply(self._env.now(), changes)
-        may_downgrade = group.modern and self._settings.migration in ("bidirectional", "downgrade")
+        may_downgrade = group.has_new_protocol_member and self._settings.migration in ("bidirectional", "downgrade")
 
-        def over(first: int | None = None) -> None:
-            if first is None and at_once:
+        def finished(first: int | None = None) -> None:
+            if first is None and immediately:
                 group.apply(self._env.now(), group.without(list(group.members)))
-            elif first is not None and not at_once:
+            elif first is not None and not immediately:
                 group.apply(self._env.now(), changes)
             group.busy = False
-            if may_downgrade and group.members and not group.modern:
+            if may_downgrade and group.members and not group.has_new_protocol_member:
                 self._downgrade(group)
                 return
             while group.waiting and not group.busy:
                 group.waiting.popleft()(ErrorCode.NONE)
-            self.settle(group)
+            self.process_events(group)
 
-        self.writer.write(found, over, answered, dropped=over)
+        self.writer.write(found, finished, callback, dropped=finished)
 
-    def settle(self, group: Group) -> None:
+    def process_events(self, group: Group) -> None:
         """Carry out what the group has decided; to be called after everything that is asked of it."""
         while isinstance(group, ClassicGroup) and (events := group.drain()):
             for event in events:
-                if isinstance(event, Answer):
-                    _answer(event)
+                if isinstance(event, SendResponse):
+                    _respond(event)
                 else:
                     self._store(group, event)
         timer = self._timers.get(group.id)
         if group.deadline < (NEVER if timer is None else timer[0]):
-            self._wake(group)
+            self._set_timer(group)
 
-    def _store(self, group: ClassicGroup, store: Store) -> None:
+    def _store(self, group: ClassicGroup, store: StoreGroup) -> None:
         value = store.value
         value["current_state_timestamp"] = self._env.wall_ms()
 
         def stored(code: ErrorCode) -> None:
             store.done(self._env.now(), code)
-            self.settle(group)
+            self.process_events(group)
 
         self.writer.write([(records.group_key(group.id), records.group_value(value))], lambda offset: None, stored)
 
-    def _sleep(self, name: str) -> None:
+    def _cancel_timer(self, name: str) -> None:
         present = self._timers.pop(name, None)
         if present is not None:
             present[1].cancel()
 
-    def _wake(self, group: Group) -> None:
-        self._sleep(group.id)
+    def _set_timer(self, group: Group) -> None:
+        self._cancel_timer(group.id)
         at = group.deadline
         self._timers[group.id] = (at, self._env.call_at(at, partial(self._tick, group)))
 
@@ -297,16 +299,16 @@ class Shard:
         del self._timers[group.id]
         if isinstance(group, ClassicGroup):
             group.tick(self._env.now())
-            self.settle(group)
+            self.process_events(group)
         else:
-            self.when_free(group, partial(self._expire_members, group))
+            self.when_not_busy(group, partial(self._expire_members, group))
 
     def _expire_members(self, group: ConsumerGroup, code: ErrorCode) -> None:
         if not code:
             changes = group.expired(self._env.now())
             if changes is not None:
                 self.change(group, changes, _ignore)
-            self.settle(group)
+            self.process_events(group)
 
     # ---- offsets
 
@@ -317,7 +319,7 @@ class Shard:
             if present is not None:
                 present.commit_time, present.expiry_time = offset.commit_time, offset.expiry_time
 
-    def commit(self, offsets: list[tuple[Key, CommittedOffset]], answered: Answered) -> None:
+    def commit(self, offsets: list[tuple[Key, CommittedOffset]], callback: ResultCallback) -> None:
         """Store offsets, which were checked before."""
         self._postpone_expiry(offsets)
 
@@ -327,11 +329,11 @@ class Shard:
                 self.offsets.put(key, offset)
 
         self.writer.write(
-            [(records.offset_key(key), records.offset_value(offset)) for key, offset in offsets], committed, answered
+            [(records.offset_key(key), records.offset_value(offset)) for key, offset in offsets], committed, callback
         )
 
     def commit_in_transaction(
-        self, producer_id: int, epoch: int, offsets: list[tuple[Key, CommittedOffset]], answered: Answered
+        self, producer_id: int, epoch: int, offsets: list[tuple[Key, CommittedOffset]], callback: ResultCallback
     ) -> None:
         """Store offsets that count when the transaction commits."""
         self._postpone_expiry(offsets)
@@ -339,50 +341,55 @@ class Shard:
         def committed(first: int) -> None:
             for record, (key, offset) in enumerate(offsets, first):
                 offset.record = record
-                self.offsets.pend(producer_id, key, offset)
+                self.offsets.put_pending(producer_id, key, offset)
 
-        self.writer.write_alone(
+        self.writer.write_own_batch(
             [(records.offset_key(key), records.offset_value(offset)) for key, offset in offsets],
             committed,
-            answered,
+            callback,
             attributes=TRANSACTIONAL,
             producer_id=producer_id,
             producer_epoch=epoch,
         )
 
     def end_transaction(
-        self, producer_id: int, commit: bool, marker: tuple[bytes, bytes], header: dict[str, int], answered: Answered
+        self,
+        producer_id: int,
+        commit: bool,
+        marker: tuple[bytes, bytes],
+        header: dict[str, int],
+        callback: ResultCallback,
     ) -> None:
         """``marker`` and ``header``: the record that ends it, and its batch."""
-        self.writer.write_alone([marker], lambda first: self.offsets.end(producer_id, commit), answered, **header)
+        self.writer.write_own_batch([marker], lambda first: self.offsets.end(producer_id, commit), callback, **header)
 
-    def delete_offsets(self, keys: list[Key], answered: Answered) -> None:
+    def delete_offsets(self, keys: list[Key], callback: ResultCallback) -> None:
         """Not all at once where they are many: each deletion stands for itself."""
         if not keys:
-            answered(ErrorCode.NONE)
-        for start in range(0, len(keys), _DELETED_TOGETHER):
-            some = keys[start : start + _DELETED_TOGETHER]
-            last = start + _DELETED_TOGETHER >= len(keys)
+            callback(ErrorCode.NONE)
+        for start in range(0, len(keys), _DELETE_BATCH_SIZE):
+            chunk = keys[start : start + _DELETE_BATCH_SIZE]
+            last = start + _DELETE_BATCH_SIZE >= len(keys)
             self.writer.write(
-                [(records.offset_key(key), None) for key in some],
-                partial(self._deleted, some),
-                answered if last else _ignore,
+                [(records.offset_key(key), None) for key in chunk],
+                partial(self._deleted, chunk),
+                callback if last else _ignore,
             )
 
     def _deleted(self, keys: list[Key], first: int) -> None:
         for key in keys:
             self.offsets.remove(key)
 
-    def delete_group(self, name: str, answered: Answered) -> None:
+    def delete_group(self, name: str, callback: ResultCallback) -> None:
         """With its offsets. Raises KafkaError: GROUP_ID_NOT_FOUND, NON_EMPTY_GROUP."""
         group = self.groups.get(name)
         if group is None or group.state == DEAD:
             raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND)
         if group.state != EMPTY or (isinstance(group, ConsumerGroup) and not group.idle):
             raise KafkaError(ErrorCode.NON_EMPTY_GROUP)
-        self._bury(group, answered)
+        self._delete_with_offsets(group, callback)
 
-    def _bury(self, group: Group, answered: Answered) -> None:
+    def _delete_with_offsets(self, group: Group, callback: ResultCallback) -> None:
         """Nobody can join the group or commit to it while its deletion is on its way."""
         name = group.id
         group.close(ErrorCode.COORDINATOR_NOT_AVAILABLE)
@@ -391,13 +398,13 @@ class Shard:
 
         def committed(first: int) -> None:
             del self.groups[name]
-            self._sleep(name)
+            self._cancel_timer(name)
             if self.offsets.of_group(name):
                 # A commit was on its way before the group was closed.
                 self.group(name)
 
         # after a timeout the deletion may still commit, so the group stays closed
-        self.writer.write(_tombstones(group), committed, answered, group.reopen)
+        self.writer.write(_tombstones(group), committed, callback, group.reopen)
 
     # ---- expiry
 
@@ -425,19 +432,19 @@ class Shard:
             for number, offset in partitions.items():
                 key = (group.id, topic, number)
                 if offset.expiry_time >= 0:
-                    over = wall >= offset.expiry_time
+                    finished = wall >= offset.expiry_time
                 else:
-                    over = wall - max(since, offset.commit_time) >= self._settings.retention
-                if over and not used and not self.offsets.unstable(key):
+                    finished = wall - max(since, offset.commit_time) >= self._settings.retention
+                if finished and not used and not self.offsets.unstable(key):
                     expired.append(key)
                 else:
                     left = True
         if left or group.state != EMPTY or group.pending or self.offsets.in_transaction(group.id):
             self.delete_offsets(expired, _ignore)
         else:
-            self._bury(group, _ignore)
+            self._delete_with_offsets(group, _ignore)
 
-    def forget(self, gone: Callable[[Key, CommittedOffset], bool]) -> None:
+    def delete_offsets_if(self, gone: Callable[[Key, CommittedOffset], bool]) -> None:
         """Delete offsets of topics that were deleted."""
         keys = [
             (group, topic, number)
@@ -449,7 +456,7 @@ class Shard:
         self.delete_offsets(keys, _ignore)
 
 
-_DELETED_TOGETHER = 1_000
+_DELETE_BATCH_SIZE = 1_000
 _COMMIT = b"\0\0\0\1"
 """The key of a transaction's marker that commits: version 0, type 1."""
 
@@ -461,7 +468,7 @@ def _tombstones(group: Group) -> Records:
     return [(records.group_key(group.id), None)]
 
 
-def _answer(event: Answer) -> None:
+def _respond(event: SendResponse) -> None:
     assert isinstance(event.request, Request)
     event.request.respond(event.message)
 

@@ -3,28 +3,34 @@
 from collections.abc import Callable
 
 from quorate.common.environment import Environment
-from quorate.kafka.coordinator.find_coordinator import TRANSACTION, Finder
+from quorate.kafka.coordinator.find_coordinator import TRANSACTION, FindCoordinatorApi
 from quorate.kafka.coordinator.group.consumer.topics import matcher
 from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC, STATE_TOPIC, InternalTopic, partition_of
-from quorate.kafka.coordinator.shards import Shards
+from quorate.kafka.coordinator.shards import CoordinatorShards
 from quorate.kafka.coordinator.transaction import transitions
-from quorate.kafka.coordinator.transaction.marker_channel import Markers
-from quorate.kafka.coordinator.transaction.metadata import NAMES, NONE, ONGOING, Partition, State
-from quorate.kafka.coordinator.transaction.producer_ids import ProducerIds
+from quorate.kafka.coordinator.transaction.marker_channel import TransactionMarkerChannel
+from quorate.kafka.coordinator.transaction.metadata import (
+    NONE,
+    ONGOING,
+    STATE_NAMES,
+    TopicPartition,
+    TransactionMetadata,
+)
+from quorate.kafka.coordinator.transaction.producer_ids import ProducerIdManager
 from quorate.kafka.coordinator.transaction.settings import TransactionSettings
-from quorate.kafka.coordinator.transaction.shard import Transaction, TransactionShard
+from quorate.kafka.coordinator.transaction.shard import TransactionEntry, TransactionShard
 from quorate.kafka.metadata.image import MetadataDelta, MetadataImage
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.replication.replica import PartitionReplica
-from quorate.kafka.replication.replica_manager import Replicas
+from quorate.kafka.replication.replica_manager import ReplicaManager
 
-_FROM_BROKERS = 4
+_BATCHED_FROM = 4
 """From this version of AddPartitionsToTxn on, partitions' leaders ask, for several transactions."""
-_RENEWING = 5
+_TV2_FROM = 5
 """From this version of EndTxn on, the producer follows ``transaction.version`` 2."""
 
-Answered = Callable[[ErrorCode], None]
+ResultCallback = Callable[[ErrorCode], None]
 
 
 class TransactionCoordinator:
@@ -35,10 +41,10 @@ class TransactionCoordinator:
         env: Environment,
         settings: TransactionSettings,
         image: MetadataImage,
-        replicas: Replicas,
-        finder: Finder,
-        ids: ProducerIds,
-        markers: Markers,
+        replicas: ReplicaManager,
+        finder: FindCoordinatorApi,
+        ids: ProducerIdManager,
+        markers: TransactionMarkerChannel,
     ) -> None:
         self._env = env
         self._settings = settings
@@ -56,7 +62,7 @@ class TransactionCoordinator:
             unclean_leader_election_enable="false",
         )
         finder.add(TRANSACTION, topic)
-        self.shards: Shards[TransactionShard] = Shards(topic, image, replicas, self._begin)
+        self.shards: CoordinatorShards[TransactionShard] = CoordinatorShards(topic, image, replicas, self._begin)
 
     def handlers(self) -> dict[Api, Handler]:
         return {
@@ -84,7 +90,7 @@ class TransactionCoordinator:
         transactional_id, timeout = message["transactional_id"], message["transaction_timeout_ms"]
         producer_id, epoch = message["producer_id"], message["producer_epoch"]
 
-        def answer(code: ErrorCode, state: State | None = None) -> None:
+        def respond(code: ErrorCode, state: TransactionMetadata | None = None) -> None:
             if code == ErrorCode.PRODUCER_FENCED and request.header.version < 4:
                 code = ErrorCode.INVALID_PRODUCER_EPOCH
             if code or state is None:
@@ -93,23 +99,25 @@ class TransactionCoordinator:
                 request.respond({"producer_id": state.producer_id, "producer_epoch": state.epoch})
 
         if (producer_id == NONE) != (epoch == NONE) or transactional_id == "":
-            answer(ErrorCode.INVALID_REQUEST)
+            respond(ErrorCode.INVALID_REQUEST)
         elif transactional_id is None:
-            self._ids.take(
-                lambda given: (
-                    answer(given.code) if isinstance(given, KafkaError) else answer(ErrorCode.NONE, State(given, 0, 0))
+            self._ids.generate(
+                lambda result: (
+                    respond(result.code)
+                    if isinstance(result, KafkaError)
+                    else respond(ErrorCode.NONE, TransactionMetadata(result, 0, 0))
                 )
             )
         elif not 0 < timeout <= self._settings.max_timeout:
-            answer(ErrorCode.INVALID_TRANSACTION_TIMEOUT)
+            respond(ErrorCode.INVALID_TRANSACTION_TIMEOUT)
         else:
 
-            def act(fresh_id: int) -> None:
+            def action(fresh_id: int) -> None:
                 """Raises KafkaError."""
-                shard = self.shards.of(transactional_id)
+                shard = self.shards.for_key(transactional_id)
                 transaction = shard.transactions.get(transactional_id)
                 if transaction is None:
-                    transaction = Transaction(transactional_id, State(fresh_id, NONE, timeout))
+                    transaction = TransactionEntry(transactional_id, TransactionMetadata(fresh_id, NONE, timeout))
                     shard.transactions[transactional_id] = transaction
                 if transaction.busy:
                     raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
@@ -120,32 +128,32 @@ class TransactionCoordinator:
                     shard.change(
                         transaction,
                         transitions.fence(state, now),
-                        lambda code: answer(code or ErrorCode.CONCURRENT_TRANSACTIONS),
+                        lambda code: respond(code or ErrorCode.CONCURRENT_TRANSACTIONS),
                     )
                 else:
-                    following = transitions.initialize(state, now, timeout, producer_id, epoch, fresh_id)
-                    shard.change(transaction, following, lambda code: answer(code, following))
+                    next_state = transitions.initialize(state, now, timeout, producer_id, epoch, fresh_id)
+                    shard.change(transaction, next_state, lambda code: respond(code, next_state))
 
-            self._with_id(transactional_id, act, answer)
+            self._with_producer_id(transactional_id, action, respond)
 
-    def _with_id(self, transactional_id: str, act: Callable[[int], None], failed: Answered) -> None:
-        """``act`` gets a fresh producer id, if that transactional id may need one; else -1."""
+    def _with_producer_id(self, transactional_id: str, action: Callable[[int], None], failed: ResultCallback) -> None:
+        """``action`` gets a fresh producer id, if that transactional id may need one; else -1."""
 
-        def run(given: int | KafkaError) -> None:
+        def run(result: int | KafkaError) -> None:
             try:
-                if isinstance(given, KafkaError):
-                    raise given
-                act(given)
+                if isinstance(result, KafkaError):
+                    raise result
+                action(result)
             except KafkaError as error:
                 failed(error.code)
 
         try:
-            transaction = self.shards.of(transactional_id).transactions.get(transactional_id)
+            transaction = self.shards.for_key(transactional_id).transactions.get(transactional_id)
         except KafkaError as error:
             failed(error.code)
             return
         if transaction is None or transaction.state.exhausted:
-            self._ids.take(run)
+            self._ids.generate(run)
         else:
             run(NONE)
 
@@ -153,7 +161,7 @@ class TransactionCoordinator:
 
     def add_partitions(self, request: Request) -> None:
         message, version = request.message, request.header.version
-        if version < _FROM_BROKERS:
+        if version < _BATCHED_FROM:
             row = {
                 "transactional_id": message["v3_and_below_transactional_id"],
                 "producer_id": message["v3_and_below_producer_id"],
@@ -177,66 +185,71 @@ class TransactionCoordinator:
         if not rows:
             request.respond({"results_by_transaction": results})
 
-    def _add(self, row: Message, version: int, answered: Callable[[list[Message]], None]) -> None:
+    def _add(self, row: Message, version: int, callback: Callable[[list[Message]], None]) -> None:
         partitions = [(topic["name"], number) for topic in row["topics"] for number in topic["partitions"]]
 
-        def answer(codes: dict[Partition, ErrorCode]) -> None:
+        def respond(codes: dict[TopicPartition, ErrorCode]) -> None:
             topics: dict[str, list[Message]] = {}
             for (name, number), code in codes.items():
                 topics.setdefault(name, []).append({"partition_index": number, "partition_error_code": code})
-            answered([{"name": name, "results_by_partition": rows} for name, rows in topics.items()])
+            callback([{"name": name, "results_by_partition": rows} for name, rows in topics.items()])
 
-        def ended(code: ErrorCode) -> None:
+        def on_result(code: ErrorCode) -> None:
             if code == ErrorCode.PRODUCER_FENCED and version < 2:
                 code = ErrorCode.INVALID_PRODUCER_EPOCH
-            answer(dict.fromkeys(partitions, code))
+            respond(dict.fromkeys(partitions, code))
 
-        missing = [place for place in partitions if self._image.partition(*place) is None]
+        missing = [topic_partition for topic_partition in partitions if self._image.partition(*topic_partition) is None]
         if missing:
             codes = dict.fromkeys(partitions, ErrorCode.OPERATION_NOT_ATTEMPTED)
-            answer(codes | dict.fromkeys(missing, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
+            respond(codes | dict.fromkeys(missing, ErrorCode.UNKNOWN_TOPIC_OR_PARTITION))
         elif row["verify_only"]:
             try:
-                shard = self.shards.of(row["transactional_id"])
+                shard = self.shards.for_key(row["transactional_id"])
                 transaction = shard.transactions.get(row["transactional_id"])
                 if transaction is None:
                     raise KafkaError(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
                 transitions.check_producer(transaction.state, row["producer_id"], row["producer_epoch"])
             except KafkaError as error:
-                ended(error.code)
+                on_result(error.code)
                 return
             known = transaction.state.partitions
-            answer(
-                {place: ErrorCode.NONE if place in known else ErrorCode.TRANSACTION_ABORTABLE for place in partitions}
+            respond(
+                {
+                    topic_partition: ErrorCode.NONE if topic_partition in known else ErrorCode.TRANSACTION_ABORTABLE
+                    for topic_partition in partitions
+                }
             )
         else:
-            self._extend(row, frozenset(partitions), 2 if version >= _FROM_BROKERS else 0, ended)
+            self._add_to_transaction(row, frozenset(partitions), 2 if version >= _BATCHED_FROM else 0, on_result)
 
     def add_offsets(self, request: Request) -> None:
         """The partition that keeps the group's offsets takes part in the transaction."""
         message = request.message
         topic = self._image.topics.get(OFFSETS_TOPIC)
 
-        def ended(code: ErrorCode) -> None:
+        def on_result(code: ErrorCode) -> None:
             if code == ErrorCode.PRODUCER_FENCED and request.header.version < 2:
                 code = ErrorCode.INVALID_PRODUCER_EPOCH
             request.respond({"error_code": code})
 
         if topic is None:
             # Clients retry this request, and look for the group's coordinator only after it has succeeded.
-            self._finder.create(OFFSETS_TOPIC, lambda: ended(ErrorCode.COORDINATOR_NOT_AVAILABLE))
+            self._finder.create(OFFSETS_TOPIC, lambda: on_result(ErrorCode.COORDINATOR_NOT_AVAILABLE))
             return
-        place = (OFFSETS_TOPIC, partition_of(message["group_id"], len(topic.partitions)))
-        self._extend(message, frozenset((place,)), 0, ended)
+        topic_partition = (OFFSETS_TOPIC, partition_of(message["group_id"], len(topic.partitions)))
+        self._add_to_transaction(message, frozenset((topic_partition,)), 0, on_result)
 
-    def _extend(self, message: Message, partitions: frozenset[Partition], version: int, ended: Answered) -> None:
+    def _add_to_transaction(
+        self, message: Message, partitions: frozenset[TopicPartition], version: int, on_result: ResultCallback
+    ) -> None:
         """Add partitions to the transaction of the request ``message``; the first ones begin it."""
         try:
             if not message["transactional_id"]:
                 raise KafkaError(ErrorCode.INVALID_REQUEST)
-            shard = self.shards.of(message["transactional_id"])
+            shard = self.shards.for_key(message["transactional_id"])
             transaction = shard.get(message["transactional_id"])
-            following = transitions.add_partitions(
+            next_state = transitions.add_partitions(
                 transaction.state,
                 self._env.wall_ms(),
                 message["producer_id"],
@@ -245,21 +258,21 @@ class TransactionCoordinator:
                 version,
             )
         except KafkaError as error:
-            ended(error.code)
+            on_result(error.code)
             return
-        if following is None:
-            ended(ErrorCode.NONE)
+        if next_state is None:
+            on_result(ErrorCode.NONE)
         else:
-            shard.change(transaction, following, ended)
+            shard.change(transaction, next_state, on_result)
 
     # ---- EndTxn
 
     def end(self, request: Request) -> None:
         message = request.message
         transactional_id = message["transactional_id"]
-        version = 2 if request.header.version >= _RENEWING else 0
+        version = 2 if request.header.version >= _TV2_FROM else 0
 
-        def answer(code: ErrorCode, state: State | None = None) -> None:
+        def respond(code: ErrorCode, state: TransactionMetadata | None = None) -> None:
             if code == ErrorCode.PRODUCER_FENCED and request.header.version < 2:
                 code = ErrorCode.INVALID_PRODUCER_EPOCH
             if code or state is None:
@@ -267,12 +280,12 @@ class TransactionCoordinator:
             else:
                 request.respond({"producer_id": state.producer_id, "producer_epoch": state.epoch})
 
-        def act(fresh_id: int) -> None:
+        def action(fresh_id: int) -> None:
             """Raises KafkaError."""
-            shard = self.shards.of(transactional_id)
+            shard = self.shards.for_key(transactional_id)
             transaction = shard.get(transactional_id)
             now = self._env.wall_ms()
-            following = transitions.end(
+            next_state = transitions.end(
                 transaction.state,
                 now,
                 message["producer_id"],
@@ -281,17 +294,17 @@ class TransactionCoordinator:
                 version,
                 fresh_id,
             )
-            if following is None:
-                answer(ErrorCode.NONE, transaction.state)
+            if next_state is None:
+                respond(ErrorCode.NONE, transaction.state)
                 return
             # What the producer has when the markers are written; it can use it at once.
-            afterwards = transitions.complete(following, now)
-            shard.change(transaction, following, lambda code: answer(code, afterwards))
+            completed = transitions.complete(next_state, now)
+            shard.change(transaction, next_state, lambda code: respond(code, completed))
 
         if not transactional_id:
-            answer(ErrorCode.INVALID_REQUEST)
+            respond(ErrorCode.INVALID_REQUEST)
         else:
-            self._with_id(transactional_id, act, answer)
+            self._with_producer_id(transactional_id, action, respond)
 
     # ---- for administrators
 
@@ -304,7 +317,7 @@ class TransactionCoordinator:
         try:
             if not name:
                 raise KafkaError(ErrorCode.INVALID_REQUEST)
-            transaction = self.shards.of(name).transactions.get(name)
+            transaction = self.shards.for_key(name).transactions.get(name)
             if transaction is None:
                 raise KafkaError(ErrorCode.TRANSACTIONAL_ID_NOT_FOUND)
         except KafkaError as error:
@@ -315,7 +328,7 @@ class TransactionCoordinator:
             topics.setdefault(topic, []).append(number)
         return {
             "transactional_id": name,
-            "transaction_state": NAMES[state.status],
+            "transaction_state": STATE_NAMES[state.status],
             "transaction_timeout_ms": state.timeout,
             "transaction_start_time_ms": state.started,
             "producer_id": state.producer_id,
@@ -325,7 +338,7 @@ class TransactionCoordinator:
 
     def list(self, request: Request) -> None:
         message = request.message
-        shards = self.shards.led.values()
+        shards = self.shards.by_partition.values()
         if not all(shard.loaded for shard in shards):
             request.respond({"error_code": ErrorCode.COORDINATOR_LOAD_IN_PROGRESS})
             return
@@ -345,14 +358,14 @@ class TransactionCoordinator:
             {
                 "transactional_id": transaction.id,
                 "producer_id": transaction.state.producer_id,
-                "transaction_state": NAMES[transaction.state.status],
+                "transaction_state": STATE_NAMES[transaction.state.status],
             }
             for shard in shards
             for transaction in shard.transactions.values()
-            if (not wanted or NAMES[transaction.state.status] in wanted)
+            if (not wanted or STATE_NAMES[transaction.state.status] in wanted)
             and (not producers or transaction.state.producer_id in producers)
             and (duration < 0 or (transaction.state.status == ONGOING and now - transaction.state.started > duration))
             and (matches is None or matches(transaction.id))
         ]
-        unknown = [name for name in wanted if name not in NAMES]
+        unknown = [name for name in wanted if name not in STATE_NAMES]
         request.respond({"unknown_state_filters": unknown, "transaction_states": rows})

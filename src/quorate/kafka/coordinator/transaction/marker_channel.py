@@ -4,8 +4,8 @@ from collections.abc import Callable
 from logging import getLogger
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.kafka.coordinator.broker_client import Peers, Turns
-from quorate.kafka.coordinator.transaction.metadata import Partition
+from quorate.kafka.coordinator.broker_client import BrokerClient, RequestBatcher
+from quorate.kafka.coordinator.transaction.metadata import TopicPartition
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.protocol import Api, ErrorCode, Message
 
@@ -13,16 +13,16 @@ log = getLogger(__name__)
 
 VERSION = 2
 """Of WriteTxnMarkers: it tells the transaction's version (KIP-1228)."""
-AGAIN = 50 * MILLISECOND
+RETRY_BACKOFF = 50 * MILLISECOND
 """Until the next attempt for a partition that has no leader, or whose leader cannot write."""
 _FENCED = (ErrorCode.INVALID_PRODUCER_EPOCH, ErrorCode.TRANSACTION_COORDINATOR_FENCED)
 """Another coordinator, or a later transaction, has taken over."""
 
 
-class Ending:
+class PendingCompleteTxn:
     """The end of one transaction. ``missing``: the partitions without a marker; ``done()`` is called when there are none."""
 
-    __slots__ = ("commit", "coordinator_epoch", "done", "epoch", "missing", "over", "producer_id", "version")
+    __slots__ = ("commit", "coordinator_epoch", "done", "epoch", "finished", "missing", "producer_id", "version")
 
     def __init__(
         self,
@@ -31,7 +31,7 @@ class Ending:
         commit: bool,
         coordinator_epoch: int,
         version: int,
-        partitions: frozenset[Partition],
+        partitions: frozenset[TopicPartition],
         done: Callable[[], None],
     ) -> None:
         self.producer_id = producer_id
@@ -41,100 +41,100 @@ class Ending:
         self.version = version
         self.missing = set(partitions)
         self.done = done
-        self.over = False
+        self.finished = False
         """Nothing more is to be sent: set it when the coordinator moves."""
 
 
-Task = tuple[Ending, Partition]
+Task = tuple[PendingCompleteTxn, TopicPartition]
 
 
-class Markers:
-    def __init__(self, env: Environment, image: MetadataImage, peers: Peers) -> None:
+class TransactionMarkerChannel:
+    def __init__(self, env: Environment, image: MetadataImage, peers: BrokerClient) -> None:
         self._env = env
         self._image = image
         self._peers = peers
-        self._turns: Turns[Task] = Turns(self._ask)
+        self._batcher: RequestBatcher[Task] = RequestBatcher(self._send_request)
 
-    def send(self, ending: Ending) -> None:
+    def send(self, pending: PendingCompleteTxn) -> None:
         """``done`` may be called at once."""
-        if not ending.missing:
-            ending.over = True
-            ending.done()
+        if not pending.missing:
+            pending.finished = True
+            pending.done()
             return
-        self._route([(ending, partition) for partition in sorted(ending.missing)])
+        self._route([(pending, partition) for partition in sorted(pending.missing)])
 
     def _route(self, tasks: list[Task]) -> None:
         """To the leader of each partition."""
         routed: dict[int, list[Task]] = {}
-        later: list[Task] = []
-        for ending, partition in tasks:
-            if ending.over:
+        retries: list[Task] = []
+        for pending, partition in tasks:
+            if pending.finished:
                 continue
             state = self._image.partition(*partition)
             if state is None:
-                self._written(ending, partition)
+                self._written(pending, partition)
             elif state.leader < 0:
-                later.append((ending, partition))
+                retries.append((pending, partition))
             else:
-                routed.setdefault(state.leader, []).append((ending, partition))
-        for broker, some in routed.items():
-            self._turns.add(broker, some)
-        self._again(later)
+                routed.setdefault(state.leader, []).append((pending, partition))
+        for broker, batch in routed.items():
+            self._batcher.add(broker, batch)
+        self._retry(retries)
 
-    def _again(self, tasks: list[Task]) -> None:
+    def _retry(self, tasks: list[Task]) -> None:
         if tasks:
-            self._env.call_at(self._env.now() + AGAIN, lambda: self._route(tasks))
+            self._env.call_at(self._env.now() + RETRY_BACKOFF, lambda: self._route(tasks))
 
-    def _ask(self, broker: int, tasks: list[Task], over: Callable[[], None]) -> None:
-        grouped: dict[int, tuple[Ending, dict[str, list[int]]]] = {}
-        for ending, (topic, number) in tasks:
-            grouped.setdefault(id(ending), (ending, {}))[1].setdefault(topic, []).append(number)
+    def _send_request(self, broker: int, tasks: list[Task], done: Callable[[], None]) -> None:
+        grouped: dict[int, tuple[PendingCompleteTxn, dict[str, list[int]]]] = {}
+        for pending, (topic, number) in tasks:
+            grouped.setdefault(id(pending), (pending, {}))[1].setdefault(topic, []).append(number)
         markers = [
             {
-                "producer_id": ending.producer_id,
-                "producer_epoch": ending.epoch,
-                "transaction_result": ending.commit,
+                "producer_id": pending.producer_id,
+                "producer_epoch": pending.epoch,
+                "transaction_result": pending.commit,
                 "topics": [{"name": topic, "partition_indexes": numbers} for topic, numbers in topics.items()],
-                "coordinator_epoch": ending.coordinator_epoch,
-                "transaction_version": ending.version,
+                "coordinator_epoch": pending.coordinator_epoch,
+                "transaction_version": pending.version,
             }
-            for ending, topics in grouped.values()
+            for pending, topics in grouped.values()
         ]
-        endings = [ending for ending, _ in grouped.values()]
+        transactions = [pending for pending, _ in grouped.values()]
 
-        def told(answer: Message | None) -> None:
-            if answer is None:
-                self._again(tasks)
+        def on_response(response: Message | None) -> None:
+            if response is None:
+                self._retry(tasks)
             else:
-                self._take(endings, answer)
-            over()
+                self._handle_response(transactions, response)
+            done()
 
-        self._peers.ask(broker, Api.WRITE_TXN_MARKERS, VERSION, {"markers": markers}, told)
+        self._peers.send(broker, Api.WRITE_TXN_MARKERS, VERSION, {"markers": markers}, on_response)
 
-    def _take(self, endings: list[Ending], answer: Message) -> None:
+    def _handle_response(self, transactions: list[PendingCompleteTxn], response: Message) -> None:
         """Markers are answered in the order of the request."""
-        later: list[Task] = []
-        for ending, row in zip(endings, answer["markers"], strict=True):
+        retries: list[Task] = []
+        for pending, row in zip(transactions, response["markers"], strict=True):
             for topic in row["topics"]:
                 for partition in topic["partitions"]:
-                    place = (topic["name"], partition["partition_index"])
+                    topic_partition = (topic["name"], partition["partition_index"])
                     code = partition["error_code"]
                     if code == ErrorCode.NONE:
-                        self._written(ending, place)
+                        self._written(pending, topic_partition)
                     elif code in _FENCED:
                         log.info(
                             "the end of a transaction of producer %d was refused by %s-%d: %s",
-                            ending.producer_id,
-                            *place,
+                            pending.producer_id,
+                            *topic_partition,
                             ErrorCode(code).name,
                         )
-                        ending.over = True
+                        pending.finished = True
                     else:
-                        later.append((ending, place))
-        self._again(later)
+                        retries.append((pending, topic_partition))
+        self._retry(retries)
 
-    def _written(self, ending: Ending, partition: Partition) -> None:
-        ending.missing.discard(partition)
-        if not ending.missing and not ending.over:
-            ending.over = True
-            ending.done()
+    def _written(self, pending: PendingCompleteTxn, partition: TopicPartition) -> None:
+        pending.missing.discard(partition)
+        if not pending.missing and not pending.finished:
+            pending.finished = True
+            pending.done()

@@ -10,7 +10,7 @@ PREPARE_COMMIT = 2
 PREPARE_ABORT = 3
 COMPLETE_COMMIT = 4
 COMPLETE_ABORT = 5
-NAMES = ("Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort")
+STATE_NAMES = ("Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort")
 """By status."""
 
 NONE = -1
@@ -18,11 +18,11 @@ NONE = -1
 EPOCH_MAX = 32_767
 """The last epoch of a producer id; no producer gets it, because there must be a higher one that fences it."""
 
-Partition = tuple[str, int]
+TopicPartition = tuple[str, int]
 
 
-class State:
-    """Never changed: ``but`` makes another one. Times are milliseconds of the wall clock."""
+class TransactionMetadata:
+    """Never changed: ``replace`` makes another one. Times are milliseconds of the wall clock."""
 
     __slots__ = (
         "epoch",
@@ -44,7 +44,7 @@ class State:
         epoch: int,
         timeout: int,
         status: int = EMPTY,
-        partitions: frozenset[Partition] = frozenset(),
+        partitions: frozenset[TopicPartition] = frozenset(),
         started: int = NONE,
         updated: int = NONE,
         version: int = 0,
@@ -70,9 +70,9 @@ class State:
         self.next_producer_id = next_producer_id
         """What the producer will have when this transaction is over, because its epochs are used up."""
 
-    def but(self, **changes: Any) -> "State":
+    def replace(self, **changes: Any) -> "TransactionMetadata":
         values = {name: getattr(self, name) for name in self.__slots__}
-        return State(**{**values, **changes})
+        return TransactionMetadata(**{**values, **changes})
 
     @property
     def exhausted(self) -> bool:
@@ -105,10 +105,10 @@ class State:
         )
 
 
-def unpack_state(value: bytes) -> State:
+def unpack_state(value: bytes) -> TransactionMetadata:
     """Raises RemoteProtocolError."""
     fields = unpack(("TransactionLogValue",), value)[2]
-    return State(
+    return TransactionMetadata(
         fields["producer_id"],
         fields["producer_epoch"],
         fields["transaction_timeout_ms"],

@@ -4,12 +4,17 @@ from collections.abc import Callable
 from logging import DEBUG, INFO, getLogger
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
-from quorate.kafka.coordinator.loader import Loader
+from quorate.kafka.coordinator.loader import CoordinatorLoader
 from quorate.kafka.coordinator.transaction import timeouts, transitions
-from quorate.kafka.coordinator.transaction.marker_channel import Ending, Markers
-from quorate.kafka.coordinator.transaction.metadata import PREPARE_COMMIT, State, transaction_key, unpack_state
+from quorate.kafka.coordinator.transaction.marker_channel import PendingCompleteTxn, TransactionMarkerChannel
+from quorate.kafka.coordinator.transaction.metadata import (
+    PREPARE_COMMIT,
+    TransactionMetadata,
+    transaction_key,
+    unpack_state,
+)
 from quorate.kafka.coordinator.transaction.settings import TransactionSettings
-from quorate.kafka.coordinator.writer import Answered, Writer
+from quorate.kafka.coordinator.writer import CoordinatorWriter, ResultCallback
 from quorate.kafka.protocol import ErrorCode, KafkaError, unpack
 from quorate.kafka.protocol.batches import BatchHeader, Record
 from quorate.kafka.replication.replica import PartitionReplica
@@ -17,40 +22,44 @@ from quorate.kafka.replication.replica import PartitionReplica
 log = getLogger(__name__)
 
 
-_AGAIN = 100 * MILLISECOND
+_RETRY_BACKOFF = 100 * MILLISECOND
 """After an error, until the next attempt to store what has to be stored."""
 
 
-class Transaction:
+class TransactionEntry:
     """One transactional id."""
 
-    __slots__ = ("busy", "ending", "id", "state")
+    __slots__ = ("busy", "id", "pending_markers", "state")
 
-    def __init__(self, id: str, state: State) -> None:
+    def __init__(self, id: str, state: TransactionMetadata) -> None:
         self.id = id
         self.state = state
         """As it was last committed."""
         self.busy = False
         """Another state is on its way into the log."""
-        self.ending: Ending | None = None
+        self.pending_markers: PendingCompleteTxn | None = None
 
 
 class TransactionShard:
     """Loads at once; until it is ``loaded`` nothing else may be asked of it."""
 
     def __init__(
-        self, env: Environment, settings: TransactionSettings, replica: PartitionReplica, markers: Markers
+        self,
+        env: Environment,
+        settings: TransactionSettings,
+        replica: PartitionReplica,
+        markers: TransactionMarkerChannel,
     ) -> None:
         self.replica = replica
         self.leader_epoch = replica.partition.leader_epoch
         self.loaded = False
-        self.transactions: dict[str, Transaction] = {}
+        self.transactions: dict[str, TransactionEntry] = {}
         self._env = env
         self._settings = settings
         self._markers = markers
-        self._writer = Writer(env, replica, settings.commit_timeout)
+        self._writer = CoordinatorWriter(env, replica, settings.commit_timeout)
         self._timers: list[Timer] = []
-        self._loader = Loader(env, replica, settings.load_buffer, self._begin, self._replay, self._load)
+        self._loader = CoordinatorLoader(env, replica, settings.load_buffer, self._begin, self._replay, self._load)
 
     def close(self) -> None:
         """This broker leads the partition no longer: whoever waits is told NOT_COORDINATOR."""
@@ -59,8 +68,8 @@ class TransactionShard:
         for timer in self._timers:
             timer.cancel()
         for transaction in self.transactions.values():
-            if transaction.ending is not None:
-                transaction.ending.over = True
+            if transaction.pending_markers is not None:
+                transaction.pending_markers.finished = True
         self._writer.close()
 
     # ---- loading
@@ -76,14 +85,14 @@ class TransactionShard:
         if record.value is None:
             self.transactions.pop(name, None)
         else:
-            self.transactions[name] = Transaction(name, unpack_state(record.value))
+            self.transactions[name] = TransactionEntry(name, unpack_state(record.value))
 
     def _load(self) -> None:
         self.loaded = True
         for transaction in list(self.transactions.values()):
             if transaction.state.status in transitions.ENDING:
-                self._end(transaction)
-        self._every(self._settings.timeout_interval, self._abort_late)
+                self._send_markers(transaction)
+        self._every(self._settings.timeout_interval, self._abort_timed_out)
         self._every(self._settings.expiration_interval, self._expire)
         log.log(
             INFO if self.transactions else DEBUG,
@@ -93,18 +102,18 @@ class TransactionShard:
             self.replica.log.partition,
         )
 
-    def _every(self, interval: int, act: Callable[[], None]) -> None:
-        place = len(self._timers)
+    def _every(self, interval: int, task: Callable[[], None]) -> None:
+        index = len(self._timers)
 
         def due() -> None:
-            self._timers[place] = self._env.call_at(self._env.now() + interval * MILLISECOND, due)
-            act()
+            self._timers[index] = self._env.call_at(self._env.now() + interval * MILLISECOND, due)
+            task()
 
         self._timers.append(self._env.call_at(self._env.now() + interval * MILLISECOND, due))
 
     # ---- changes
 
-    def get(self, transactional_id: str) -> Transaction:
+    def get(self, transactional_id: str) -> TransactionEntry:
         """Raises KafkaError: INVALID_PRODUCER_ID_MAPPING if it is not known; CONCURRENT_TRANSACTIONS while it changes."""
         transaction = self.transactions.get(transactional_id)
         if transaction is None:
@@ -113,7 +122,7 @@ class TransactionShard:
             raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
         return transaction
 
-    def change(self, transaction: Transaction, state: State, answered: Answered) -> None:
+    def change(self, transaction: TransactionEntry, state: TransactionMetadata, callback: ResultCallback) -> None:
         """Store the next state; its transaction may be new. Markers are sent as soon as the end is committed, whether the client still waits or not."""
         assert not transaction.busy
         transaction.busy = True
@@ -122,22 +131,22 @@ class TransactionShard:
             transaction.busy = False
             transaction.state = state
             if state.status in transitions.ENDING:
-                self._end(transaction)
+                self._send_markers(transaction)
 
         def dropped() -> None:
             transaction.busy = False
 
-        self._writer.write([(transaction_key(transaction.id), state.pack())], committed, answered, dropped)
+        self._writer.write([(transaction_key(transaction.id), state.pack())], committed, callback, dropped)
 
-    def _end(self, transaction: Transaction) -> None:
+    def _send_markers(self, transaction: TransactionEntry) -> None:
         """The decision is made: bring it to the partitions."""
         state = transaction.state
 
         def done() -> None:
-            transaction.ending = None
+            transaction.pending_markers = None
             self._complete(transaction)
 
-        transaction.ending = Ending(
+        transaction.pending_markers = PendingCompleteTxn(
             state.producer_id,
             state.epoch,
             state.status == PREPARE_COMMIT,
@@ -146,19 +155,19 @@ class TransactionShard:
             state.partitions,
             done,
         )
-        self._markers.send(transaction.ending)
+        self._markers.send(transaction.pending_markers)
 
-    def _complete(self, transaction: Transaction) -> None:
-        def answered(code: ErrorCode) -> None:
+    def _complete(self, transaction: TransactionEntry) -> None:
+        def callback(code: ErrorCode) -> None:
             if not transaction.busy and transaction.state.status in transitions.ENDING:
-                self._env.call_at(self._env.now() + _AGAIN, lambda: self._complete(transaction))
+                self._env.call_at(self._env.now() + _RETRY_BACKOFF, lambda: self._complete(transaction))
 
         if self.loaded:
-            self.change(transaction, transitions.complete(transaction.state, self._env.wall_ms()), answered)
+            self.change(transaction, transitions.complete(transaction.state, self._env.wall_ms()), callback)
 
     # ---- time
 
-    def _abort_late(self) -> None:
+    def _abort_timed_out(self) -> None:
         now = self._env.wall_ms()
         for transaction in list(self.transactions.values()):
             state = transaction.state
@@ -170,9 +179,9 @@ class TransactionShard:
         now = self._env.wall_ms()
         for transaction in list(self.transactions.values()):
             if not transaction.busy and timeouts.has_expired(transaction.state, now, self._settings.expiration):
-                self._forget(transaction)
+                self._delete(transaction)
 
-    def _forget(self, transaction: Transaction) -> None:
+    def _delete(self, transaction: TransactionEntry) -> None:
         transaction.busy = True
 
         def committed(first: int) -> None:

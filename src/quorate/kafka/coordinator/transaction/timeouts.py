@@ -4,11 +4,11 @@
 milliseconds, and ``now`` is the wall clock.
 """
 
-from quorate.kafka.coordinator.transaction.metadata import ONGOING, State
+from quorate.kafka.coordinator.transaction.metadata import ONGOING, TransactionMetadata
 from quorate.kafka.coordinator.transaction.transitions import ENDING
 
 
-def has_timed_out(state: State, now: int) -> bool:
+def has_timed_out(state: TransactionMetadata, now: int) -> bool:
     """Return whether the transaction has been open for longer than its producer's ``transaction.timeout.ms``.
 
     The coordinator then aborts it and bumps the producer epoch (``transitions.fence``).
@@ -16,7 +16,7 @@ def has_timed_out(state: State, now: int) -> bool:
     return state.status == ONGOING and state.started + state.timeout < now
 
 
-def has_expired(state: State, now: int, expiration: int) -> bool:
+def has_expired(state: TransactionMetadata, now: int, expiration: int) -> bool:
     """Return whether the id has no transaction and was unused for ``transactional.id.expiration.ms``.
 
     The coordinator then deletes it with a tombstone.

@@ -19,15 +19,17 @@ from quorate.kafka.coordinator.transaction.metadata import (
     ONGOING,
     PREPARE_ABORT,
     PREPARE_COMMIT,
-    Partition,
-    State,
+    TopicPartition,
+    TransactionMetadata,
 )
 from quorate.kafka.protocol import ErrorCode, KafkaError
 
 ENDING = (PREPARE_COMMIT, PREPARE_ABORT)
 
 
-def initialize(state: State, now: int, timeout: int, producer_id: int, epoch: int, fresh_id: int) -> State:
+def initialize(
+    state: TransactionMetadata, now: int, timeout: int, producer_id: int, epoch: int, fresh_id: int
+) -> TransactionMetadata:
     """A producer begins, or begins anew after an error: then it says who it was, else ``producer_id`` and ``epoch`` are -1. Not for an ongoing transaction.
 
     ``fresh_id``: a producer id that nobody has, needed if the state is ``exhausted``.
@@ -37,7 +39,7 @@ def initialize(state: State, now: int, timeout: int, producer_id: int, epoch: in
         raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
     known = producer_id != NONE
     if state.exhausted and (not known or epoch == state.epoch):
-        return State(
+        return TransactionMetadata(
             fresh_id,
             0,
             timeout,
@@ -54,7 +56,7 @@ def initialize(state: State, now: int, timeout: int, producer_id: int, epoch: in
             bumped, last = state.epoch, state.last_epoch
         else:
             raise KafkaError(ErrorCode.PRODUCER_FENCED)
-    return State(
+    return TransactionMetadata(
         state.producer_id,
         bumped,
         timeout,
@@ -64,7 +66,7 @@ def initialize(state: State, now: int, timeout: int, producer_id: int, epoch: in
     )
 
 
-def check_owner(state: State, producer_id: int, epoch: int) -> None:
+def check_owner(state: TransactionMetadata, producer_id: int, epoch: int) -> None:
     """Whether a producer that says who it was may go on."""
     if producer_id == NONE or state.epoch == NONE or producer_id == state.producer_id:
         return
@@ -73,18 +75,23 @@ def check_owner(state: State, producer_id: int, epoch: int) -> None:
 
 
 def add_partitions(
-    state: State, now: int, producer_id: int, epoch: int, partitions: frozenset[Partition], version: int
-) -> State | None:
+    state: TransactionMetadata,
+    now: int,
+    producer_id: int,
+    epoch: int,
+    partitions: frozenset[TopicPartition],
+    version: int,
+) -> TransactionMetadata | None:
     """None if they are there already."""
     check_producer(state, producer_id, epoch)
     if state.status == ONGOING:
         if partitions <= state.partitions:
             return None
-        return state.but(partitions=state.partitions | partitions, updated=now)
-    return state.but(status=ONGOING, partitions=partitions, started=now, updated=now, version=version)
+        return state.replace(partitions=state.partitions | partitions, updated=now)
+    return state.replace(status=ONGOING, partitions=partitions, started=now, updated=now, version=version)
 
 
-def check_producer(state: State, producer_id: int, epoch: int) -> None:
+def check_producer(state: TransactionMetadata, producer_id: int, epoch: int) -> None:
     """Whether it may add to a transaction now."""
     if producer_id != state.producer_id:
         raise KafkaError(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
@@ -95,52 +102,52 @@ def check_producer(state: State, producer_id: int, epoch: int) -> None:
 
 
 def end(
-    state: State, now: int, producer_id: int, epoch: int, commit: bool, version: int, fresh_id: int = NONE
-) -> State | None:
+    state: TransactionMetadata, now: int, producer_id: int, epoch: int, commit: bool, version: int, fresh_id: int = NONE
+) -> TransactionMetadata | None:
     """The producer ends its transaction. None if that has happened already: the answer was lost.
 
     ``fresh_id``: needed with ``version`` 2 if the state is ``exhausted``.
     """
-    renews = state.version >= 2
-    renewed = renews and state.producer_id == producer_id and state.epoch == epoch + 1
-    replaced = renews and state.previous_producer_id == producer_id and epoch == EPOCH_MAX - 1 and state.epoch == 0
+    bumps_epoch = state.version >= 2
+    bumped_once = bumps_epoch and state.producer_id == producer_id and state.epoch == epoch + 1
+    replaced = bumps_epoch and state.previous_producer_id == producer_id and epoch == EPOCH_MAX - 1 and state.epoch == 0
     # An ongoing transaction is the producer's next one: a late request must not end it.
-    repeated = (renewed or replaced) and state.status != ONGOING
+    is_retry = (bumped_once or replaced) and state.status != ONGOING
     if state.producer_id != producer_id and not replaced:
         raise KafkaError(ErrorCode.INVALID_PRODUCER_ID_MAPPING)
-    if (state.epoch != epoch and not repeated) or epoch == EPOCH_MAX:
+    if (state.epoch != epoch and not is_retry) or epoch == EPOCH_MAX:
         raise KafkaError(ErrorCode.PRODUCER_FENCED)
     status = state.status
     if status in ENDING:
         # With its new epoch the producer means its next transaction, which may have come to nothing before this one is through.
-        if commit != (status == PREPARE_COMMIT) and (repeated or not renews):
+        if commit != (status == PREPARE_COMMIT) and (is_retry or not bumps_epoch):
             raise KafkaError(ErrorCode.INVALID_TXN_STATE)
         raise KafkaError(ErrorCode.CONCURRENT_TRANSACTIONS)
     if status == ONGOING:
         return _prepare(state, now, commit, version, fresh_id)
-    if version < 2 or repeated:
+    if version < 2 or is_retry:
         if status == (COMPLETE_COMMIT if commit else COMPLETE_ABORT):
             return None
         raise KafkaError(ErrorCode.INVALID_TXN_STATE)
     if commit:
         raise KafkaError(ErrorCode.INVALID_TXN_STATE)
     # With version 2 the coordinator may not know yet of what the producer has sent: an abort counts in any case.
-    return _prepare(state.but(started=now), now, commit, version, fresh_id)
+    return _prepare(state.replace(started=now), now, commit, version, fresh_id)
 
 
-def _prepare(state: State, now: int, commit: bool, version: int, fresh_id: int) -> State:
-    ended = state.but(status=PREPARE_COMMIT if commit else PREPARE_ABORT, updated=now, version=version)
+def _prepare(state: TransactionMetadata, now: int, commit: bool, version: int, fresh_id: int) -> TransactionMetadata:
+    ended = state.replace(status=PREPARE_COMMIT if commit else PREPARE_ABORT, updated=now, version=version)
     if version < 2:
         return ended
-    return ended.but(
+    return ended.replace(
         epoch=state.epoch + 1, last_epoch=state.epoch, next_producer_id=fresh_id if state.exhausted else NONE
     )
 
 
-def fence(state: State, now: int) -> State:
+def fence(state: TransactionMetadata, now: int) -> TransactionMetadata:
     """Abort an ongoing transaction that took too long, or whose producer is replaced: its epoch ends."""
     assert state.status == ONGOING
-    return state.but(
+    return state.replace(
         status=PREPARE_ABORT,
         updated=now,
         epoch=state.epoch + 1,
@@ -148,17 +155,17 @@ def fence(state: State, now: int) -> State:
     )
 
 
-def complete(state: State, now: int) -> State:
+def complete(state: TransactionMetadata, now: int) -> TransactionMetadata:
     """Every partition has its marker."""
     assert state.status in ENDING
-    done = state.but(
+    done = state.replace(
         status=COMPLETE_COMMIT if state.status == PREPARE_COMMIT else COMPLETE_ABORT,
         partitions=frozenset(),
         updated=now,
     )
     if state.next_producer_id == NONE:
         return done
-    return done.but(
+    return done.replace(
         producer_id=state.next_producer_id,
         epoch=0,
         last_epoch=state.epoch,

@@ -8,22 +8,24 @@ from functools import partial
 from struct import Struct
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.kafka.coordinator.group.shard import Shard
+from quorate.kafka.coordinator.group.shard import GroupShard
 from quorate.kafka.coordinator.internal_topics import OFFSETS_TOPIC
-from quorate.kafka.coordinator.shards import Shards
+from quorate.kafka.coordinator.shards import CoordinatorShards
 from quorate.kafka.log import LogAppendInfo
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 from quorate.kafka.protocol.batches import CONTROL, TRANSACTIONAL, Record, build
 from quorate.kafka.replication.replica import PartitionReplica
-from quorate.kafka.replication.replica_manager import Replicas
+from quorate.kafka.replication.replica_manager import ReplicaManager
 
 _KEY = Struct(">hh")
 _VALUE = Struct(">hi")
 
 
-class Marking:
-    def __init__(self, env: Environment, replicas: Replicas, group_shards: Shards[Shard], timeout: int) -> None:
+class WriteTxnMarkersApi:
+    def __init__(
+        self, env: Environment, replicas: ReplicaManager, group_shards: CoordinatorShards[GroupShard], timeout: int
+    ) -> None:
         """``timeout``: milliseconds for which the coordinator waits for the replicas."""
         self._env = env
         self._replicas = replicas
@@ -34,7 +36,7 @@ class Marking:
         return {Api.WRITE_TXN_MARKERS: self.write}
 
     def write(self, request: Request) -> None:
-        answer: list[Message] = []
+        response: list[Message] = []
         waiting = 1
         """Markers that are on their way, and this loop."""
 
@@ -43,20 +45,20 @@ class Marking:
             row["error_code"] = code
             waiting -= 1
             if not waiting:
-                request.respond({"markers": answer})
+                request.respond({"markers": response})
 
         for marker in request.message["markers"]:
             topics: list[Message] = []
-            answer.append({"producer_id": marker["producer_id"], "topics": topics})
+            response.append({"producer_id": marker["producer_id"], "topics": topics})
             for topic in marker["topics"]:
                 rows: list[Message] = [{"partition_index": number} for number in topic["partition_indexes"]]
                 topics.append({"name": topic["name"], "partitions": rows})
                 waiting += len(rows)
                 for row in rows:
-                    self._mark(marker, topic["name"], row["partition_index"], partial(written, row))
+                    self._write_marker(marker, topic["name"], row["partition_index"], partial(written, row))
         written({}, ErrorCode.NONE)
 
-    def _mark(self, marker: Message, topic: str, number: int, written: Callable[[ErrorCode], None]) -> None:
+    def _write_marker(self, marker: Message, topic: str, number: int, written: Callable[[ErrorCode], None]) -> None:
         commit = marker["transaction_result"]
         record = (_KEY.pack(0, int(commit)), _VALUE.pack(0, marker["coordinator_epoch"]))
         header = {
@@ -68,7 +70,7 @@ class Marking:
             replica = self._replicas.get(topic, number)
             _check(replica, marker)
             if topic == OFFSETS_TOPIC:
-                shard = self._group_shards.led.get(number)
+                shard = self._group_shards.by_partition.get(number)
                 if shard is None or not shard.loaded:
                     raise KafkaError(ErrorCode.NOT_LEADER_OR_FOLLOWER)
                 shard.end_transaction(marker["producer_id"], commit, record, header, written)

@@ -6,7 +6,7 @@ from quorate.kafka.coordinator.group.classic.members import Protocols
 from quorate.kafka.protocol import ErrorCode, Message
 
 
-class Join:
+class JoinRequest:
     """A JoinGroup request. ``request``: whom the answer is for; the group hands it back. Timeouts are in milliseconds."""
 
     __slots__ = (
@@ -47,7 +47,7 @@ class Join:
         self.protocols = protocols
 
 
-class Answer:
+class SendResponse:
     __slots__ = ("message", "request")
 
     def __init__(self, request: object, message: Message) -> None:
@@ -55,7 +55,7 @@ class Answer:
         self.message = message
 
 
-class Store:
+class StoreGroup:
     """``value`` is to be written as the group's record; ``done(now, error)`` is to be called when that is committed or has failed.
 
     ``current_state_timestamp`` is missing: the group knows no wall clock.
@@ -68,4 +68,4 @@ class Store:
         self.done = done
 
 
-Event = Answer | Store
+Event = SendResponse | StoreGroup

@@ -11,9 +11,16 @@ Kafka's (``GroupMetadataManager``). Ours differ in this:
 
 from uuid import UUID
 
-from quorate.kafka.coordinator.group.classic.events import Answer, Join, Store
+from quorate.kafka.coordinator.group.classic.events import JoinRequest, SendResponse, StoreGroup
 from quorate.kafka.coordinator.group.classic.members import NEVER, ClassicMember
-from quorate.kafka.coordinator.group.classic.rebalance import COMPLETING, DEAD, EMPTY, PREPARING, STABLE, Generations
+from quorate.kafka.coordinator.group.classic.rebalance import (
+    COMPLETING_REBALANCE,
+    DEAD,
+    EMPTY,
+    PREPARING_REBALANCE,
+    STABLE,
+    RebalanceStateMachine,
+)
 from quorate.kafka.coordinator.group.subscription import CONSUMER
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
@@ -25,21 +32,21 @@ SKIP_ASSIGNMENT = 9
 """From this version of JoinGroup on, a returning static leader can be told that it leads and need not assign."""
 
 
-class ClassicGroup(Generations):
+class ClassicGroup(RebalanceStateMachine):
     __slots__ = ()
 
     # ---- JoinGroup
 
-    def join(self, now: int, join: Join) -> None:
+    def join(self, now: int, join: JoinRequest) -> None:
         member_id = join.member_id
         if self.state == DEAD:
-            self._refuse(join, member_id, ErrorCode.COORDINATOR_NOT_AVAILABLE)
-        elif not self._accepts(member_id):
-            self._refuse(join, "", ErrorCode.GROUP_MAX_SIZE_REACHED)
+            self._reject_join(join, member_id, ErrorCode.COORDINATOR_NOT_AVAILABLE)
+        elif not self._has_room(member_id):
+            self._reject_join(join, "", ErrorCode.GROUP_MAX_SIZE_REACHED)
             self._remove(member_id, ErrorCode.GROUP_MAX_SIZE_REACHED)
             self._complete_if_joined(now)
         elif not self._supports(join):
-            self._refuse(join, member_id, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
+            self._reject_join(join, member_id, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
         elif not member_id:
             self._join_new(now, join)
         elif member_id in self.pending and join.instance_id not in self.members.static:
@@ -48,23 +55,23 @@ class ClassicGroup(Generations):
             try:
                 member = self.members.check(member_id, join.instance_id)
             except KafkaError as error:
-                self._refuse(join, member_id, error.code)
+                self._reject_join(join, member_id, error.code)
             else:
-                self._join_again(now, join, member)
+                self._rejoin(now, join, member)
 
-    def _join_new(self, now: int, join: Join) -> None:
+    def _join_new(self, now: int, join: JoinRequest) -> None:
         instance_id = join.instance_id
         prefix = join.client_id if instance_id is None else instance_id
         member_id = f"{prefix}-{UUID(int=self._random.getrandbits(128), version=4)}"
         if instance_id is not None and instance_id in self.members.static:
-            self._replace(now, join, self.members.by_id[self.members.static[instance_id]], member_id)
+            self._replace_static_member(now, join, self.members.by_id[self.members.static[instance_id]], member_id)
         elif instance_id is None and join.version >= MEMBER_ID_REQUIRED:
-            self.pending[member_id] = self._due(now, join.session_timeout)
-            self._refuse(join, member_id, ErrorCode.MEMBER_ID_REQUIRED)
+            self.pending[member_id] = self._deadline_in(now, join.session_timeout)
+            self._reject_join(join, member_id, ErrorCode.MEMBER_ID_REQUIRED)
         else:
             self._add(now, join, member_id)
 
-    def _add(self, now: int, join: Join, member_id: str) -> None:
+    def _add(self, now: int, join: JoinRequest, member_id: str) -> None:
         self.pending.pop(member_id, None)
         if not self.members:
             self.protocol_type = join.protocol_type
@@ -77,88 +84,90 @@ class ClassicGroup(Generations):
             join.session_timeout,
             join.protocols,
         )
-        member.fresh = True
-        member.deadline = self._due(now, NEW_MEMBER_TIMEOUT)
+        member.is_new = True
+        member.deadline = self._deadline_in(now, NEW_MEMBER_TIMEOUT)
         self.members.add(member, join.request)
-        self._more_came = True
+        self._new_member_added = True
         self._rebalance(now)
 
-    def _join_again(self, now: int, join: Join, member: ClassicMember) -> None:
+    def _rejoin(self, now: int, join: JoinRequest, member: ClassicMember) -> None:
         unchanged = join.protocols == member.protocols
         # In a stable group the leader joins again when topics have changed: then everything is to be assigned anew.
-        if unchanged and (self.state == COMPLETING or (self.state == STABLE and member.id != self.members.leader)):
-            self._events.append(Answer(join.request, self._joined(member)))
+        if unchanged and (
+            self.state == COMPLETING_REBALANCE or (self.state == STABLE and member.id != self.members.leader)
+        ):
+            self._events.append(SendResponse(join.request, self._join_response(member)))
         else:
             self._update(join, member)
             self._rebalance(now)
 
-    def _replace(self, now: int, join: Join, member: ClassicMember, member_id: str) -> None:
+    def _replace_static_member(self, now: int, join: JoinRequest, member: ClassicMember, member_id: str) -> None:
         """A static member came back without its member id: it gets a new one, and the process that has the old one is fenced."""
         old_id, old_leader = member.id, self.members.leader
         old_protocols, old_timeouts = member.protocols, (member.rebalance_timeout, member.session_timeout)
-        self._dismiss(member, ErrorCode.FENCED_INSTANCE_ID)
+        self._fail_pending_requests(member, ErrorCode.FENCED_INSTANCE_ID)
         self.members.rename(member, member_id)
         if old_id in self._unsynced:
             self._unsynced.remove(old_id)
             self._unsynced.add(member_id)
         self._update(join, member)
-        self._extend(now, member)
-        if self.state == PREPARING:
+        self._renew_session(now, member)
+        if self.state == PREPARING_REBALANCE:
             self._complete_if_joined(now)
             return
-        if self.state == COMPLETING or self.members.choose_protocol() != self.protocol:
+        if self.state == COMPLETING_REBALANCE or self.members.choose_protocol() != self.protocol:
             # The leader may be assigning to the old member id right now, or assigned by another protocol.
-            self._prepare(now)
+            self._prepare_rebalance(now)
             return
 
         def stored(later: int, error: ErrorCode) -> None:
             if self.state != STABLE or member.joining is not join.request:
                 return
-            self.members.wait(member, None)
-            self._extend(later, member)
+            self.members.set_joining(member, None)
+            self._renew_session(later, member)
             if error:
-                self.members.support(member, old_protocols)
+                self.members.set_protocols(member, old_protocols)
                 member.rebalance_timeout, member.session_timeout = old_timeouts
                 self.members.rename(member, old_id)
-                self._refuse(join, "", error)
+                self._reject_join(join, "", error)
                 return
-            answer = self._joined(member)
+            response = self._join_response(member)
             if join.version >= SKIP_ASSIGNMENT:
-                answer["skip_assignment"] = self.members.leader == member_id
+                response["skip_assignment"] = self.members.leader == member_id
             else:
                 # A client that is told that it leads would assign, and nobody would take that assignment.
-                answer["leader"] = old_leader
-                answer["members"] = []
-            self._events.append(Answer(join.request, answer))
+                response["leader"] = old_leader
+                response["members"] = []
+            self._events.append(SendResponse(join.request, response))
 
-        self._events.append(Store(self.record(), stored))
+        self._events.append(StoreGroup(self.record(), stored))
 
-    def _update(self, join: Join, member: ClassicMember) -> None:
+    def _update(self, join: JoinRequest, member: ClassicMember) -> None:
         if member.joining is not None:
-            self._events.append(Answer(member.joining, _failed(member.id, ErrorCode.REBALANCE_IN_PROGRESS)))
-        self.members.support(member, join.protocols)
+            self._events.append(SendResponse(member.joining, _join_error(member.id, ErrorCode.REBALANCE_IN_PROGRESS)))
+        self.members.set_protocols(member, join.protocols)
         member.rebalance_timeout = join.rebalance_timeout
         member.session_timeout = join.session_timeout
-        self.members.wait(member, join.request)
+        self.members.set_joining(member, join.request)
 
-    def _accepts(self, member_id: str) -> bool:
+    def _has_room(self, member_id: str) -> bool:
         """Whether the group has room."""
-        most = self._settings.max_size
+        max_size = self._settings.max_size
         member = self.members.by_id.get(member_id)
         if self.state == EMPTY:
             return True
-        if self.state == PREPARING:
+        if self.state == PREPARING_REBALANCE:
             # Those that wait count: a group whose limit was lowered loses the members that come last.
-            return (member is not None and member.joining is not None) or self.members.joining < most
-        return member is not None or len(self.members) < most
+            return (member is not None and member.joining is not None) or self.members.joining < max_size
+        return member is not None or len(self.members) < max_size
 
-    def _supports(self, join: Join) -> bool:
+    def _supports(self, join: JoinRequest) -> bool:
         if not self.members:
             return bool(join.protocol_type and join.protocols)
         return join.protocol_type == self.protocol_type and self.members.supports_any(join.protocols)
 
-    def _refuse(self, join: Join, member_id: str, error: ErrorCode) -> None:
-        self._events.append(Answer(join.request, _failed(member_id, error)))
+    def _reject_join(self, join: JoinRequest, member_id: str, error: ErrorCode) -> None:
+        self._events.append(SendResponse(join.request, _join_error(member_id, error)))
 
     # ---- SyncGroup
 
@@ -177,38 +186,38 @@ class ClassicGroup(Generations):
         member = self._check(member_id, instance_id, generation)
         if protocol_type not in (None, self.protocol_type) or protocol not in (None, self.protocol):
             raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
-        if self.state == PREPARING:
+        if self.state == PREPARING_REBALANCE:
             raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
         self._unsynced.discard(member_id)
         if not self._unsynced:
             self._sync_deadline = NEVER
         if self.state == STABLE:
-            self._events.append(Answer(request, self._synced(member)))
+            self._events.append(SendResponse(request, self._sync_response(member)))
             return
         if member.syncing is not None:
-            self._events.append(Answer(member.syncing, {"error_code": ErrorCode.REBALANCE_IN_PROGRESS}))
+            self._events.append(SendResponse(member.syncing, {"error_code": ErrorCode.REBALANCE_IN_PROGRESS}))
         member.syncing = request
         if member_id != self.members.leader:
             return
 
         def stored(later: int, error: ErrorCode) -> None:
-            if self.state != COMPLETING or self.generation != generation:
+            if self.state != COMPLETING_REBALANCE or self.generation != generation:
                 return
             if error:
                 self._reset(later, error)
-                self._prepare(later)
+                self._prepare_rebalance(later)
                 return
             self._enter(STABLE, later)
             for each in self.members.by_id.values():
                 each.assignment = assignments.get(each.id, b"")
                 if each.syncing is not None:
-                    self._events.append(Answer(each.syncing, self._synced(each)))
+                    self._events.append(SendResponse(each.syncing, self._sync_response(each)))
                     each.syncing = None
-                    self._extend(later, each)
+                    self._renew_session(later, each)
 
-        self._events.append(Store(self.record(assignments), stored))
+        self._events.append(StoreGroup(self.record(assignments), stored))
 
-    def _synced(self, member: ClassicMember) -> Message:
+    def _sync_response(self, member: ClassicMember) -> Message:
         return {
             "protocol_type": self.protocol_type,
             "protocol_name": self.protocol,
@@ -219,8 +228,8 @@ class ClassicGroup(Generations):
 
     def heartbeat(self, now: int, member_id: str, instance_id: str | None, generation: int) -> None:
         """Raises KafkaError, whose code is the answer."""
-        self._extend(now, self._check(member_id, instance_id, generation))
-        if self.state == PREPARING:
+        self._renew_session(now, self._check(member_id, instance_id, generation))
+        if self.state == PREPARING_REBALANCE:
             raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
 
     def leave(self, now: int, leaving: list[tuple[str, str | None]]) -> list[ErrorCode]:
@@ -260,9 +269,9 @@ class ClassicGroup(Generations):
         if generation >= 0 or member_id or instance_id is not None:
             member = self._check(member_id, instance_id, generation)
             if not transactional:
-                if self.state == COMPLETING:
+                if self.state == COMPLETING_REBALANCE:
                     raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
-                self._extend(now, member)
+                self._renew_session(now, member)
         elif not transactional:
             raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID)
 
@@ -279,17 +288,17 @@ class ClassicGroup(Generations):
         self.pending.pop(member_id, None)
         member = self.members.by_id.get(member_id)
         if member is not None:
-            self._dismiss(member, error)
+            self._fail_pending_requests(member, error)
             self.members.remove(member_id)
             self._unsynced.discard(member_id)
 
-    def _dismiss(self, member: ClassicMember, error: ErrorCode) -> None:
+    def _fail_pending_requests(self, member: ClassicMember, error: ErrorCode) -> None:
         """Answer what waits."""
         if member.joining is not None:
-            self._events.append(Answer(member.joining, _failed("", error)))
-            self.members.wait(member, None)
+            self._events.append(SendResponse(member.joining, _join_error("", error)))
+            self.members.set_joining(member, None)
         if member.syncing is not None:
-            self._events.append(Answer(member.syncing, {"error_code": error}))
+            self._events.append(SendResponse(member.syncing, {"error_code": error}))
             member.syncing = None
 
     # ---- time
@@ -298,17 +307,17 @@ class ClassicGroup(Generations):
         if now < self.deadline:
             return
         if self._join_deadline <= now:
-            self._join_time_up(now)
+            self._on_join_timeout(now)
         if self._sync_deadline <= now:
             self._sync_deadline = NEVER
             for member_id in sorted(self._unsynced):
                 self._remove(member_id, ErrorCode.UNKNOWN_MEMBER_ID)
-            self._prepare(now)
+            self._prepare_rebalance(now)
         for member_id in [each for each, due in self.pending.items() if due <= now]:
             del self.pending[member_id]
             self._complete_if_joined(now)
         for member in [each for each in self.members.by_id.values() if each.deadline <= now]:
-            if not member.fresh and (member.joining is not None or member.syncing is not None):
+            if not member.is_new and (member.joining is not None or member.syncing is not None):
                 # It waits for us, not we for it. Its session goes on with the answer.
                 member.deadline = NEVER
             elif member.deadline <= now and member.id in self.members.by_id:
@@ -325,20 +334,20 @@ class ClassicGroup(Generations):
         """The JoinGroup requests that wait, with their members' ids: the group does not answer them any more."""
         waiting = [(member.id, member.joining) for member in self.members.by_id.values() if member.joining is not None]
         for member in self.members.by_id.values():
-            self.members.wait(member, None)
+            self.members.set_joining(member, None)
         return waiting
 
     def close(self, error: ErrorCode) -> None:
         """This broker coordinates the group no longer, or the group is being deleted: whoever waits is told."""
         for member in self.members.by_id.values():
-            self._dismiss(member, error)
-        self._before = self.state
+            self._fail_pending_requests(member, error)
+        self._previous_state = self.state
         self.state = DEAD
         self.deadline = NEVER
 
     def reopen(self) -> None:
         """The group could not be deleted."""
-        self.state = self._before
+        self.state = self._previous_state
 
     def rebalance(self, now: int) -> None:
         """Every member has to join again."""
@@ -357,7 +366,7 @@ class ClassicGroup(Generations):
             self.protocol_type is None or self.state == EMPTY or (self.state == STABLE and self.subscribed is not None)
         )
 
-    def described(self) -> Message:
+    def describe_group(self) -> Message:
         """A ``DescribedGroup``."""
         stable = self.state == STABLE
         return {
@@ -379,6 +388,6 @@ class ClassicGroup(Generations):
         }
 
 
-def _failed(member_id: str, error: ErrorCode) -> Message:
+def _join_error(member_id: str, error: ErrorCode) -> Message:
     """The answer to a JoinGroup that fails."""
     return {"error_code": error, "member_id": member_id}

@@ -15,10 +15,10 @@ class ClassicMember:
         "assignment",
         "client_id",
         "deadline",
-        "fresh",
         "host",
         "id",
         "instance_id",
+        "is_new",
         "joining",
         "protocols",
         "rebalance_timeout",
@@ -49,7 +49,7 @@ class ClassicMember:
         self.joining: object = None
         """The JoinGroup request that waits for its answer, None without one; ``syncing``: likewise the SyncGroup request."""
         self.syncing: object = None
-        self.fresh = False
+        self.is_new = False
         """It has not got its member id yet, or no generation since: if it gives up, the group learns of it only by time."""
         self.deadline = NEVER
         """When its session ends."""
@@ -61,7 +61,7 @@ class ClassicMember:
         return b""
 
 
-class Members:
+class ClassicMembers:
     """In the order in which they came. Change a member's protocols and its ``joining`` only by the methods here, which count them."""
 
     __slots__ = ("_supported", "by_id", "joining", "leader", "static")
@@ -87,7 +87,7 @@ class Members:
         self._count(member.protocols, 1)
         if self.leader is None:
             self.leader = member.id
-        self.wait(member, request)
+        self.set_joining(member, request)
 
     def remove(self, member_id: str) -> ClassicMember | None:
         """Without its answers: answer what waits before. None if there is no such member."""
@@ -95,7 +95,7 @@ class Members:
         if member is None:
             return None
         self._count(member.protocols, -1)
-        self.wait(member, None)
+        self.set_joining(member, None)
         if member.instance_id is not None:
             del self.static[member.instance_id]
         if self.leader == member_id:
@@ -112,12 +112,12 @@ class Members:
         self.by_id[member_id] = member
         self.static[member.instance_id] = member_id
 
-    def support(self, member: ClassicMember, protocols: Protocols) -> None:
+    def set_protocols(self, member: ClassicMember, protocols: Protocols) -> None:
         self._count(member.protocols, -1)
         member.protocols = protocols
         self._count(protocols, 1)
 
-    def wait(self, member: ClassicMember, request: object) -> None:
+    def set_joining(self, member: ClassicMember, request: object) -> None:
         """``request``: the JoinGroup request that waits from now on; None when it has its answer."""
         self.joining += (request is not None) - (member.joining is not None)
         member.joining = request
@@ -159,7 +159,7 @@ class Members:
             raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID)
         return member
 
-    def described(self, protocol: str | None) -> list[Message]:
+    def describe_members(self, protocol: str | None) -> list[Message]:
         """For the leader's JoinGroup answer."""
         return [
             {

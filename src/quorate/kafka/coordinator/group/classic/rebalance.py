@@ -13,31 +13,31 @@ from random import Random
 
 from quorate.common.environment import MILLISECOND
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.coordinator.group.classic.events import Answer, Event, Store
-from quorate.kafka.coordinator.group.classic.members import NEVER, ClassicMember, Members
+from quorate.kafka.coordinator.group.classic.events import Event, SendResponse, StoreGroup
+from quorate.kafka.coordinator.group.classic.members import NEVER, ClassicMember, ClassicMembers
 from quorate.kafka.coordinator.group.settings import GroupSettings
 from quorate.kafka.coordinator.group.subscription import CONSUMER, subscribed_topics
 from quorate.kafka.protocol import ErrorCode, Message
 
 EMPTY = "Empty"
-PREPARING = "PreparingRebalance"
-COMPLETING = "CompletingRebalance"
+PREPARING_REBALANCE = "PreparingRebalance"
+COMPLETING_REBALANCE = "CompletingRebalance"
 STABLE = "Stable"
 DEAD = "Dead"
 """Being deleted, or this broker coordinates it no longer."""
-_AGAIN = 1_000
+_STATIC_RECHECK_MIN = 1_000
 """Milliseconds, at least, between two looks for static members. Clients may ask for a rebalance timeout of 0."""
 
 
-class Generations:
+class RebalanceStateMachine:
     """What ``group.ClassicGroup`` is built on. Times come in as nanoseconds of the monotonic clock."""
 
     __slots__ = (
-        "_before",
         "_delay",
         "_events",
         "_join_deadline",
-        "_more_came",
+        "_new_member_added",
+        "_previous_state",
         "_random",
         "_settings",
         "_sync_deadline",
@@ -63,7 +63,7 @@ class Generations:
         self.protocol_type: str | None = None
         """None of a group that only stores offsets."""
         self.protocol: str | None = None
-        self.members = Members()
+        self.members = ClassicMembers()
         self.pending: dict[str, int] = {}
         """Ids of members that were sent back with them, and when they are forgotten."""
         self.subscribed: frozenset[str] | None = None
@@ -72,11 +72,11 @@ class Generations:
         """When ``tick`` has something to do; that may prove too early, never too late."""
         self._settings = settings
         self._random = random
-        self._before = DEAD
+        self._previous_state = DEAD
         """The state before ``state``."""
         self._delay = 0
         """Milliseconds for which the first rebalance may still be put off."""
-        self._more_came = False
+        self._new_member_added = False
         self._join_deadline = NEVER
         self._sync_deadline = NEVER
         self._unsynced: set[str] = set()
@@ -114,11 +114,11 @@ class Generations:
         }
 
     def restore(self, now: int, value: Message, age: int) -> None:
-        """Take the state of the group's last record, whose state began ``age`` nanoseconds ago. Call ``watch`` when all is loaded."""
+        """Take the state of the group's last record, whose state began ``age`` nanoseconds ago. Call ``start_sessions`` when all is loaded."""
         self.generation = value["generation"]
         self.protocol_type = value["protocol_type"] or None
         self.protocol = value["protocol"]
-        self.members = Members()
+        self.members = ClassicMembers()
         for each in value["members"]:
             session = each["session_timeout"]
             rebalance = each["rebalance_timeout"]
@@ -139,61 +139,61 @@ class Generations:
         self.since = now - age
         self.subscribed = self._subscriptions()
 
-    def watch(self, now: int) -> None:
+    def start_sessions(self, now: int) -> None:
         """The sessions of restored members begin."""
         for member in self.members.by_id.values():
-            self._extend(now, member)
+            self._renew_session(now, member)
         if len(self.members) > self._settings.max_size:
-            self._prepare(now)
+            self._prepare_rebalance(now)
 
     # ---- rebalances
 
     def _rebalance(self, now: int) -> None:
-        if self.state == PREPARING:
+        if self.state == PREPARING_REBALANCE:
             self._complete_if_joined(now)
         else:
-            self._prepare(now)
+            self._prepare_rebalance(now)
 
-    def _prepare(self, now: int) -> None:
+    def _prepare_rebalance(self, now: int) -> None:
         """Every member has to join again."""
-        if self.state == COMPLETING:
+        if self.state == COMPLETING_REBALANCE:
             self._reset(now, ErrorCode.REBALANCE_IN_PROGRESS)
         self._unsynced.clear()
         self._sync_deadline = NEVER
         first = self.state == EMPTY
-        self._enter(PREPARING, now)
+        self._enter(PREPARING_REBALANCE, now)
         if first:
             delay = self._settings.initial_rebalance_delay
-            self._more_came = False
+            self._new_member_added = False
             self._delay = max(self._rebalance_timeout() - delay, 0)
-            self._join_deadline = self._due(now, delay)
+            self._join_deadline = self._deadline_in(now, delay)
         elif self._all_joined():
-            self._complete(now)
+            self._complete_join(now)
         else:
-            self._join_deadline = self._due(now, self._rebalance_timeout())
+            self._join_deadline = self._deadline_in(now, self._rebalance_timeout())
 
     def _complete_if_joined(self, now: int) -> None:
         # The first rebalance of a group waits for its delay: more members may come.
-        if self.state == PREPARING and self._before != EMPTY and self._all_joined():
-            self._complete(now)
+        if self.state == PREPARING_REBALANCE and self._previous_state != EMPTY and self._all_joined():
+            self._complete_join(now)
 
-    def _join_time_up(self, now: int) -> None:
-        if self._before == EMPTY and self._more_came and self._delay:
-            self._more_came = False
+    def _on_join_timeout(self, now: int) -> None:
+        if self._previous_state == EMPTY and self._new_member_added and self._delay:
+            self._new_member_added = False
             delay = min(self._settings.initial_rebalance_delay, self._delay)
             self._delay -= delay
-            self._join_deadline = self._due(now, delay)
+            self._join_deadline = self._deadline_in(now, delay)
         else:
-            self._complete(now)
+            self._complete_join(now)
 
-    def _complete(self, now: int) -> None:
+    def _complete_join(self, now: int) -> None:
         """Begin the next generation with the members that have joined, and with static ones, which may be restarting."""
         self._join_deadline = NEVER
         members = self.members
         for member in [each for each in members.by_id.values() if each.joining is None and each.instance_id is None]:
             members.remove(member.id)
         if not members.elect_joined() and members:
-            self._join_deadline = self._due(now, max(self._rebalance_timeout(), _AGAIN))
+            self._join_deadline = self._deadline_in(now, max(self._rebalance_timeout(), _STATIC_RECHECK_MIN))
             return
         self.generation += 1
         if not members:
@@ -201,29 +201,29 @@ class Generations:
             self.subscribed = self._subscriptions()
             self._enter(EMPTY, now)
             # If this fails, the next coordinator finds members that soon time out.
-            self._events.append(Store(self.record(), lambda later, error: None))
+            self._events.append(StoreGroup(self.record(), lambda later, error: None))
             return
         self.protocol = members.choose_protocol()
         self.subscribed = self._subscriptions()
-        self._enter(COMPLETING, now)
+        self._enter(COMPLETING_REBALANCE, now)
         for member in members.by_id.values():
             request = member.joining
             if request is not None:
-                members.wait(member, None)
-                self._events.append(Answer(request, self._joined(member)))
-            member.fresh = False
-            self._extend(now, member)
+                members.set_joining(member, None)
+                self._events.append(SendResponse(request, self._join_response(member)))
+            member.is_new = False
+            self._renew_session(now, member)
             self._unsynced.add(member.id)
-        self._sync_deadline = self._due(now, self._rebalance_timeout())
+        self._sync_deadline = self._deadline_in(now, self._rebalance_timeout())
 
     def _reset(self, now: int, error: ErrorCode) -> None:
         """The generation comes to nothing: members that wait for their assignment are told why."""
         for member in self.members.by_id.values():
             member.assignment = b""
             if member.syncing is not None:
-                self._events.append(Answer(member.syncing, {"error_code": error}))
+                self._events.append(SendResponse(member.syncing, {"error_code": error}))
                 member.syncing = None
-                self._extend(now, member)
+                self._renew_session(now, member)
 
     def _all_joined(self) -> bool:
         return self.members.joining == len(self.members) and not self.pending
@@ -245,7 +245,7 @@ class Generations:
 
     # ---- answers and times
 
-    def _joined(self, member: ClassicMember) -> Message:
+    def _join_response(self, member: ClassicMember) -> Message:
         """The answer to a JoinGroup; only the leader is told of the members."""
         leads = member.id == self.members.leader
         return {
@@ -254,18 +254,18 @@ class Generations:
             "protocol_name": self.protocol,
             "leader": self.members.leader,
             "member_id": member.id,
-            "members": self.members.described(self.protocol) if leads else [],
+            "members": self.members.describe_members(self.protocol) if leads else [],
         }
 
     def _enter(self, state: str, now: int) -> None:
-        self._before = self.state
+        self._previous_state = self.state
         self.state = state
         self.since = now
 
-    def _extend(self, now: int, member: ClassicMember) -> None:
-        member.deadline = self._due(now, member.session_timeout)
+    def _renew_session(self, now: int, member: ClassicMember) -> None:
+        member.deadline = self._deadline_in(now, member.session_timeout)
 
-    def _due(self, now: int, milliseconds: int) -> int:
+    def _deadline_in(self, now: int, milliseconds: int) -> int:
         when = now + milliseconds * MILLISECOND
         if when < self.deadline:
             self.deadline = when

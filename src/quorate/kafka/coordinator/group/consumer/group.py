@@ -1,7 +1,7 @@
 """A consumer group (KIP-848): members say what they subscribe to, the coordinator assigns, and each heartbeat brings a member a step further. Without I/O.
 
 Three epochs grow: the *group's* with every change of members, subscriptions or topics; the *assignment's* follows it; each *member's* follows that when the member has what it shall have.
-Nothing changes here before it is stored: a request gives :class:`Changes`, and ``apply`` takes them when they are committed. Until then the group is *busy*, and the next request waits.
+Nothing changes here before it is stored: a request gives :class:`GroupChanges`, and ``apply`` takes them when they are committed. Until then the group is *busy*, and the next request waits.
 """
 
 from collections import deque
@@ -12,36 +12,36 @@ from uuid import UUID
 from quorate.common.environment import MILLISECOND
 from quorate.kafka.coordinator.group.classic.members import NEVER
 from quorate.kafka.coordinator.group.classic.rebalance import DEAD, EMPTY, STABLE
-from quorate.kafka.coordinator.group.consumer.assignors import ASSIGNORS, Place, Places
+from quorate.kafka.coordinator.group.consumer.assignors import ASSIGNORS, PartitionSet, TopicIdPartition
 from quorate.kafka.coordinator.group.consumer.members import (
     ASSIGNMENT,
-    LEFT,
-    NOTHING,
-    PAUSED,
+    LEAVE_EPOCH,
+    NO_PARTITIONS,
+    STATIC_LEAVE_EPOCH,
     SUBSCRIPTION,
     UNRELEASED,
     UNREVOKED,
-    Classic,
-    ConsumerMember,
+    ClassicMemberMetadata,
+    ConsumerGroupMember,
     reconcile,
 )
-from quorate.kafka.coordinator.group.consumer.topics import Rights, Topics
+from quorate.kafka.coordinator.group.consumer.topics import MemberAcls, TopicResolver
 from quorate.kafka.coordinator.group.subscription import CONSUMER
 from quorate.kafka.protocol import ErrorCode, KafkaError
 
 ASSIGNING = "Assigning"
 RECONCILING = "Reconciling"
-_AGAIN = 1_000 * MILLISECOND
+_RETRY_BACKOFF = 1_000 * MILLISECOND
 
 
-class Changes:
+class GroupChanges:
     """What becomes of a group. Members and targets that are None are gone; epochs that are None stay."""
 
     __slots__ = ("assignment_epoch", "epoch", "members", "metadata_hash", "targets")
 
     def __init__(self) -> None:
-        self.members: dict[str, ConsumerMember | None] = {}
-        self.targets: dict[str, Places | None] = {}
+        self.members: dict[str, ConsumerGroupMember | None] = {}
+        self.targets: dict[str, PartitionSet | None] = {}
         self.epoch: int | None = None
         self.metadata_hash = 0
         self.assignment_epoch: int | None = None
@@ -50,10 +50,11 @@ class Changes:
         return bool(self.members or self.targets) or self.epoch is not None or self.assignment_epoch is not None
 
 
-class Beat:
+class MemberHeartbeat:
     """A ConsumerGroupHeartbeat. None: as before."""
 
     __slots__ = (
+        "acls",
         "assignor",
         "classic",
         "client_id",
@@ -65,7 +66,6 @@ class Beat:
         "rack",
         "rebalance_timeout",
         "regex",
-        "rights",
         "topics",
     )
 
@@ -81,9 +81,9 @@ class Beat:
         topics: tuple[str, ...] | None,
         regex: str | None,
         assignor: str | None,
-        owned: Places | None,
-        classic: Classic | None = None,
-        rights: Rights | None = None,
+        owned: PartitionSet | None,
+        classic: ClassicMemberMetadata | None = None,
+        acls: MemberAcls | None = None,
     ) -> None:
         self.member_id = member_id
         self.epoch = epoch
@@ -98,14 +98,14 @@ class Beat:
         self.owned = owned
         self.classic = classic
         """Of a JoinGroup, whose ``epoch`` is 0 if the member has no id yet."""
-        self.rights = rights
+        self.acls = acls
         """None without an authorizer."""
 
     @property
-    def whole(self) -> bool:
+    def is_full(self) -> bool:
         """It says everything, as a member does that joins, or that has missed an answer."""
-        told = self.rebalance_timeout is not None and self.owned is not None
-        return self.epoch == 0 or (told and (self.topics is not None or self.regex is not None))
+        complete = self.rebalance_timeout is not None and self.owned is not None
+        return self.epoch == 0 or (complete and (self.topics is not None or self.regex is not None))
 
 
 class ConsumerGroup:
@@ -120,8 +120,8 @@ class ConsumerGroup:
         self.epoch = 1
         self.assignment_epoch = 0
         self.metadata_hash = 0
-        self.members: dict[str, ConsumerMember] = {}
-        self.targets: dict[str, Places] = {}
+        self.members: dict[str, ConsumerGroupMember] = {}
+        self.targets: dict[str, PartitionSet] = {}
         self.static: dict[str, str] = {}
         """Member ids by ``group.instance.id``."""
         self.busy = False
@@ -130,8 +130,8 @@ class ConsumerGroup:
         """What is to be done when the group is not busy any more; it is told why if that never happens."""
         self.deadline = NEVER
         """When ``expired`` has something to tell; that may prove too early, never too late."""
-        self._owners: dict[Place, str] = {}
-        self._rights: dict[str, Rights] = {}
+        self._owners: dict[TopicIdPartition, str] = {}
+        self._acls: dict[str, MemberAcls] = {}
         """Of members with a regular expression, as of their last heartbeats."""
         self._sessions: dict[str, int] = {}
         self._revocations: dict[str, int] = {}
@@ -144,27 +144,27 @@ class ConsumerGroup:
     # ---- heartbeats
 
     def heartbeat(
-        self, now: int, beat: Beat, topics: Topics, session: int, most: int
-    ) -> tuple[Changes, ConsumerMember]:
+        self, now: int, heartbeat: MemberHeartbeat, topics: TopicResolver, session: int, max_size: int
+    ) -> tuple[GroupChanges, ConsumerGroupMember]:
         """What the heartbeat changes, and the member as it is then. Raises KafkaError.
 
-        ``session``: milliseconds without a heartbeat after which the member is given up; ``most``: members.
+        ``session``: milliseconds without a heartbeat after which the member is given up; ``max_size``: members.
         """
-        changes = Changes()
-        before = self._member(beat, changes, most)
-        member = before.but(
-            client_id=beat.client_id,
-            host=beat.host,
-            classic=beat.classic,
+        changes = GroupChanges()
+        before = self._member(heartbeat, changes, max_size)
+        member = before.replace(
+            client_id=heartbeat.client_id,
+            host=heartbeat.host,
+            classic=heartbeat.classic,
             **{
                 name: value
                 for name, value in (
-                    ("instance_id", beat.instance_id),
-                    ("rack", beat.rack),
-                    ("rebalance_timeout", beat.rebalance_timeout),
-                    ("topics", beat.topics),
-                    ("regex", beat.regex),
-                    ("assignor", beat.assignor),
+                    ("instance_id", heartbeat.instance_id),
+                    ("rack", heartbeat.rack),
+                    ("rebalance_timeout", heartbeat.rebalance_timeout),
+                    ("topics", heartbeat.topics),
+                    ("regex", heartbeat.regex),
+                    ("assignor", heartbeat.assignor),
                 )
                 if value is not None
             },
@@ -172,89 +172,97 @@ class ConsumerGroup:
         members = {**self.members, member.id: member}
         for gone in [name for name, each in changes.members.items() if each is None]:
             members.pop(gone, None)
-        if member.regex and beat.rights is not None and beat.rights != self._rights.get(member.id):
-            self._rights[member.id] = beat.rights
+        if member.regex and heartbeat.acls is not None and heartbeat.acls != self._acls.get(member.id):
+            self._acls[member.id] = heartbeat.acls
             self._topics_seen = -1
         epoch = self._next_epoch(member, members, changes, topics)
-        target = changes.targets.get(member.id) or self.targets.get(member.id, NOTHING)
+        target = changes.targets.get(member.id) or self.targets.get(member.id, NO_PARTITIONS)
         if epoch > self.assignment_epoch:
             target = self._assign(members, changes, topics)[member.id]
             changes.assignment_epoch = epoch
         # What a member gives up in this very heartbeat, or has left behind, is free for it.
         mine = {member.id, *changes.members}
         member = reconcile(
-            member, epoch, target, beat.owned, lambda place: self._owners.get(place, member.id) not in mine
+            member,
+            epoch,
+            target,
+            heartbeat.owned,
+            lambda topic_partition: self._owners.get(topic_partition, member.id) not in mine,
         )
         if not member.same(self.members.get(member.id), SUBSCRIPTION + ASSIGNMENT):
             changes.members[member.id] = member
-        self._watch(now, member, session)
+        self._renew_timers(now, member, session)
         return changes, member
 
-    def _member(self, beat: Beat, changes: Changes, most: int) -> ConsumerMember:
+    def _member(self, heartbeat: MemberHeartbeat, changes: GroupChanges, max_size: int) -> ConsumerGroupMember:
         """Whose heartbeat it is. Raises KafkaError."""
-        if beat.classic is not None:
-            return self._classic_member(beat, changes, most)
-        joins = beat.epoch == 0
-        known = self.members.get(beat.member_id)
-        if beat.instance_id is not None:
-            known = self.members.get(self.static.get(beat.instance_id, ""))
-            if joins and known is not None and known.id != beat.member_id:
-                if known.epoch != PAUSED:
+        if heartbeat.classic is not None:
+            return self._classic_member(heartbeat, changes, max_size)
+        joins = heartbeat.epoch == 0
+        known = self.members.get(heartbeat.member_id)
+        if heartbeat.instance_id is not None:
+            known = self.members.get(self.static.get(heartbeat.instance_id, ""))
+            if joins and known is not None and known.id != heartbeat.member_id:
+                if known.epoch != STATIC_LEAVE_EPOCH:
                     raise KafkaError(
                         ErrorCode.UNRELEASED_INSTANCE_ID,
-                        f"Static member {beat.member_id} with instance id {beat.instance_id} cannot join the group because the instance id is owned by {known.id} member.",
+                        f"Static member {heartbeat.member_id} with instance id {heartbeat.instance_id} cannot join the group because the instance id is owned by {known.id} member.",
                     )
-                return self._take_over(known, beat.member_id, changes)
+                return self._take_over(known, heartbeat.member_id, changes)
             if not joins:
-                known = self._static(beat)
+                known = self._static(heartbeat)
         if known is None:
             if not joins:
-                raise self._unknown(beat.member_id)
-            if len(self.members) >= most:
+                raise self._unknown(heartbeat.member_id)
+            if len(self.members) >= max_size:
                 raise KafkaError(ErrorCode.GROUP_MAX_SIZE_REACHED)
-            return ConsumerMember(beat.member_id or str(UUID(int=self._random.getrandbits(128), version=4)))
+            return ConsumerGroupMember(heartbeat.member_id or str(UUID(int=self._random.getrandbits(128), version=4)))
         if joins:
-            return known.fresh(known.id)
-        lost = beat.epoch == known.previous_epoch and beat.owned is not None and beat.owned <= known.assigned
-        if beat.epoch != known.epoch and not lost:
-            size = "greater" if beat.epoch > known.epoch else "smaller"
+            return known.rejoined(known.id)
+        lost = (
+            heartbeat.epoch == known.previous_epoch
+            and heartbeat.owned is not None
+            and heartbeat.owned <= known.assigned
+        )
+        if heartbeat.epoch != known.epoch and not lost:
+            size = "greater" if heartbeat.epoch > known.epoch else "smaller"
             raise KafkaError(
                 ErrorCode.FENCED_MEMBER_EPOCH,
-                f"The consumer group member has a {size} member epoch ({beat.epoch}) than the one known by the group coordinator ({known.epoch}). The member must abandon all its partitions and rejoin.",
+                f"The consumer group member has a {size} member epoch ({heartbeat.epoch}) than the one known by the group coordinator ({known.epoch}). The member must abandon all its partitions and rejoin.",
             )
         return known
 
-    def _classic_member(self, beat: Beat, changes: Changes, most: int) -> ConsumerMember:
+    def _classic_member(self, heartbeat: MemberHeartbeat, changes: GroupChanges, max_size: int) -> ConsumerGroupMember:
         """Whose JoinGroup it is. Raises KafkaError."""
-        new = beat.epoch == 0
-        if beat.instance_id is None:
-            known = self.members.get(beat.member_id)
-        elif new and beat.instance_id in self.static:
-            return self._take_over(self.members[self.static[beat.instance_id]], beat.member_id, changes)
+        new = heartbeat.epoch == 0
+        if heartbeat.instance_id is None:
+            known = self.members.get(heartbeat.member_id)
+        elif new and heartbeat.instance_id in self.static:
+            return self._take_over(self.members[self.static[heartbeat.instance_id]], heartbeat.member_id, changes)
         else:
-            known = None if new else self._static(beat)
+            known = None if new else self._static(heartbeat)
         if known is None:
-            if len(self.members) >= most:
+            if len(self.members) >= max_size:
                 raise KafkaError(ErrorCode.GROUP_MAX_SIZE_REACHED)
-            return ConsumerMember(beat.member_id)
+            return ConsumerGroupMember(heartbeat.member_id)
         return known
 
-    def _take_over(self, member: ConsumerMember, member_id: str, changes: Changes) -> ConsumerMember:
+    def _take_over(self, member: ConsumerGroupMember, member_id: str, changes: GroupChanges) -> ConsumerGroupMember:
         """A static member has come back under a new member id."""
         changes.members[member.id] = None
         changes.targets[member.id] = None
-        changes.targets[member_id] = self.targets.get(member.id, NOTHING)
-        return member.fresh(member_id)
+        changes.targets[member_id] = self.targets.get(member.id, NO_PARTITIONS)
+        return member.rejoined(member_id)
 
-    def _static(self, beat: Beat) -> ConsumerMember:
+    def _static(self, heartbeat: MemberHeartbeat) -> ConsumerGroupMember:
         """Raises KafkaError."""
-        member = self.members.get(self.static.get(beat.instance_id or "", ""))
+        member = self.members.get(self.static.get(heartbeat.instance_id or "", ""))
         if member is None:
-            raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID, f"Instance id {beat.instance_id} is unknown.")
-        if member.id != beat.member_id:
+            raise KafkaError(ErrorCode.UNKNOWN_MEMBER_ID, f"Instance id {heartbeat.instance_id} is unknown.")
+        if member.id != heartbeat.member_id:
             raise KafkaError(
                 ErrorCode.FENCED_INSTANCE_ID,
-                f"Static member {beat.member_id} with instance id {beat.instance_id} was fenced by member {member.id}.",
+                f"Static member {heartbeat.member_id} with instance id {heartbeat.instance_id} was fenced by member {member.id}.",
             )
         return member
 
@@ -262,13 +270,17 @@ class ConsumerGroup:
         return KafkaError(ErrorCode.UNKNOWN_MEMBER_ID, f"Member {member_id} is not a member of group {self.id}.")
 
     def _next_epoch(
-        self, member: ConsumerMember, members: Mapping[str, ConsumerMember], changes: Changes, topics: Topics
+        self,
+        member: ConsumerGroupMember,
+        members: Mapping[str, ConsumerGroupMember],
+        changes: GroupChanges,
+        topics: TopicResolver,
     ) -> int:
         known = self.members.get(next(iter(changes.members), member.id))
         changed = not member.same(known, ("topics", "regex"))
         metadata_hash = self.metadata_hash
         if changed or self._topics_seen != topics.version:
-            metadata_hash = topics.digest(members, self._rights)
+            metadata_hash = topics.digest(members, self._acls)
             changed = changed or metadata_hash != self.metadata_hash
         if not changed:
             self._topics_seen = topics.version
@@ -277,56 +289,63 @@ class ConsumerGroup:
         changes.metadata_hash = metadata_hash
         return changes.epoch
 
-    def _assign(self, members: Mapping[str, ConsumerMember], changes: Changes, topics: Topics) -> Mapping[str, Places]:
-        subscriptions = topics.subscriptions(members.values(), self._rights)
+    def _assign(
+        self, members: Mapping[str, ConsumerGroupMember], changes: GroupChanges, topics: TopicResolver
+    ) -> Mapping[str, PartitionSet]:
+        subscriptions = topics.subscriptions(members.values(), self._acls)
         sizes = {topic: topics.partitions(topic) for wanted in subscriptions.values() for topic in wanted}
-        before = {**self.targets, **{name: places for name, places in changes.targets.items() if places is not None}}
+        before = {
+            **self.targets,
+            **{name: partitions for name, partitions in changes.targets.items() if partitions is not None},
+        }
         found = ASSIGNORS[self.assignor(members)](subscriptions, sizes, before)
-        for name, places in found.items():
-            if places != self.targets.get(name):
-                changes.targets[name] = places
+        for name, partitions in found.items():
+            if partitions != self.targets.get(name):
+                changes.targets[name] = partitions
             else:
                 changes.targets.pop(name, None)
         return found
 
-    def assignor(self, members: Mapping[str, ConsumerMember] | None = None) -> str:
+    def assignor(self, members: Mapping[str, ConsumerGroupMember] | None = None) -> str:
         """The one that most members ask for."""
-        asked = [member.assignor for member in (members or self.members).values() if member.assignor in ASSIGNORS]
-        return max(asked, key=asked.count) or "" if asked else next(iter(ASSIGNORS))
+        preferred = [member.assignor for member in (members or self.members).values() if member.assignor in ASSIGNORS]
+        return max(preferred, key=preferred.count) or "" if preferred else next(iter(ASSIGNORS))
 
-    def leave(self, beat: Beat) -> Changes:
+    def leave(self, heartbeat: MemberHeartbeat) -> GroupChanges:
         """Raises KafkaError."""
-        member = self.members.get(beat.member_id) if beat.instance_id is None else self._static(beat)
+        member = self.members.get(heartbeat.member_id) if heartbeat.instance_id is None else self._static(heartbeat)
         if member is None:
-            raise self._unknown(beat.member_id)
-        if beat.epoch == LEFT or beat.instance_id is None:
+            raise self._unknown(heartbeat.member_id)
+        if heartbeat.epoch == LEAVE_EPOCH or heartbeat.instance_id is None:
             return self.without([member.id])
-        changes = Changes()
-        changes.members[member.id] = member.but(epoch=PAUSED, previous_epoch=member.epoch, revoking=NOTHING)
+        changes = GroupChanges()
+        changes.members[member.id] = member.replace(
+            epoch=STATIC_LEAVE_EPOCH, previous_epoch=member.epoch, revoking=NO_PARTITIONS
+        )
         return changes
 
-    def without(self, names: list[str]) -> Changes:
-        changes = Changes()
+    def without(self, names: list[str]) -> GroupChanges:
+        changes = GroupChanges()
         changes.members = dict.fromkeys(names)
         changes.targets = {name: None for name in names if name in self.targets}
         changes.epoch = self.epoch + 1
         changes.metadata_hash = self.metadata_hash
         return changes
 
-    def apply(self, now: int, changes: Changes) -> None:
+    def apply(self, now: int, changes: GroupChanges) -> None:
         """They are committed."""
         for name in changes.members:
             old = self.members.get(name)
             if old is not None:
-                for place in old.assigned | old.revoking:
-                    if self._owners.get(place) == name:
-                        del self._owners[place]
+                for topic_partition in old.assigned | old.revoking:
+                    if self._owners.get(topic_partition) == name:
+                        del self._owners[topic_partition]
                 if old.instance_id is not None and self.static.get(old.instance_id) == name:
                     del self.static[old.instance_id]
         for name, member in changes.members.items():
             if member is None:
                 self.members.pop(name, None)
-                if self._rights.pop(name, None) is not None:
+                if self._acls.pop(name, None) is not None:
                     self._topics_seen = -1
                 self._sessions.pop(name, None)
                 self._revocations.pop(name, None)
@@ -334,15 +353,15 @@ class ConsumerGroup:
             self.members[name] = member
             if member.classic is not None and name not in self._sessions:
                 # It comes with a classic group.
-                self._watch(now, member, 0)
+                self._renew_timers(now, member, 0)
             self._owners.update(dict.fromkeys(member.assigned | member.revoking, name))
             if member.instance_id is not None:
                 self.static[member.instance_id] = name
-        for name, places in changes.targets.items():
-            if places is None:
+        for name, partitions in changes.targets.items():
+            if partitions is None:
                 self.targets.pop(name, None)
             else:
-                self.targets[name] = places
+                self.targets[name] = partitions
         if changes.epoch is not None:
             self.epoch, self.metadata_hash = changes.epoch, changes.metadata_hash
         if changes.assignment_epoch is not None:
@@ -353,7 +372,7 @@ class ConsumerGroup:
     # ---- members of the classic protocol
 
     @property
-    def modern(self) -> bool:
+    def has_new_protocol_member(self) -> bool:
         """Somebody in it uses the newer protocol."""
         return any(member.classic is None for member in self.members.values())
 
@@ -366,7 +385,7 @@ class ConsumerGroup:
         ]
         return protocol_type == CONSUMER and any(all(name in each for each in common) for name in protocols)
 
-    def classic_member(self, member_id: str, instance_id: str | None, generation: int | None) -> ConsumerMember:
+    def classic_member(self, member_id: str, instance_id: str | None, generation: int | None) -> ConsumerGroupMember:
         """Raises KafkaError."""
         if instance_id is not None and self.static.get(instance_id, member_id) != member_id:
             raise KafkaError(ErrorCode.FENCED_INSTANCE_ID)
@@ -377,49 +396,51 @@ class ConsumerGroup:
             raise KafkaError(ErrorCode.ILLEGAL_GENERATION)
         return member
 
-    def classic_heartbeat(self, now: int, member: ConsumerMember) -> None:
+    def classic_heartbeat(self, now: int, member: ConsumerGroupMember) -> None:
         """Raises KafkaError: REBALANCE_IN_PROGRESS if the member has to join again, to give something up or to get it."""
-        self._watch(now, member, 0)
-        missing = self.targets.get(member.id, NOTHING) - member.assigned
-        released = member.state == UNRELEASED and not any(place in self._owners for place in missing)
+        self._renew_timers(now, member, 0)
+        missing = self.targets.get(member.id, NO_PARTITIONS) - member.assigned
+        released = member.state == UNRELEASED and not any(
+            topic_partition in self._owners for topic_partition in missing
+        )
         if member.epoch < self.epoch or member.state == UNREVOKED or released:
             if member.id not in self._revocations:
-                self._revocations[member.id] = self._due(now, member.rebalance_timeout)
+                self._revocations[member.id] = self._deadline_in(now, member.rebalance_timeout)
             raise KafkaError(ErrorCode.REBALANCE_IN_PROGRESS)
 
     # ---- time
 
-    def _watch(self, now: int, member: ConsumerMember, session: int) -> None:
+    def _renew_timers(self, now: int, member: ConsumerGroupMember, session: int) -> None:
         if member.classic is not None:
             session = member.classic.session_timeout
-        self._sessions[member.id] = self._due(now, session)
+        self._sessions[member.id] = self._deadline_in(now, session)
         if member.state != UNREVOKED:
             self._revocations.pop(member.id, None)
         elif member.id not in self._revocations:
-            self._revocations[member.id] = self._due(now, member.rebalance_timeout)
+            self._revocations[member.id] = self._deadline_in(now, member.rebalance_timeout)
 
-    def watch(self, now: int, session: int) -> None:
+    def start_sessions(self, now: int, session: int) -> None:
         """The sessions of loaded members begin."""
         for member in self.members.values():
-            self._watch(now, member, session)
+            self._renew_timers(now, member, session)
 
-    def expired(self, now: int) -> Changes | None:
+    def expired(self, now: int) -> GroupChanges | None:
         """Members that are silent for too long, or keep what they should give up, are gone."""
         timers = (self._sessions, self._revocations)
-        late = dict.fromkeys(name for due in timers for name, when in due.items() if when <= now)
-        present = [name for name in late if name in self.members]
+        overdue = dict.fromkeys(name for due in timers for name, when in due.items() if when <= now)
+        present = [name for name in overdue if name in self.members]
         for due in timers:
-            for name in late:
+            for name in overdue:
                 due.pop(name, None)
-        for name in late.keys() - present:
-            self._rights.pop(name, None)
+        for name in overdue.keys() - present:
+            self._acls.pop(name, None)
         for name in present:
             # In case it cannot be stored.
-            self._sessions[name] = now + _AGAIN
+            self._sessions[name] = now + _RETRY_BACKOFF
         self.deadline = min((when for due in timers for when in due.values()), default=NEVER)
         return self.without(present) if present else None
 
-    def _due(self, now: int, milliseconds: int) -> int:
+    def _deadline_in(self, now: int, milliseconds: int) -> int:
         when = now + milliseconds * MILLISECOND
         self.deadline = min(self.deadline, when)
         return when
@@ -456,8 +477,8 @@ class ConsumerGroup:
         """Raises KafkaError."""
         if self._dead:
             raise KafkaError(ErrorCode.COORDINATOR_NOT_AVAILABLE)
-        nobody = epoch < 0 and not member_id and instance_id is None
-        if (epoch < 0 and not self.members) or (nobody and transactional):
+        anonymous = epoch < 0 and not member_id and instance_id is None
+        if (epoch < 0 and not self.members) or (anonymous and transactional):
             return
         member = self.members.get(member_id)
         old = transactional or (member is not None and member.classic is not None)

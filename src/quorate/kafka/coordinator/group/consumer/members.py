@@ -6,27 +6,27 @@ The member first gives up what it shall not have any more, and says so; then it 
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from quorate.kafka.coordinator.group.consumer.assignors import Place, Places
+from quorate.kafka.coordinator.group.consumer.assignors import PartitionSet, TopicIdPartition
 
 STABLE, UNREVOKED, UNRELEASED = range(3)
 """It has what it shall have; it has to give something up; it waits for others to do so."""
 
-LEFT = -1
-"""The epoch with which a member leaves; ``PAUSED``: a static one, which will be back."""
-PAUSED = -2
+LEAVE_EPOCH = -1
+"""The epoch with which a member leaves; ``STATIC_LEAVE_EPOCH``: a static one, which will be back."""
+STATIC_LEAVE_EPOCH = -2
 
-NOTHING: Places = frozenset()
+NO_PARTITIONS: PartitionSet = frozenset()
 
 
-class Classic(NamedTuple):
+class ClassicMemberMetadata(NamedTuple):
     """What only members of the classic protocol say: milliseconds without a heartbeat after which one is given up, and names and metadata of its protocols."""
 
     session_timeout: int
     protocols: tuple[tuple[str, bytes], ...]
 
 
-class ConsumerMember:
-    """Never changed: ``but`` makes another one."""
+class ConsumerGroupMember:
+    """Never changed: ``replace`` makes another one."""
 
     __slots__ = (
         "assigned",
@@ -52,8 +52,8 @@ class ConsumerMember:
         epoch: int = 0,
         previous_epoch: int = -1,
         state: int = STABLE,
-        assigned: Places = NOTHING,
-        revoking: Places = NOTHING,
+        assigned: PartitionSet = NO_PARTITIONS,
+        revoking: PartitionSet = NO_PARTITIONS,
         instance_id: str | None = None,
         rack: str | None = None,
         client_id: str = "",
@@ -62,7 +62,7 @@ class ConsumerMember:
         regex: str | None = None,
         rebalance_timeout: int = -1,
         assignor: str | None = None,
-        classic: Classic | None = None,
+        classic: ClassicMemberMetadata | None = None,
     ) -> None:
         self.id = id
         self.epoch = epoch
@@ -85,15 +85,17 @@ class ConsumerMember:
         self.classic = classic
         """None of a member with the newer protocol."""
 
-    def but(self, **changes: Any) -> "ConsumerMember":
+    def replace(self, **changes: Any) -> "ConsumerGroupMember":
         values = {name: getattr(self, name) for name in self.__slots__}
-        return ConsumerMember(**{**values, **changes})
+        return ConsumerGroupMember(**{**values, **changes})
 
-    def fresh(self, id: str) -> "ConsumerMember":
+    def rejoined(self, id: str) -> "ConsumerGroupMember":
         """It comes again, with nothing."""
-        return self.but(id=id, epoch=0, previous_epoch=0, state=STABLE, assigned=NOTHING, revoking=NOTHING)
+        return self.replace(
+            id=id, epoch=0, previous_epoch=0, state=STABLE, assigned=NO_PARTITIONS, revoking=NO_PARTITIONS
+        )
 
-    def same(self, other: "ConsumerMember | None", names: tuple[str, ...]) -> bool:
+    def same(self, other: "ConsumerGroupMember | None", names: tuple[str, ...]) -> bool:
         return other is not None and all(getattr(self, name) == getattr(other, name) for name in names)
 
 
@@ -113,8 +115,12 @@ ASSIGNMENT = ("epoch", "previous_epoch", "state", "assigned", "revoking")
 
 
 def reconcile(
-    member: ConsumerMember, epoch: int, target: Places, owned: Places | None, taken: Callable[[Place], bool]
-) -> ConsumerMember:
+    member: ConsumerGroupMember,
+    epoch: int,
+    target: PartitionSet,
+    owned: PartitionSet | None,
+    taken: Callable[[TopicIdPartition], bool],
+) -> ConsumerGroupMember:
     """The next step towards ``target``, which is of the assignment ``epoch``. ``owned``: what the member says it has, None if it says nothing; ``taken``: whether somebody has a partition."""
     if member.state == STABLE and member.epoch == epoch:
         return member
@@ -127,12 +133,12 @@ def reconcile(
     revoking = member.assigned - kept
     if revoking and (owned is None or owned & revoking):
         return _moved(member, current, state=UNREVOKED, assigned=kept, revoking=revoking)
-    free = frozenset(place for place in target - kept if not taken(place))
+    free = frozenset(topic_partition for topic_partition in target - kept if not taken(topic_partition))
     waiting = len(kept) + len(free) < len(target)
-    return _moved(member, epoch, state=UNRELEASED if waiting else STABLE, assigned=kept | free, revoking=NOTHING)
+    return _moved(member, epoch, state=UNRELEASED if waiting else STABLE, assigned=kept | free, revoking=NO_PARTITIONS)
 
 
-def _moved(member: ConsumerMember, epoch: int, **changes: Any) -> ConsumerMember:
+def _moved(member: ConsumerGroupMember, epoch: int, **changes: Any) -> ConsumerGroupMember:
     if epoch != member.epoch:
         changes.update(epoch=epoch, previous_epoch=member.epoch)
-    return member.but(**changes)
+    return member.replace(**changes)

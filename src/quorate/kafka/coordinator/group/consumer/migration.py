@@ -5,9 +5,9 @@ leader: JoinGroup takes it a step further, as a heartbeat does the others, and S
 """
 
 from quorate.kafka.coordinator.group.classic.group import ClassicGroup
-from quorate.kafka.coordinator.group.consumer.group import Changes, ConsumerGroup
-from quorate.kafka.coordinator.group.consumer.members import Classic, ConsumerMember
-from quorate.kafka.coordinator.group.consumer.topics import Topics
+from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup, GroupChanges
+from quorate.kafka.coordinator.group.consumer.members import ClassicMemberMetadata, ConsumerGroupMember
+from quorate.kafka.coordinator.group.consumer.topics import TopicResolver
 from quorate.kafka.coordinator.group.subscription import CONSUMER
 from quorate.kafka.protocol import Message, pack, unpack
 
@@ -16,32 +16,32 @@ _ASSIGNMENT = ("ConsumerProtocolAssignment",)
 _ASSIGNMENT_NEWEST = 3
 
 
-def upgrade(group: ClassicGroup, topics: Topics) -> Changes:
+def upgrade(group: ClassicGroup, topics: TopicResolver) -> GroupChanges:
     """What makes a new group of consumers out of ``group``. Raises RemoteProtocolError if its members are no consumers."""
-    changes = Changes()
+    changes = GroupChanges()
     changes.epoch = changes.assignment_epoch = group.generation
     for each in group.members.by_id.values():
         subscription = unpack(SUBSCRIPTION_SCHEMA, each.protocols[0][1])[2]
         assigned = unpack(_ASSIGNMENT, each.assignment)[2]["assigned_partitions"] if each.assignment else []
-        places = topics.places(assigned)
-        changes.targets[each.id] = places
-        changes.members[each.id] = ConsumerMember(
+        partitions = topics.resolve_partitions(assigned)
+        changes.targets[each.id] = partitions
+        changes.members[each.id] = ConsumerGroupMember(
             each.id,
             group.generation,
             group.generation,
-            assigned=places,
+            assigned=partitions,
             instance_id=each.instance_id,
             rack=subscription["rack_id"],
             client_id=each.client_id,
             host=each.host,
             topics=tuple(sorted(set(subscription["topics"]))),
             rebalance_timeout=each.rebalance_timeout,
-            classic=Classic(each.session_timeout, each.protocols),
+            classic=ClassicMemberMetadata(each.session_timeout, each.protocols),
         )
     return changes
 
 
-def downgrade(group: ConsumerGroup, topics: Topics) -> Message:
+def downgrade(group: ConsumerGroup, topics: TopicResolver) -> Message:
     """``GroupMetadataValue`` of the classic group that ``group`` becomes, without the time."""
     members = [(member, member.classic) for member in group.members.values() if member.classic is not None]
     protocol = next(name for name, _ in members[0][1].protocols if group.supports(CONSUMER, (name,)))
@@ -67,7 +67,7 @@ def downgrade(group: ConsumerGroup, topics: Topics) -> Message:
     }
 
 
-def classic_assignment(member: ConsumerMember, classic: Classic, topics: Topics) -> bytes:
+def classic_assignment(member: ConsumerGroupMember, classic: ClassicMemberMetadata, topics: TopicResolver) -> bytes:
     """As the leader of a classic group would tell the member."""
     version = min(int.from_bytes(classic.protocols[0][1][:2]), _ASSIGNMENT_NEWEST)
     rows = [{"topic": name, "partitions": numbers} for name, numbers in topics.names(member.assigned).items()]

@@ -2,20 +2,25 @@
 
 from collections.abc import Iterable
 
-from quorate.kafka.coordinator.group.consumer.assignors import Places
-from quorate.kafka.coordinator.group.consumer.group import Changes, ConsumerGroup
-from quorate.kafka.coordinator.group.consumer.members import ASSIGNMENT, SUBSCRIPTION, Classic, ConsumerMember
+from quorate.kafka.coordinator.group.consumer.assignors import PartitionSet
+from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup, GroupChanges
+from quorate.kafka.coordinator.group.consumer.members import (
+    ASSIGNMENT,
+    SUBSCRIPTION,
+    ClassicMemberMetadata,
+    ConsumerGroupMember,
+)
 from quorate.kafka.coordinator.writer import Records
 from quorate.kafka.protocol import Message, pack, unpack
 
-EPOCH, SUBSCRIBED, ASSIGNED_AT, TARGET, CURRENT = 3, 5, 6, 7, 8
+EPOCH, SUBSCRIBED, ASSIGNMENT_EPOCH, TARGET, CURRENT = 3, 5, 6, 7, 8
 """Versions of keys: the group's epoch; what a member says of itself; the assignment's epoch; what a member shall have; what it has."""
-KINDS = (EPOCH, SUBSCRIBED, ASSIGNED_AT, TARGET, CURRENT)
+KINDS = (EPOCH, SUBSCRIBED, ASSIGNMENT_EPOCH, TARGET, CURRENT)
 
 _NAMES = {
     EPOCH: "ConsumerGroupMetadata",
     SUBSCRIBED: "ConsumerGroupMemberMetadata",
-    ASSIGNED_AT: "ConsumerGroupTargetAssignmentMetadata",
+    ASSIGNMENT_EPOCH: "ConsumerGroupTargetAssignmentMetadata",
     TARGET: "ConsumerGroupTargetAssignmentMember",
     CURRENT: "ConsumerGroupCurrentMemberAssignment",
 }
@@ -27,7 +32,7 @@ def _record(kind: int, group: str, member: str | None, value: Message | None) ->
     return pack(f"{name}Key", kind, key), None if value is None else pack(f"{name}Value", 0, value)
 
 
-def pack_changes(group: ConsumerGroup, changes: Changes, wall_ms: int) -> Records:
+def pack_changes(group: ConsumerGroup, changes: GroupChanges, wall_ms: int) -> Records:
     name = group.id
     found: Records = []
     for member_id, member in changes.members.items():
@@ -37,12 +42,12 @@ def pack_changes(group: ConsumerGroup, changes: Changes, wall_ms: int) -> Record
             found.append(_record(SUBSCRIBED, name, member_id, _subscription(member)))
     if changes.epoch is not None:
         found.append(_record(EPOCH, name, None, {"epoch": changes.epoch, "metadata_hash": changes.metadata_hash}))
-    for member_id, places in changes.targets.items():
-        if places is not None:
-            found.append(_record(TARGET, name, member_id, {"topic_partitions": pack_places(places)}))
+    for member_id, partitions in changes.targets.items():
+        if partitions is not None:
+            found.append(_record(TARGET, name, member_id, {"topic_partitions": pack_partitions(partitions)}))
     if changes.assignment_epoch is not None:
         value = {"assignment_epoch": changes.assignment_epoch, "assignment_timestamp": wall_ms}
-        found.append(_record(ASSIGNED_AT, name, None, value))
+        found.append(_record(ASSIGNMENT_EPOCH, name, None, value))
     for member_id, member in changes.members.items():
         if member is not None and not member.same(group.members.get(member_id), ASSIGNMENT):
             found.append(_record(CURRENT, name, member_id, _assignment(member)))
@@ -53,10 +58,10 @@ def tombstones(group: ConsumerGroup) -> Records:
     members = [
         _record(kind, group.id, member, None) for member in group.members for kind in (CURRENT, TARGET, SUBSCRIBED)
     ]
-    return members + [_record(kind, group.id, None, None) for kind in (ASSIGNED_AT, EPOCH)]
+    return members + [_record(kind, group.id, None, None) for kind in (ASSIGNMENT_EPOCH, EPOCH)]
 
 
-def _subscription(member: ConsumerMember) -> Message:
+def _subscription(member: ConsumerGroupMember) -> Message:
     return {
         "instance_id": member.instance_id,
         "rack_id": member.rack,
@@ -75,31 +80,31 @@ def _subscription(member: ConsumerMember) -> Message:
     }
 
 
-def _classic(fields: Message | None) -> Classic | None:
+def _classic(fields: Message | None) -> ClassicMemberMetadata | None:
     if fields is None:
         return None
     protocols = tuple((row["name"], bytes(row["metadata"])) for row in fields["supported_protocols"])
-    return Classic(fields["session_timeout_ms"], protocols)
+    return ClassicMemberMetadata(fields["session_timeout_ms"], protocols)
 
 
-def _assignment(member: ConsumerMember) -> Message:
+def _assignment(member: ConsumerGroupMember) -> Message:
     return {
         "member_epoch": member.epoch,
         "previous_member_epoch": member.previous_epoch,
         "state": member.state,
-        "assigned_partitions": pack_places(member.assigned),
-        "partitions_pending_revocation": pack_places(member.revoking),
+        "assigned_partitions": pack_partitions(member.assigned),
+        "partitions_pending_revocation": pack_partitions(member.revoking),
     }
 
 
-def pack_places(places: Places) -> list[Message]:
+def pack_partitions(partitions: PartitionSet) -> list[Message]:
     topics: dict[bytes, list[int]] = {}
-    for topic, number in sorted(places):
+    for topic, number in sorted(partitions):
         topics.setdefault(topic, []).append(number)
     return [{"topic_id": topic, "partitions": numbers} for topic, numbers in topics.items()]
 
 
-def unpack_places(rows: Iterable[Message]) -> Places:
+def unpack_partitions(rows: Iterable[Message]) -> PartitionSet:
     return frozenset((row["topic_id"], number) for row in rows for number in row["partitions"])
 
 
@@ -111,20 +116,20 @@ def group_of(kind: int, key: bytes) -> tuple[str, str]:
 
 def replay(group: ConsumerGroup, now: int, kind: int, member_id: str, value: bytes | None) -> None:
     """Raises RemoteProtocolError."""
-    changes = Changes()
+    changes = GroupChanges()
     fields = {} if value is None else unpack((f"{_NAMES[kind]}Value",), value)[2]
-    member = group.members.get(member_id) or ConsumerMember(member_id)
+    member = group.members.get(member_id) or ConsumerGroupMember(member_id)
     if kind == EPOCH:
         changes.epoch, changes.metadata_hash = (
             (fields["epoch"], fields["metadata_hash"]) if fields else (group.epoch, group.metadata_hash)
         )
-    elif kind == ASSIGNED_AT:
+    elif kind == ASSIGNMENT_EPOCH:
         changes.assignment_epoch = fields.get("assignment_epoch", 0)
     elif kind == TARGET:
-        changes.targets[member_id] = unpack_places(fields["topic_partitions"]) if fields else None
+        changes.targets[member_id] = unpack_partitions(fields["topic_partitions"]) if fields else None
     elif kind == SUBSCRIBED:
         changes.members[member_id] = (
-            member.but(
+            member.replace(
                 instance_id=fields["instance_id"],
                 rack=fields["rack_id"],
                 client_id=fields["client_id"],
@@ -139,11 +144,11 @@ def replay(group: ConsumerGroup, now: int, kind: int, member_id: str, value: byt
             else None
         )
     elif fields:
-        changes.members[member_id] = member.but(
+        changes.members[member_id] = member.replace(
             epoch=fields["member_epoch"],
             previous_epoch=fields["previous_member_epoch"],
             state=fields["state"],
-            assigned=unpack_places(fields["assigned_partitions"]),
-            revoking=unpack_places(fields["partitions_pending_revocation"]),
+            assigned=unpack_partitions(fields["assigned_partitions"]),
+            revoking=unpack_partitions(fields["partitions_pending_revocation"]),
         )
     group.apply(now, changes)

@@ -6,8 +6,8 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, NamedTuple
 
 from quorate.common.regex import Regex, RegexError, RegexLimitError
-from quorate.kafka.coordinator.group.consumer.assignors import Places
-from quorate.kafka.coordinator.group.consumer.members import ConsumerMember
+from quorate.kafka.coordinator.group.consumer.assignors import PartitionSet
+from quorate.kafka.coordinator.group.consumer.members import ConsumerGroupMember
 from quorate.kafka.metadata.acls import DESCRIBE, TOPIC
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
@@ -19,18 +19,18 @@ REGEX_MAX = 1_000
 """Characters."""
 
 
-class Rights(NamedTuple):
+class MemberAcls(NamedTuple):
     """Of one client."""
 
     authorizer: "Authorizer"
     principal: str
     host: str
 
-    def describes(self, topic: str) -> bool:
+    def may_describe(self, topic: str) -> bool:
         return self.authorizer.authorize(self.principal, self.host, DESCRIBE, TOPIC, topic)
 
 
-class Topics:
+class TopicResolver:
     def __init__(self, image: MetadataImage) -> None:
         self.version = 0
         """Another one when topics may have come, gone, or got more partitions, or when access lists have changed."""
@@ -40,57 +40,57 @@ class Topics:
         return len(self._image.topic_ids[topic_id].partitions)
 
     def subscriptions(
-        self, members: Iterable[ConsumerMember], rights: Mapping[str, Rights]
+        self, members: Iterable[ConsumerGroupMember], acls: Mapping[str, MemberAcls]
     ) -> dict[str, frozenset[bytes]]:
         """The ids of topics that exist, by member id. Members mostly subscribe alike, so each subscription is resolved once.
 
-        A regular expression matches only topics that the member may describe. ``rights`` are not stored: a new coordinator assumes those of another member until the member's
+        A regular expression matches only topics that the member may describe. ``acls`` are not stored: a new coordinator assumes those of another member until the member's
         first heartbeat, and corrects the assignment before it answers.
         """
         topics = self._image.topics
-        assumed = next(iter(rights.values()), None)
+        assumed = next(iter(acls.values()), None)
 
         @cache
         def matching(regex: str | None) -> list[str]:
             return list(filter(matcher(regex), topics)) if regex else []
 
         @cache
-        def resolve(named: tuple[str, ...], regex: str | None, own: Rights | None) -> frozenset[bytes]:
-            matched = [name for name in matching(regex) if own is None or own.describes(name)]
+        def resolve(named: tuple[str, ...], regex: str | None, own: MemberAcls | None) -> frozenset[bytes]:
+            matched = [name for name in matching(regex) if own is None or own.may_describe(name)]
             return frozenset(topics[name].id for name in (*named, *matched) if name in topics)
 
         return {
             member.id: resolve(
-                tuple(member.topics), member.regex, rights.get(member.id, assumed) if member.regex else None
+                tuple(member.topics), member.regex, acls.get(member.id, assumed) if member.regex else None
             )
             for member in members
         }
 
-    def places(self, rows: Iterable[Message]) -> Places:
+    def resolve_partitions(self, rows: Iterable[Message]) -> PartitionSet:
         """``rows``: partitions by their topics' names. Those that do not exist are left out."""
         topics = self._image.topics
         return frozenset(
             (topics[row["topic"]].id, number) for row in rows if row["topic"] in topics for number in row["partitions"]
         )
 
-    def names(self, places: Places) -> dict[str, list[int]]:
+    def names(self, partitions: PartitionSet) -> dict[str, list[int]]:
         """Partitions by their topics' names, of topics that still exist."""
         topics = self._image.topic_ids
         found: dict[str, list[int]] = {}
-        for topic, number in sorted(places):
+        for topic, number in sorted(partitions):
             if topic in topics:
                 found.setdefault(topics[topic].name, []).append(number)
         return found
 
-    def digest(self, members: Mapping[str, ConsumerMember], rights: Mapping[str, Rights]) -> int:
+    def digest(self, members: Mapping[str, ConsumerGroupMember], acls: Mapping[str, MemberAcls]) -> int:
         """Another number when a topic that one of ``members`` subscribes to comes, goes, gets more partitions, or is hidden from a member."""
-        subscriptions = self.subscriptions(members.values(), rights)
+        subscriptions = self.subscriptions(members.values(), acls)
         found = sorted({topic for each in subscriptions.values() for topic in each})
         parts = [topic + self.partitions(topic).to_bytes(4) for topic in found]
         parts += sorted(
             (members[name].instance_id or name).encode() + b"".join(sorted(each))
             for name, each in subscriptions.items()
-            if rights and members[name].regex and len(each) < len(found)
+            if acls and members[name].regex and len(each) < len(found)
         )
         content = b"".join(parts)
         return int.from_bytes(blake2b(content, digest_size=8).digest(), signed=True)

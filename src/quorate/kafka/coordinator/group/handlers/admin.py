@@ -4,8 +4,8 @@ from functools import partial
 
 from quorate.kafka.coordinator.group.classic.group import ClassicGroup
 from quorate.kafka.coordinator.group.classic.rebalance import DEAD
-from quorate.kafka.coordinator.group.shard import Group, Shard
-from quorate.kafka.coordinator.shards import Shards
+from quorate.kafka.coordinator.group.shard import Group, GroupShard
+from quorate.kafka.coordinator.shards import CoordinatorShards
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
@@ -15,8 +15,8 @@ _MISSING_IS_ERROR = 6
 """From this version of DescribeGroups on, a group that does not exist is an error, and not a dead group."""
 
 
-class Administration:
-    def __init__(self, shards: Shards[Shard]) -> None:
+class GroupAdminApis:
+    def __init__(self, shards: CoordinatorShards[GroupShard]) -> None:
         self._shards = shards
 
     def handlers(self) -> dict[Api, Handler]:
@@ -24,22 +24,22 @@ class Administration:
 
     def describe(self, request: Request) -> None:
         message = request.message
-        rows = [self._described(group_id, request.header.version) for group_id in message["groups"]]
+        rows = [self._describe_one(group_id, request.header.version) for group_id in message["groups"]]
         if message["include_authorized_operations"]:
             for row in rows:
                 if not row.get("error_code"):
                     row["authorized_operations"] = GROUP_OPERATIONS
         request.respond({"groups": rows})
 
-    def _described(self, group_id: str, version: int) -> Message:
+    def _describe_one(self, group_id: str, version: int) -> Message:
         try:
             if not group_id:
                 raise KafkaError(ErrorCode.INVALID_GROUP_ID)
-            group = self._shards.of(group_id).groups.get(group_id)
+            group = self._shards.for_key(group_id).groups.get(group_id)
         except KafkaError as error:
             return {"group_id": group_id, "error_code": error.code}
         if isinstance(group, ClassicGroup):
-            return group.described()
+            return group.describe_group()
         row: Message = {"group_id": group_id, "group_state": DEAD}
         if version >= _MISSING_IS_ERROR:
             row["error_code"] = ErrorCode.GROUP_ID_NOT_FOUND
@@ -50,7 +50,7 @@ class Administration:
         message = request.message
         states = {state.strip().lower() for state in message["states_filter"]}
         types = {kind.strip().lower() for kind in message["types_filter"]}
-        shards = self._shards.led.values()
+        shards = self._shards.by_partition.values()
         if not all(shard.loaded for shard in shards):
             request.respond({"error_code": ErrorCode.COORDINATOR_LOAD_IN_PROGRESS})
             return
@@ -84,7 +84,7 @@ class Administration:
             request.respond({"results": []})
         for group_id in results:
             try:
-                self._shards.of(group_id).delete_group(group_id, partial(deleted, group_id))
+                self._shards.for_key(group_id).delete_group(group_id, partial(deleted, group_id))
             except KafkaError as error:
                 deleted(group_id, error.code)
 

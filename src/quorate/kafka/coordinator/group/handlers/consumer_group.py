@@ -4,14 +4,14 @@ from functools import partial
 
 from quorate.common.environment import Environment
 from quorate.kafka.coordinator.group.classic.group import ClassicGroup
-from quorate.kafka.coordinator.group.consumer.assignors import ASSIGNORS, Places
-from quorate.kafka.coordinator.group.consumer.group import Beat, ConsumerGroup
-from quorate.kafka.coordinator.group.consumer.members import LEFT, PAUSED, ConsumerMember
-from quorate.kafka.coordinator.group.consumer.records import pack_places, unpack_places
-from quorate.kafka.coordinator.group.consumer.topics import Rights, Topics, matcher
+from quorate.kafka.coordinator.group.consumer.assignors import ASSIGNORS, PartitionSet
+from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup, MemberHeartbeat
+from quorate.kafka.coordinator.group.consumer.members import LEAVE_EPOCH, STATIC_LEAVE_EPOCH, ConsumerGroupMember
+from quorate.kafka.coordinator.group.consumer.records import pack_partitions, unpack_partitions
+from quorate.kafka.coordinator.group.consumer.topics import MemberAcls, TopicResolver, matcher
 from quorate.kafka.coordinator.group.settings import GroupSettings
-from quorate.kafka.coordinator.group.shard import Shard
-from quorate.kafka.coordinator.shards import Shards
+from quorate.kafka.coordinator.group.shard import GroupShard
+from quorate.kafka.coordinator.shards import CoordinatorShards
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
@@ -23,9 +23,14 @@ _OWN_ID = 1
 """From this version of ConsumerGroupHeartbeat on, members choose their ids."""
 
 
-class ConsumerRequests:
+class ConsumerGroupApis:
     def __init__(
-        self, env: Environment, settings: GroupSettings, image: MetadataImage, topics: Topics, shards: Shards[Shard]
+        self,
+        env: Environment,
+        settings: GroupSettings,
+        image: MetadataImage,
+        topics: TopicResolver,
+        shards: CoordinatorShards[GroupShard],
     ) -> None:
         self._env = env
         self._settings = settings
@@ -42,74 +47,78 @@ class ConsumerRequests:
         try:
             if self._image.features.get(FEATURE, 0) < 1:
                 raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
-            beat = _read(request)
-            shard = self._shards.of(request.message["group_id"])
+            heartbeat = _parse_heartbeat(request)
+            shard = self._shards.for_key(request.message["group_id"])
             name = request.message["group_id"]
-            if beat.epoch == 0:
+            if heartbeat.epoch == 0:
                 group = shard.consumer_group(name)
-            elif beat.epoch > 0 and isinstance(shard.groups.get(name), ClassicGroup):
+            elif heartbeat.epoch > 0 and isinstance(shard.groups.get(name), ClassicGroup):
                 # It was silent for so long that the group went back to the classic protocol. GROUP_ID_NOT_FOUND, as Kafka has it, would end the consumer.
                 raise KafkaError(
-                    ErrorCode.UNKNOWN_MEMBER_ID, f"Member {beat.member_id} is not a member of group {name}."
+                    ErrorCode.UNKNOWN_MEMBER_ID, f"Member {heartbeat.member_id} is not a member of group {name}."
                 )
             else:
-                group = _known(shard, name, "Group" if beat.epoch < 0 else "Consumer group")
+                group = _existing_group(shard, name, "Group" if heartbeat.epoch < 0 else "Consumer group")
         except KafkaError as error:
-            _refuse(request, error)
+            _respond_with_error(request, error)
         else:
-            shard.when_free(group, partial(self._heartbeat, request, beat, shard, group))
+            shard.when_not_busy(group, partial(self._heartbeat, request, heartbeat, shard, group))
 
-    def _heartbeat(self, request: Request, beat: Beat, shard: Shard, group: ConsumerGroup, code: ErrorCode) -> None:
-        answer: Message
+    def _heartbeat(
+        self, request: Request, heartbeat: MemberHeartbeat, shard: GroupShard, group: ConsumerGroup, code: ErrorCode
+    ) -> None:
+        response: Message
         try:
             if code:
                 raise KafkaError(code)
-            if beat.epoch < 0:
-                changes = group.leave(beat)
-                answer = {"member_id": beat.member_id, "member_epoch": beat.epoch}
+            if heartbeat.epoch < 0:
+                changes = group.leave(heartbeat)
+                response = {"member_id": heartbeat.member_id, "member_epoch": heartbeat.epoch}
             else:
                 settings = self._settings
                 session = settings.of_group(self._image, group.id, "consumer.session.timeout.ms")
-                before = group.members.get(beat.member_id)
-                changes, member = group.heartbeat(self._env.now(), beat, self._topics, session, settings.max_consumers)
-                answer = {
+                before = group.members.get(heartbeat.member_id)
+                changes, member = group.heartbeat(
+                    self._env.now(), heartbeat, self._topics, session, settings.max_consumers
+                )
+                response = {
                     "member_id": member.id,
                     "member_epoch": member.epoch,
                     "heartbeat_interval_ms": settings.of_group(self._image, group.id, "consumer.heartbeat.interval.ms"),
                 }
-                if beat.whole or before is None or before.assigned != member.assigned:
-                    answer["assignment"] = {"topic_partitions": pack_places(member.assigned)}
+                if heartbeat.is_full or before is None or before.assigned != member.assigned:
+                    response["assignment"] = {"topic_partitions": pack_partitions(member.assigned)}
         except KafkaError as error:
-            _refuse(request, error)
+            _respond_with_error(request, error)
             return
 
-        def answered(code: ErrorCode) -> None:
-            request.respond({"error_code": code} if code else answer)
+        def respond(code: ErrorCode) -> None:
+            request.respond({"error_code": code} if code else response)
 
         if changes:
-            shard.change(group, changes, answered)
+            shard.change(group, changes, respond)
         else:
-            answered(ErrorCode.NONE)
-            shard.settle(group)
+            respond(ErrorCode.NONE)
+            shard.process_events(group)
 
     # ---- ConsumerGroupDescribe
 
     def describe(self, request: Request) -> None:
         message = request.message
-        rows = [self._described(group_id) for group_id in message["group_ids"]]
+        rows = [self._describe_one(group_id) for group_id in message["group_ids"]]
         if message["include_authorized_operations"]:
             for row in rows:
                 if not row.get("error_code"):
                     row["authorized_operations"] = GROUP_OPERATIONS
         request.respond({"groups": rows})
 
-    def _described(self, name: str) -> Message:
+    def _describe_one(self, name: str) -> Message:
         try:
             if self._image.features.get(FEATURE, 0) < 1:
                 raise KafkaError(ErrorCode.UNSUPPORTED_VERSION)
             if not name:
                 raise KafkaError(ErrorCode.INVALID_GROUP_ID)
-            group = _known(self._shards.of(name), name)
+            group = _existing_group(self._shards.for_key(name), name)
         except KafkaError as error:
             return {"group_id": name, "error_code": error.code, "error_message": error.message}
         return {
@@ -121,7 +130,7 @@ class ConsumerRequests:
             "members": [self._member(group, member) for member in group.members.values()],
         }
 
-    def _member(self, group: ConsumerGroup, member: ConsumerMember) -> Message:
+    def _member(self, group: ConsumerGroup, member: ConsumerGroupMember) -> Message:
         return {
             "member_id": member.id,
             "instance_id": member.instance_id,
@@ -136,18 +145,18 @@ class ConsumerRequests:
             "member_type": int(member.classic is None),
         }
 
-    def _named(self, places: Places) -> Message:
+    def _named(self, partitions: PartitionSet) -> Message:
         """Of topics that still exist."""
         topics = self._image.topics
         return {
             "topic_partitions": [
                 {"topic_id": topics[name].id, "topic_name": name, "partitions": numbers}
-                for name, numbers in self._topics.names(places).items()
+                for name, numbers in self._topics.names(partitions).items()
             ]
         }
 
 
-def _read(request: Request) -> Beat:
+def _parse_heartbeat(request: Request) -> MemberHeartbeat:
     """Raises KafkaError."""
     message = request.message
     epoch, member_id = message["member_epoch"], message["member_id"]
@@ -170,10 +179,10 @@ def _read(request: Request) -> Beat:
             _invalid("TopicPartitions must be empty when (re-)joining.")
         if topics is None and regex is None:
             _invalid("Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when (re-)joining.")
-    elif epoch == PAUSED:
+    elif epoch == STATIC_LEAVE_EPOCH:
         if message["instance_id"] is None:
             _invalid("InstanceId can't be null.")
-    elif epoch < LEFT:
+    elif epoch < LEAVE_EPOCH:
         _invalid("MemberEpoch is invalid.")
     assignor = message["server_assignor"]
     if assignor is not None and assignor not in ASSIGNORS:
@@ -184,7 +193,7 @@ def _read(request: Request) -> Beat:
     if regex:
         matcher(regex)
     authorizer = request.connection.authorizer
-    return Beat(
+    return MemberHeartbeat(
         member_id,
         epoch,
         message["instance_id"],
@@ -195,12 +204,12 @@ def _read(request: Request) -> Beat:
         None if topics is None else tuple(sorted(set(topics))),
         regex,
         assignor,
-        None if owned is None else unpack_places(owned),
-        rights=None if authorizer is None else Rights(authorizer, request.principal, request.host),
+        None if owned is None else unpack_partitions(owned),
+        acls=None if authorizer is None else MemberAcls(authorizer, request.principal, request.host),
     )
 
 
-def _known(shard: Shard, name: str, kind: str = "Group") -> ConsumerGroup:
+def _existing_group(shard: GroupShard, name: str, kind: str = "Group") -> ConsumerGroup:
     """Raises KafkaError."""
     group = shard.groups.get(name)
     if group is None:
@@ -214,5 +223,5 @@ def _invalid(reason: str) -> None:
     raise KafkaError(ErrorCode.INVALID_REQUEST, reason)
 
 
-def _refuse(request: Request, error: KafkaError) -> None:
+def _respond_with_error(request: Request, error: KafkaError) -> None:
     request.respond({"error_code": error.code, "error_message": error.message})

@@ -3,13 +3,17 @@
 from functools import partial
 
 from quorate.common.environment import Environment
-from quorate.kafka.coordinator.group.classic.events import Join
+from quorate.kafka.coordinator.group.classic.events import JoinRequest
 from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup
-from quorate.kafka.coordinator.group.consumer.topics import Topics
-from quorate.kafka.coordinator.group.handlers.mixed_membership import SEVERAL_LEAVE, Mixing, answer_leave
+from quorate.kafka.coordinator.group.consumer.topics import TopicResolver
+from quorate.kafka.coordinator.group.handlers.mixed_membership import (
+    BATCHED_LEAVE_FROM,
+    MixedMembership,
+    respond_to_leave,
+)
 from quorate.kafka.coordinator.group.settings import GroupSettings
-from quorate.kafka.coordinator.group.shard import Group, Shard
-from quorate.kafka.coordinator.shards import Shards
+from quorate.kafka.coordinator.group.shard import Group, GroupShard
+from quorate.kafka.coordinator.shards import CoordinatorShards
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError
 
@@ -17,16 +21,18 @@ NAME_MAX = 249
 """Characters of a ``group.instance.id``, as Kafka's clients have it, and of a protocol's name and type."""
 CLIENT_ID_MAX = 255
 """Characters of a client id that are kept, and begin the member's id."""
-_NAMED = 5
+_PROTOCOL_NAMED_FROM = 5
 """From this version of SyncGroup on, members say which protocol they think was chosen."""
 
 
-class Membership:
-    def __init__(self, env: Environment, settings: GroupSettings, topics: Topics, shards: Shards[Shard]) -> None:
+class MembershipApis:
+    def __init__(
+        self, env: Environment, settings: GroupSettings, topics: TopicResolver, shards: CoordinatorShards[GroupShard]
+    ) -> None:
         self._env = env
         self._settings = settings
         self._shards = shards
-        self._mixing = Mixing(env, settings, topics)
+        self._mixed = MixedMembership(env, settings, topics)
 
     def handlers(self) -> dict[Api, Handler]:
         return {
@@ -36,13 +42,13 @@ class Membership:
             Api.LEAVE_GROUP: self.leave,
         }
 
-    def _shard(self, group_id: str) -> Shard:
+    def _shard(self, group_id: str) -> GroupShard:
         """Raises KafkaError."""
         if not group_id:
             raise KafkaError(ErrorCode.INVALID_GROUP_ID)
-        return self._shards.of(group_id)
+        return self._shards.for_key(group_id)
 
-    def _group(self, group_id: str) -> tuple[Shard, Group]:
+    def _group(self, group_id: str) -> tuple[GroupShard, Group]:
         """A group that exists. Raises KafkaError."""
         shard = self._shard(group_id)
         group = shard.groups.get(group_id)
@@ -59,22 +65,22 @@ class Membership:
                 shard, group = self._group(group_id)
             else:
                 shard = self._shard(group_id)
-                group = shard.joined_group(group_id)
+                group = shard.group_for_classic_join(group_id)
         except KafkaError as error:
             request.respond({"error_code": error.code, "member_id": member_id})
             return
         if isinstance(group, ConsumerGroup):
-            shard.when_free(group, partial(self._mixing.join, request, join, shard, group))
+            shard.when_not_busy(group, partial(self._mixed.join, request, join, shard, group))
             return
         group.join(self._env.now(), join)
-        shard.settle(group)
+        shard.process_events(group)
 
-    def join_again(self, request: Request, member_id: str) -> None:
+    def rejoin(self, request: Request, member_id: str) -> None:
         """The group that the member waited in is another one now."""
         request.message["member_id"] = member_id
         self.join(request)
 
-    def _read_join(self, request: Request) -> Join:
+    def _read_join(self, request: Request) -> JoinRequest:
         """Raises KafkaError."""
         header, message = request.header, request.message
         session, rebalance = message["session_timeout_ms"], message["rebalance_timeout_ms"]
@@ -88,7 +94,7 @@ class Membership:
         names = [message["protocol_type"], message["group_instance_id"] or "", *protocols]
         if max(map(len, names)) > NAME_MAX:
             raise KafkaError(ErrorCode.INVALID_REQUEST)
-        return Join(
+        return JoinRequest(
             request,
             header.version,
             message["member_id"],
@@ -105,11 +111,11 @@ class Membership:
         message = request.message
         protocol_type, protocol = message["protocol_type"], message["protocol_name"]
         try:
-            if request.header.version >= _NAMED and (protocol_type is None or protocol is None):
+            if request.header.version >= _PROTOCOL_NAMED_FROM and (protocol_type is None or protocol is None):
                 raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
             shard, group = self._group(message["group_id"])
             if isinstance(group, ConsumerGroup):
-                shard.when_free(group, partial(self._mixing.sync, request, shard, group))
+                shard.when_not_busy(group, partial(self._mixed.sync, request, shard, group))
                 return
             group.sync(
                 self._env.now(),
@@ -124,7 +130,7 @@ class Membership:
         except KafkaError as error:
             request.respond({"error_code": error.code})
         else:
-            shard.settle(group)
+            shard.process_events(group)
 
     def heartbeat(self, request: Request) -> None:
         message = request.message
@@ -132,12 +138,12 @@ class Membership:
         try:
             shard, group = self._group(message["group_id"])
             if isinstance(group, ConsumerGroup):
-                shard.when_free(group, partial(self._mixing.heartbeat, request, shard, group))
+                shard.when_not_busy(group, partial(self._mixed.heartbeat, request, shard, group))
                 return
             group.heartbeat(
                 self._env.now(), message["member_id"], message["group_instance_id"], message["generation_id"]
             )
-            shard.settle(group)
+            shard.process_events(group)
         except KafkaError as error:
             # Members need not know that their coordinator is new.
             code = ErrorCode.NONE if error.code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS else error.code
@@ -145,19 +151,19 @@ class Membership:
 
     def leave(self, request: Request) -> None:
         message = request.message
-        rows = message["members"] if request.header.version >= SEVERAL_LEAVE else [message]
+        rows = message["members"] if request.header.version >= BATCHED_LEAVE_FROM else [message]
         leaving = [(row["member_id"], row.get("group_instance_id")) for row in rows]
         try:
             shard, group = self._group(message["group_id"])
             if isinstance(group, ConsumerGroup):
-                shard.when_free(group, partial(self._mixing.leave, request, leaving, shard, group))
+                shard.when_not_busy(group, partial(self._mixed.leave, request, leaving, shard, group))
                 return
             codes = group.leave(self._env.now(), leaving)
-            shard.settle(group)
+            shard.process_events(group)
         except KafkaError as error:
             if error.code == ErrorCode.UNKNOWN_MEMBER_ID:
                 codes = [error.code] * len(leaving)
             else:
                 request.respond({"error_code": error.code})
                 return
-        answer_leave(request, leaving, codes)
+        respond_to_leave(request, leaving, codes)

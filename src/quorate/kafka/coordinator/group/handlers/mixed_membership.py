@@ -7,27 +7,27 @@ from uuid import UUID
 
 from quorate.common.environment import Environment
 from quorate.errors import RemoteProtocolError
-from quorate.kafka.coordinator.group.classic.events import Join
+from quorate.kafka.coordinator.group.classic.events import JoinRequest
 from quorate.kafka.coordinator.group.classic.group import MEMBER_ID_REQUIRED
-from quorate.kafka.coordinator.group.consumer.group import Beat, ConsumerGroup
-from quorate.kafka.coordinator.group.consumer.members import UNREVOKED, Classic
+from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup, MemberHeartbeat
+from quorate.kafka.coordinator.group.consumer.members import UNREVOKED, ClassicMemberMetadata
 from quorate.kafka.coordinator.group.consumer.migration import SUBSCRIPTION_SCHEMA, classic_assignment
-from quorate.kafka.coordinator.group.consumer.topics import Topics
+from quorate.kafka.coordinator.group.consumer.topics import TopicResolver
 from quorate.kafka.coordinator.group.settings import GroupSettings
-from quorate.kafka.coordinator.group.shard import Shard
+from quorate.kafka.coordinator.group.shard import GroupShard
 from quorate.kafka.coordinator.group.subscription import CONSUMER
 from quorate.kafka.network.request import Request
 from quorate.kafka.protocol import ErrorCode, KafkaError, unpack
 
-SEVERAL_LEAVE = 3
+BATCHED_LEAVE_FROM = 3
 """From this version of LeaveGroup on, several members may leave at once."""
 
 Leaving = list[tuple[str, str | None]]
 """Member id and ``group.instance.id`` of each."""
 
 
-def answer_leave(request: Request, leaving: Leaving, codes: list[ErrorCode]) -> None:
-    if request.header.version < SEVERAL_LEAVE:
+def respond_to_leave(request: Request, leaving: Leaving, codes: list[ErrorCode]) -> None:
+    if request.header.version < BATCHED_LEAVE_FROM:
         request.respond({"error_code": codes[0]})
         return
     rows = [
@@ -37,15 +37,17 @@ def answer_leave(request: Request, leaving: Leaving, codes: list[ErrorCode]) -> 
     request.respond({"members": rows})
 
 
-class Mixing:
+class MixedMembership:
     """JoinGroup, SyncGroup, Heartbeat and LeaveGroup of a group whose coordinator assigns; each is called when the group is free."""
 
-    def __init__(self, env: Environment, settings: GroupSettings, topics: Topics) -> None:
+    def __init__(self, env: Environment, settings: GroupSettings, topics: TopicResolver) -> None:
         self._env = env
         self._settings = settings
         self._topics = topics
 
-    def join(self, request: Request, join: Join, shard: Shard, group: ConsumerGroup, code: ErrorCode) -> None:
+    def join(
+        self, request: Request, join: JoinRequest, shard: GroupShard, group: ConsumerGroup, code: ErrorCode
+    ) -> None:
         member_id = join.member_id
         try:
             _check(code)
@@ -57,37 +59,37 @@ class Mixing:
                 member_id = f"{prefix}-{UUID(int=self._env.random.getrandbits(128), version=4)}"
                 if join.instance_id is None and join.version >= MEMBER_ID_REQUIRED:
                     raise KafkaError(ErrorCode.MEMBER_ID_REQUIRED)
-            beat = self._beat(join, member_id, new=new)
+            heartbeat = self._as_heartbeat(join, member_id, new=new)
             settings = self._settings
             changes, member = group.heartbeat(
-                self._env.now(), beat, self._topics, join.session_timeout, settings.max_consumers
+                self._env.now(), heartbeat, self._topics, join.session_timeout, settings.max_consumers
             )
         except KafkaError as error:
             request.respond({"error_code": error.code, "member_id": member_id})
             return
-        answer = {
+        response = {
             "member_id": member.id,
             "generation_id": member.epoch,
             "protocol_type": CONSUMER,
             "protocol_name": join.protocols[0][0],
         }
 
-        def answered(code: ErrorCode) -> None:
-            request.respond({"error_code": code, "member_id": member_id} if code else answer)
+        def respond(code: ErrorCode) -> None:
+            request.respond({"error_code": code, "member_id": member_id} if code else response)
 
         if changes:
-            shard.change(group, changes, answered)
+            shard.change(group, changes, respond)
         else:
-            answered(ErrorCode.NONE)
-            shard.settle(group)
+            respond(ErrorCode.NONE)
+            shard.process_events(group)
 
-    def _beat(self, join: Join, member_id: str, *, new: bool) -> Beat:
+    def _as_heartbeat(self, join: JoinRequest, member_id: str, *, new: bool) -> MemberHeartbeat:
         """Raises KafkaError."""
         try:
             subscription = unpack(SUBSCRIPTION_SCHEMA, join.protocols[0][1])[2]
         except RemoteProtocolError:
             raise KafkaError(ErrorCode.INCONSISTENT_GROUP_PROTOCOL) from None
-        return Beat(
+        return MemberHeartbeat(
             member_id,
             0 if new else 1,
             join.instance_id,
@@ -98,11 +100,11 @@ class Mixing:
             tuple(sorted(set(subscription["topics"]))),
             None,
             None,
-            self._topics.places(subscription["owned_partitions"]),
-            Classic(join.session_timeout, join.protocols),
+            self._topics.resolve_partitions(subscription["owned_partitions"]),
+            ClassicMemberMetadata(join.session_timeout, join.protocols),
         )
 
-    def sync(self, request: Request, shard: Shard, group: ConsumerGroup, code: ErrorCode) -> None:
+    def sync(self, request: Request, shard: GroupShard, group: ConsumerGroup, code: ErrorCode) -> None:
         message = request.message
         protocol_type, protocol = message["protocol_type"], message["protocol_name"]
         try:
@@ -120,7 +122,7 @@ class Mixing:
         assignment = classic_assignment(member, member.classic, self._topics)
         request.respond({"protocol_type": CONSUMER, "protocol_name": chosen, "assignment": assignment})
 
-    def heartbeat(self, request: Request, shard: Shard, group: ConsumerGroup, code: ErrorCode) -> None:
+    def heartbeat(self, request: Request, shard: GroupShard, group: ConsumerGroup, code: ErrorCode) -> None:
         message = request.message
         try:
             _check(code)
@@ -128,10 +130,12 @@ class Mixing:
             group.classic_heartbeat(self._env.now(), member)
         except KafkaError as error:
             code = error.code
-        shard.settle(group)
+        shard.process_events(group)
         request.respond({"error_code": code})
 
-    def leave(self, request: Request, leaving: Leaving, shard: Shard, group: ConsumerGroup, code: ErrorCode) -> None:
+    def leave(
+        self, request: Request, leaving: Leaving, shard: GroupShard, group: ConsumerGroup, code: ErrorCode
+    ) -> None:
         if code:
             request.respond({"error_code": code})
             return
@@ -146,16 +150,16 @@ class Mixing:
             except KafkaError as error:
                 codes.append(error.code)
 
-        def answered(code: ErrorCode) -> None:
+        def respond(code: ErrorCode) -> None:
             if code:
                 request.respond({"error_code": code})
             else:
-                answer_leave(request, leaving, codes)
+                respond_to_leave(request, leaving, codes)
 
         if gone:
-            shard.change(group, group.without(list(gone)), answered)
+            shard.change(group, group.without(list(gone)), respond)
         else:
-            answered(ErrorCode.NONE)
+            respond(ErrorCode.NONE)
 
 
 def _check(code: ErrorCode) -> None:

@@ -6,9 +6,9 @@ from functools import partial
 from quorate.common.environment import Environment
 from quorate.kafka.coordinator.group.offsets import CommittedOffset, Key
 from quorate.kafka.coordinator.group.settings import GroupSettings
-from quorate.kafka.coordinator.group.shard import Shard
-from quorate.kafka.coordinator.shards import Shards
-from quorate.kafka.coordinator.transaction_verification import Admission
+from quorate.kafka.coordinator.group.shard import GroupShard
+from quorate.kafka.coordinator.shards import CoordinatorShards
+from quorate.kafka.coordinator.transaction_verification import AddPartitionsToTxnManager
 from quorate.kafka.metadata.image import MetadataImage, TopicImage
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
@@ -17,30 +17,30 @@ _UNKNOWN_GROUP = 9
 """From this version of OffsetCommit on, clients understand GROUP_ID_NOT_FOUND."""
 _BY_ID = {Api.OFFSET_COMMIT: 10, Api.TXN_OFFSET_COMMIT: 6}
 """From these versions on, topics go by their ids."""
-_ADDS = 5
+_TV2_FROM = 5
 """From this version of TxnOffsetCommit on, the producer follows ``transaction.version`` 2, and has not added the group to its transaction."""
 _METADATA_BYTES = 32_767
 
 Offsets = list[tuple[Key, CommittedOffset]]
 
-_FOR_EVER = (1 << 63) - 1
+_TIMESTAMP_MAX = (1 << 63) - 1
 """The last millisecond that a record can name."""
 
 
-class Commits:
+class OffsetCommitApis:
     def __init__(
         self,
         env: Environment,
         settings: GroupSettings,
         image: MetadataImage,
-        shards: Shards[Shard],
-        admission: Admission,
+        shards: CoordinatorShards[GroupShard],
+        verifier: AddPartitionsToTxnManager,
     ) -> None:
         self._env = env
         self._settings = settings
         self._image = image
         self._shards = shards
-        self._admission = admission
+        self._verifier = verifier
 
     def handlers(self) -> dict[Api, Handler]:
         return {Api.OFFSET_COMMIT: self.commit, Api.TXN_OFFSET_COMMIT: self.commit_in_transaction}
@@ -48,60 +48,60 @@ class Commits:
     def commit(self, request: Request) -> None:
         message = request.message
         now, retention = self._env.wall_ms(), message["retention_time_ms"]
-        offsets, answered = self._read(request, now, min(now + retention, _FOR_EVER) if retention >= 0 else -1)
+        offsets, respond = self._read(request, now, min(now + retention, _TIMESTAMP_MAX) if retention >= 0 else -1)
         if not offsets:
-            answered(ErrorCode.NONE)
+            respond(ErrorCode.NONE)
             return
         try:
-            shard = self._shards.of(message["group_id"])
+            shard = self._shards.for_key(message["group_id"])
             unknown = ErrorCode.GROUP_ID_NOT_FOUND if request.header.version >= _UNKNOWN_GROUP else None
             self._check(shard, message, unknown or ErrorCode.ILLEGAL_GENERATION, transactional=False)
         except KafkaError as error:
-            answered(error.code)
+            respond(error.code)
         else:
-            shard.commit(offsets, answered)
+            shard.commit(offsets, respond)
 
     def commit_in_transaction(self, request: Request) -> None:
         message, version = request.message, request.header.version
-        offsets, answer = self._read(request, self._env.wall_ms(), -1)
+        offsets, send_response = self._read(request, self._env.wall_ms(), -1)
 
-        def answered(code: ErrorCode) -> None:
+        def respond(code: ErrorCode) -> None:
             if code == ErrorCode.COORDINATOR_LOAD_IN_PROGRESS and version < 2:
                 code = ErrorCode.COORDINATOR_NOT_AVAILABLE
-            answer(code)
+            send_response(code)
 
         if not offsets:
-            answered(ErrorCode.NONE)
+            respond(ErrorCode.NONE)
             return
         producer_id, epoch = message["producer_id"], message["producer_epoch"]
 
-        def admitted(shard: Shard, code: ErrorCode) -> None:
+        def verified(shard: GroupShard, code: ErrorCode) -> None:
             try:
                 if code:
-                    raise KafkaError(_refusal(code, version))
+                    raise KafkaError(_verification_error(code, version))
                 known = shard.replica.log.producers.states.get(producer_id)
                 if known is not None and epoch < known.epoch:
                     raise KafkaError(ErrorCode.INVALID_PRODUCER_EPOCH)
                 self._check(shard, message, ErrorCode.ILLEGAL_GENERATION, transactional=True)
             except KafkaError as error:
-                answered(error.code)
+                respond(error.code)
             else:
-                shard.commit_in_transaction(producer_id, epoch, offsets, answered)
+                shard.commit_in_transaction(producer_id, epoch, offsets, respond)
 
         try:
             if not message["group_id"]:
                 raise KafkaError(ErrorCode.INVALID_GROUP_ID)
-            shard = self._shards.of(message["group_id"])
+            shard = self._shards.for_key(message["group_id"])
         except KafkaError as error:
-            answered(error.code)
+            respond(error.code)
         else:
-            self._admission.admit(
+            self._verifier.verify_partition(
                 shard.replica,
                 message["transactional_id"],
                 producer_id,
                 epoch,
-                version >= _ADDS,
-                partial(admitted, shard),
+                version >= _TV2_FROM,
+                partial(verified, shard),
             )
 
     def _read(self, request: Request, now: int, expiry: int) -> tuple[Offsets, Callable[[ErrorCode], None]]:
@@ -111,16 +111,16 @@ class Commits:
         by_id = request.header.version >= _BY_ID[request.header.api]
         offsets: Offsets = []
         accepted: list[Message] = []
-        answer: list[Message] = []
-        for asked in message["topics"]:
+        response: list[Message] = []
+        for requested in message["topics"]:
             topic: TopicImage | None
             if by_id:
-                topic, unknown = self._image.topic_ids.get(asked["topic_id"]), ErrorCode.UNKNOWN_TOPIC_ID
+                topic, unknown = self._image.topic_ids.get(requested["topic_id"]), ErrorCode.UNKNOWN_TOPIC_ID
             else:
-                topic, unknown = self._image.topics.get(asked["name"]), ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+                topic, unknown = self._image.topics.get(requested["name"]), ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
             rows: list[Message] = []
-            answer.append({"name": asked["name"], "topic_id": asked["topic_id"], "partitions": rows})
-            for row in asked["partitions"]:
+            response.append({"name": requested["name"], "topic_id": requested["topic_id"], "partitions": rows})
+            for row in requested["partitions"]:
                 number, metadata = row["partition_index"], row["committed_metadata"] or ""
                 result = {"partition_index": number, "error_code": ErrorCode.NONE}
                 rows.append(result)
@@ -135,14 +135,14 @@ class Commits:
                     )
                     offsets.append(((group_id, topic.name, number), offset))
 
-        def answered(code: ErrorCode) -> None:
+        def respond(code: ErrorCode) -> None:
             for result in accepted:
                 result["error_code"] = code
-            request.respond({"topics": answer})
+            request.respond({"topics": response})
 
-        return offsets, answered
+        return offsets, respond
 
-    def _check(self, shard: Shard, message: Message, unknown: ErrorCode, *, transactional: bool) -> None:
+    def _check(self, shard: GroupShard, message: Message, unknown: ErrorCode, *, transactional: bool) -> None:
         """Whether who asks may commit offsets of that group; one without a generation makes it. Raises KafkaError: ``unknown`` if there is no such group."""
         generation = message["generation_id_or_member_epoch"]
         group = shard.groups.get(message["group_id"])
@@ -157,10 +157,10 @@ class Commits:
             generation,
             transactional=transactional,
         )
-        shard.settle(group)
+        shard.process_events(group)
 
 
-def _refusal(code: ErrorCode, version: int) -> ErrorCode:
+def _verification_error(code: ErrorCode, version: int) -> ErrorCode:
     """What a client of that version of TxnOffsetCommit is told when the transaction's coordinator refuses."""
     if code == ErrorCode.TRANSACTION_ABORTABLE and version < 4:
         return ErrorCode.INVALID_TXN_STATE

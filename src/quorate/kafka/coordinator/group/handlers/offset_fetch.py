@@ -3,16 +3,16 @@
 from quorate.kafka.coordinator.group.classic.rebalance import DEAD, EMPTY
 from quorate.kafka.coordinator.group.consumer.group import ConsumerGroup
 from quorate.kafka.coordinator.group.offsets import NO_OFFSET, CommittedOffset, Key, topic_deleted
-from quorate.kafka.coordinator.group.shard import Shard
+from quorate.kafka.coordinator.group.shard import GroupShard
 from quorate.kafka.coordinator.group.subscription import CONSUMER
-from quorate.kafka.coordinator.shards import Shards
+from quorate.kafka.coordinator.shards import CoordinatorShards
 from quorate.kafka.metadata.image import MetadataImage
 from quorate.kafka.network.request import Handler, Request
 from quorate.kafka.protocol import Api, ErrorCode, KafkaError, Message
 
 BY_ID = 10
 """From this version of OffsetFetch on, topics go by their ids."""
-_SEVERAL_GROUPS = 8
+_BATCHED_FROM = 8
 """From this version of OffsetFetch on, it asks for several groups."""
 _MEMBERS = 9
 """From this version of OffsetFetch on, members of the newer protocol say who they are."""
@@ -20,8 +20,8 @@ _GROUP_ERRORS = 2
 """From this version of OffsetFetch on, its answer has room for an error of the whole group."""
 
 
-class Lookups:
-    def __init__(self, image: MetadataImage, shards: Shards[Shard]) -> None:
+class OffsetFetchApis:
+    def __init__(self, image: MetadataImage, shards: CoordinatorShards[GroupShard]) -> None:
         self._image = image
         self._shards = shards
 
@@ -33,27 +33,27 @@ class Lookups:
     def fetch(self, request: Request) -> None:
         message, version = request.message, request.header.version
         stable = message["require_stable"]
-        if version >= _SEVERAL_GROUPS:
+        if version >= _BATCHED_FROM:
             request.respond({"groups": [self._fetch(group, version, stable) for group in message["groups"]]})
             return
-        answer = self._fetch(message, version, stable)
-        code = answer["error_code"]
+        response = self._fetch(message, version, stable)
+        code = response["error_code"]
         if code and version < _GROUP_ERRORS:
-            answer["topics"] = [
+            response["topics"] = [
                 {
-                    "name": asked["name"],
-                    "partitions": [_row(number, None, code) for number in asked["partition_indexes"]],
+                    "name": requested["name"],
+                    "partitions": [_row(number, None, code) for number in requested["partition_indexes"]],
                 }
-                for asked in message["topics"]
+                for requested in message["topics"]
             ]
-        del answer["group_id"]
-        request.respond(answer)
+        del response["group_id"]
+        request.respond(response)
 
     def _fetch(self, message: Message, version: int, stable: bool) -> Message:
         """The offsets of one group; ``topics`` None: all of them."""
         group_id = message["group_id"]
         try:
-            shard = self._shards.of(group_id)
+            shard = self._shards.for_key(group_id)
             group = shard.groups.get(group_id)
             if version >= _MEMBERS and isinstance(group, ConsumerGroup):
                 group.check_fetch(message["member_id"], message["member_epoch"])
@@ -72,10 +72,10 @@ class Lookups:
                         else {"topic_id": topic.id, "partitions": rows}
                     )
             return {"group_id": group_id, "topics": topics, "error_code": ErrorCode.NONE}
-        for asked in message["topics"]:
-            numbers = asked["partition_indexes"]
+        for requested in message["topics"]:
+            numbers = requested["partition_indexes"]
             if version < BY_ID:
-                name = asked["name"]
+                name = requested["name"]
                 topics.append(
                     {
                         "name": name,
@@ -83,17 +83,17 @@ class Lookups:
                     }
                 )
                 continue
-            topic = self._image.topic_ids.get(asked["topic_id"])
+            topic = self._image.topic_ids.get(requested["topic_id"])
             rows = [
                 _row(number, None, ErrorCode.UNKNOWN_TOPIC_ID)
                 if topic is None
                 else self._find(shard, (group_id, topic.name, number), stable)
                 for number in numbers
             ]
-            topics.append({"topic_id": asked["topic_id"], "partitions": rows})
+            topics.append({"topic_id": requested["topic_id"], "partitions": rows})
         return {"group_id": group_id, "topics": topics, "error_code": ErrorCode.NONE}
 
-    def _find(self, shard: Shard, key: Key, stable: bool) -> Message:
+    def _find(self, shard: GroupShard, key: Key, stable: bool) -> Message:
         if stable and shard.offsets.unstable(key):
             return _row(key[2], None, ErrorCode.UNSTABLE_OFFSET_COMMIT)
         offset = shard.offsets.get(key)
@@ -109,7 +109,7 @@ class Lookups:
         try:
             if not group_id:
                 raise KafkaError(ErrorCode.INVALID_GROUP_ID)
-            shard = self._shards.of(group_id)
+            shard = self._shards.for_key(group_id)
             group = shard.groups.get(group_id)
             if group is None or group.state == DEAD:
                 raise KafkaError(ErrorCode.GROUP_ID_NOT_FOUND)
@@ -119,13 +119,13 @@ class Lookups:
             request.respond({"error_code": error.code})
             return
         keys: list[Key] = []
-        answer: list[Message] = []
-        for asked in message["topics"]:
-            name = asked["name"]
+        response: list[Message] = []
+        for requested in message["topics"]:
+            name = requested["name"]
             topic = self._image.topics.get(name)
             used = group.consumes(name)
             rows = []
-            for row in asked["partitions"]:
+            for row in requested["partitions"]:
                 number = row["partition_index"]
                 key = (group_id, name, number)
                 code = ErrorCode.NONE
@@ -136,12 +136,12 @@ class Lookups:
                 elif shard.offsets.get(key) is not None or shard.offsets.unstable(key):
                     keys.append(key)
                 rows.append({"partition_index": number, "error_code": code})
-            answer.append({"name": name, "partitions": rows})
+            response.append({"name": name, "partitions": rows})
 
-        def answered(code: ErrorCode) -> None:
-            request.respond({"error_code": code} if code else {"topics": answer})
+        def respond(code: ErrorCode) -> None:
+            request.respond({"error_code": code} if code else {"topics": response})
 
-        shard.delete_offsets(keys, answered)
+        shard.delete_offsets(keys, respond)
 
 
 def _row(number: int, offset: CommittedOffset | None, code: ErrorCode) -> Message:
