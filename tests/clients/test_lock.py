@@ -16,7 +16,7 @@ from tests.support.kvcluster import KvCluster
 from tests.support.processes import wait_until
 
 from quorate.registry.client.aio import Client as AsyncClient
-from quorate.registry.client.errors import NotAcquired, Refused
+from quorate.registry.client.errors import LockTimeoutError, RequestRejectedError
 from quorate.registry.client.sync import Client
 
 PATIENCE = 30.0
@@ -89,7 +89,7 @@ def test_another_holder(addresses: str) -> None:
         with client.lock("held") as lock:
             status, _, errors = ended(started(addresses, "--wait", "0.5s", "held", "true"))
             assert (status, errors) == (1, "quorate: lock held: not free within 0.5 s\n")
-            with pytest.raises(NotAcquired):
+            with pytest.raises(LockTimeoutError):
                 client.lock("held", wait=0.2)
             waiting = started(addresses, "held", "echo", "mine")
             wait_until(lambda: len(_consul(addresses).session.list()[1]) == 2, PATIENCE, "the other one waits")
@@ -101,11 +101,11 @@ def test_a_lock_that_two_may_hold(addresses: str, tmp_path: Path) -> None:
     with Client(addresses) as client:
         with client.lock("two", limit=2, value="a"), client.lock("two", limit=2, value="b") as second:
             assert client.holders("two") == ["a", "b"]
-            with pytest.raises(NotAcquired):
+            with pytest.raises(LockTimeoutError):
                 client.lock("two", limit=2, wait=0.2)
-            with pytest.raises(Refused, match="its limit is 2, not 3"):
+            with pytest.raises(RequestRejectedError, match="its limit is 2, not 3"):
                 client.lock("two", limit=3)
-            with pytest.raises(Refused, match="as something else"):
+            with pytest.raises(RequestRejectedError, match="as something else"):
                 client.lock("two", wait=1)
             waiting = started(addresses, "--limit", "2", "two", "echo", "mine")
             wait_until(lambda: len(_consul(addresses).session.list()[1]) == 3, PATIENCE, "the third one waits")
@@ -145,7 +145,7 @@ def test_consul_s_own_semaphore(addresses: str) -> None:
             assert theirs.stdout is not None
             assert theirs.stdout.readline() == "on\n"
             assert len(client.holders("both")) == 2
-            with pytest.raises(NotAcquired):
+            with pytest.raises(LockTimeoutError):
                 client.lock("both", limit=2, wait=0.2)
             assert not ours.lost
         finally:
@@ -237,7 +237,7 @@ def test_a_lock_outlives_its_member(cluster: KvCluster) -> None:
             cluster.kill(1)
             await asyncio.sleep(11.0)
             assert not lock.lost.is_set()
-            with pytest.raises(NotAcquired):
+            with pytest.raises(LockTimeoutError):
                 await client.lock("moved", wait=0.5)
 
     try:
@@ -256,7 +256,7 @@ def test_no_member_to_be_reached(cluster: KvCluster) -> None:
             cluster.signal(2, signal.SIGSTOP)
             try:
                 await asyncio.wait_for(lock.lost.wait(), PATIENCE)
-                with pytest.raises(NotAcquired):
+                with pytest.raises(LockTimeoutError):
                     await other.lock("cut", wait=1.0)
             finally:
                 cluster.signal(2, signal.SIGCONT)
@@ -287,7 +287,7 @@ def test_consuls_own_lock_is_excluded(addresses: str, tmp_path: Path) -> None:
         assert theirs.stdout is not None
         assert theirs.stdout.readline() == "on\n"
         try:
-            with pytest.raises(NotAcquired):
+            with pytest.raises(LockTimeoutError):
                 client.lock("shared", wait=0.3)
         finally:
             release.touch()

@@ -20,7 +20,7 @@ from tests.support.snippets import DOCS, snippet
 from quorate.cli.main import main
 from quorate.errors import UsageError
 from quorate.registry.client.aio import Client as AsyncClient
-from quorate.registry.client.errors import Refused, Unreachable
+from quorate.registry.client.errors import RequestRejectedError, UnreachableError
 from quorate.registry.client.records import ServiceInstance
 from quorate.registry.client.sync import Client
 
@@ -150,18 +150,21 @@ def test_after_a_fork(nodes: RegistryNodes) -> None:
 
 
 def test_refusals(nodes: RegistryNodes, tmp_path: Path) -> None:
-    with Client("127.0.0.1:1", timeout=0.5) as client, pytest.raises(Unreachable, match=r"127.0.0.1:1: .*refused"):
+    with Client("127.0.0.1:1", timeout=0.5) as client, pytest.raises(UnreachableError, match=r"127.0.0.1:1: .*refused"):
         client.services()
     with pytest.raises(UsageError, match="'nowhere' is not the address of a member, expected host:port"):
         Client("nowhere")
-    with Client(nodes.http) as client, pytest.raises(Refused, match=r"no key-value store, .* a table \[kv\]"):
+    with (
+        Client(nodes.http) as client,
+        pytest.raises(RequestRejectedError, match=r"no key-value store, .* a table \[kv\]"),
+    ):
         client.lock("x")
     with Client(nodes.http) as client, pytest.raises(UsageError, match=r"'a/\.\.' is not a name for a lock"):
         client.lock("a/..")
     with (
         KvCluster(tmp_path, 1) as cluster,
         Client(cluster.http(1)) as client,
-        pytest.raises(Refused, match=r"no service registry: .* \[registry\]"),
+        pytest.raises(RequestRejectedError, match=r"no service registry: .* \[registry\]"),
     ):
         client.register("x")
 

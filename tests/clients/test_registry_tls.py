@@ -15,7 +15,7 @@ from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import wait_until
 from tests.support.registrynodes import RegistryNode, refusals
 
-from quorate.registry.client.errors import Unreachable
+from quorate.registry.client.errors import UnreachableError
 from quorate.registry.client.sync import Client
 
 PATIENCE = 30
@@ -108,5 +108,5 @@ def test_members_tell_one_another_of_heartbeats(secured: Secured) -> None:
 
 def test_nobody_without_a_certificate_is_served(secured: Secured) -> None:
     for context in (secured.nameless, None):
-        with Client(secured.addresses, timeout=1.0, tls=context) as client, pytest.raises(Unreachable):
+        with Client(secured.addresses, timeout=1.0, tls=context) as client, pytest.raises(UnreachableError):
             client.services()

@@ -17,7 +17,7 @@ from tests.support.ensembles import THEIRS_IN_SOAK
 from tests.support.processes import wait_until
 from tests.support.registrynodes import RegistryNodes, refusals
 
-from quorate.registry.client.errors import Refused
+from quorate.registry.client.errors import RequestRejectedError
 from quorate.registry.client.sync import Client
 
 TTL = 4
@@ -67,9 +67,9 @@ def ask(address: str, method: str, path: str, body: object, token: str = "secret
 def test_nobody_without_a_token_is_served(nodes: RegistryNodes) -> None:
     with Client(nodes.http) as client:
         assert client.services() == {}
-        with pytest.raises(Refused, match="Permission denied: Missing service:write on web"):
+        with pytest.raises(RequestRejectedError, match="Permission denied: Missing service:write on web"):
             client.define("web", port=80)
-    with Client(nodes.http, token="wrong") as client, pytest.raises(Refused, match="ACL not found"):
+    with Client(nodes.http, token="wrong") as client, pytest.raises(RequestRejectedError, match="ACL not found"):
         client.services()
     assert opened(nodes, "/v1/status/leader") == 200
 

@@ -13,7 +13,7 @@ from tests.support import soaking
 from tests.support.registrynodes import RegistryNodes
 
 from quorate.consul.dns.names import question
-from quorate.consul.dns.server import NameServer
+from quorate.consul.dns.server import DnsServer
 
 SEED = soaking.seed("QUORATE_FUZZ_SEED")
 ODD: list[Any] = [None, True, 0, -1, 1 << 70, 1.5, "", "x", "10s", "\x00\ud800é", "a/b c", [], ["x"], [None], {}, {"a": "b"}, {"a": {}}, [{}], "127.0.0.1", "::1", "passing"]  # fmt: skip
@@ -76,7 +76,7 @@ class _Nobody:
 
 def test_no_datagram_is_an_error() -> None:
     draw = random.Random(SEED)
-    server = NameServer(_Nobody(), _Nobody())  # type: ignore[arg-type]
+    server = DnsServer(_Nobody(), _Nobody())  # type: ignore[arg-type]
     whole = dns.message.make_query("_web._tcp.service.consul", "SRV", use_edns=0).to_wire()
     for _ in range(20_000):
         query = bytearray(whole)

@@ -20,7 +20,7 @@ from tests.support import soaking
 from tests.support.kvcluster import KEY, PATIENCE, KvCluster, prove
 from tests.support.processes import wait_until
 
-from quorate.consul.kv.json import items_answer, session_shape, sessions_of
+from quorate.consul.kv.json import items_response, session_json, sessions_of
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands, validation, wire
 from quorate.kv.protocol.results import Result, unpack_result
@@ -224,9 +224,9 @@ def test_whatever_the_store_takes_it_applies_alike_and_can_show() -> None:
                 other = restorer.machine
                 assert other.digest() == one.digest(), seed
             shown = [(item, one.leases) for item in one.store.range(b"", b"", one.store.revision, 0)[0]]
-            items_answer(shown, 1, leaderless_ms=0)
+            items_response(shown, 1, leaderless_ms=0)
             for lease in sessions_of(one.leases.values()):
-                session_shape(lease)
+                session_json(lease)
 
 
 def _written(sock: socket.socket, data: bytes) -> Result:

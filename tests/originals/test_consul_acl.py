@@ -19,7 +19,7 @@ from tests.support.ensembles import OURS, Ensemble
 from tests.support.processes import ServerProcess, free_ports, wait_until
 
 from quorate.consul.kv.settings import ConsulSettings
-from quorate.consul.query.prepared_queries import QueryFamily
+from quorate.consul.query.prepared_queries import QueryEndpoints
 from quorate.consul.registry_endpoints import endpoints as registry_endpoints
 from quorate.consul.store_endpoints import endpoints as store_endpoints
 
@@ -279,7 +279,7 @@ def test_a_token_may_do_what_it_may_at_consul(name: str, servers: tuple[Server, 
 def test_no_path_tells_a_client_without_rights_anything(servers: tuple[Server, Server]) -> None:
     """Also one that is added later and looks at no rights."""
     nothing = MagicMock()
-    paths = {**registry_endpoints(nothing, QueryFamily(nothing)), **store_endpoints(nothing, ConsulSettings())}
+    paths = {**registry_endpoints(nothing, QueryEndpoints(nothing)), **store_endpoints(nothing, ConsulSettings())}
     names = ("db", "dbx", "ext", "any", "db/a", "?recurse", "db-query/execute", "{query}", "{session}")
     told = {}
     for path, endpoint in paths.items():

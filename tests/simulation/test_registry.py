@@ -5,10 +5,10 @@ from collections.abc import Callable, Sequence
 import pytest
 from tests.support.simulating import found_again, fresh, passed
 
-from quorate.registry.catalog.tree_cache import Mirror
+from quorate.registry.catalog.tree_cache import TreeCache
 from quorate.registry.catalog.writer import _Change
-from quorate.registry.health.links import Answered, Question
-from quorate.registry.health.monitor import Health
+from quorate.registry.health.links import CheckMessage, ReplyCallback
+from quorate.registry.health.monitor import HealthMonitor
 from quorate.registry.health.witnesses import Witnesses
 from quorate.simulation.registry.run import SIMULATION
 
@@ -62,14 +62,14 @@ def test_a_trace_changes_nothing() -> None:
         assert SIMULATION.run(seed, None, True).digest == SIMULATION.run(seed).digest
 
 
-def _confirmed_unseen(mirror: Mirror, done: Callable[[bool], None]) -> None:
+def _confirmed_unseen(mirror: TreeCache, done: Callable[[bool], None]) -> None:
     done(mirror.connected)
 
 
 @pytest.mark.parametrize(
     ("where", "name", "bug", "seeds", "found"),
     [
-        (Mirror, "after", _confirmed_unseen, (2, 5), "consistency"),
+        (TreeCache, "after", _confirmed_unseen, (2, 5), "consistency"),
         (_Change, "_unless_old", _Change._end, (13,), "consistency"),
     ],
 )
@@ -80,24 +80,24 @@ def test_bugs_that_are_planted_are_found(
     assert found in {SIMULATION.run(seed).failure.partition(":")[0] for seed in seeds}
 
 
-_tell, _poll, _vouch = Witnesses.tell, Witnesses.poll, Health.vouch
+_tell, _poll, _vouch = Witnesses.broadcast, Witnesses.poll, HealthMonitor.vouch
 
 
-def _no_witness(witnesses: Witnesses, heartbeat: Question, witnessed: Answered) -> None:
+def _no_witness(witnesses: Witnesses, heartbeat: CheckMessage, witnessed: ReplyCallback) -> None:
     _tell(witnesses, heartbeat, lambda _: None)
     witnessed(True)
 
 
-def _vote_forgotten(health: Health, heartbeat: Question) -> bool:
+def _vote_forgotten(health: HealthMonitor, heartbeat: CheckMessage) -> bool:
     health._voted.clear()
     return _vouch(health, heartbeat)
 
 
-def _no_other_vote(witnesses: Witnesses, expiry: Question, ttl: int, decided: Answered) -> None:
+def _no_other_vote(witnesses: Witnesses, expiry: CheckMessage, ttl: int, decided: ReplyCallback) -> None:
     decided(witnesses._vote(expiry))
 
 
-def _every_vote(witnesses: Witnesses, expiry: Question, ttl: int, decided: Answered) -> None:
+def _every_vote(witnesses: Witnesses, expiry: CheckMessage, ttl: int, decided: ReplyCallback) -> None:
     witnesses._alone = dict.fromkeys(witnesses._links, witnesses._env.now())
     _poll(witnesses, expiry, ttl, decided)
 
@@ -105,8 +105,8 @@ def _every_vote(witnesses: Witnesses, expiry: Question, ttl: int, decided: Answe
 @pytest.mark.parametrize(
     ("where", "name", "bug", "seeds", "found"),
     [
-        (Witnesses, "tell", _no_witness, (2, 7), "health"),
-        (Health, "vouch", _vote_forgotten, (1, 5), "health"),
+        (Witnesses, "broadcast", _no_witness, (2, 7), "health"),
+        (HealthMonitor, "vouch", _vote_forgotten, (1, 5), "health"),
         (Witnesses, "poll", _no_other_vote, (1, 4), "health"),
         (Witnesses, "poll", _every_vote, (1, 2), "lateness"),
     ],

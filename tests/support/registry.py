@@ -27,14 +27,14 @@ async def call(ask: Callable[..., None], *arguments: Any) -> Any:
 
 async def fresh(registry: Registry) -> None:
     """Wait until the member's catalogue has all that was written before."""
-    while not await call(registry.freshen):  # noqa: ASYNC110
+    while not await call(registry.sync_read):  # noqa: ASYNC110
         await asyncio.sleep(0.01)
 
 
 def hold_write(registry: Registry, after: int = 0) -> asyncio.Future[Callable[[], None]]:
     """Hold back the next request of the member's changes, once ``after`` others have passed. The future gets the call that sends it."""
     held: asyncio.Future[Callable[[], None]] = asyncio.get_running_loop().create_future()
-    ask, numbers = registry._ensemble.ask, count()
+    ask, numbers = registry._ensemble.submit, count()
 
     def holding(request: Request, done: Done) -> None:
         if next(numbers) == after:
@@ -42,7 +42,7 @@ def hold_write(registry: Registry, after: int = 0) -> asyncio.Future[Callable[[]
         else:
             ask(request, done)
 
-    registry._ensemble.ask = holding  # type: ignore[method-assign]
+    registry._ensemble.submit = holding  # type: ignore[method-assign]
     return held
 
 
@@ -80,7 +80,7 @@ def run(ensemble: Ensemble, main: Callable[[Registry, Registry], Coroutine[Any, 
             await main(*registries)
         finally:
             running = [registry for registry in registries if not registry.stopped]
-            for key in list(running[0].catalogue.all()):
+            for key in list(running[0].catalog.all()):
                 await call(running[0].deregister, key)
             for registry in running:
                 await stop(registry)

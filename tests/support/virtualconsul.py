@@ -8,7 +8,7 @@ from urllib.parse import parse_qsl
 
 from quorate.common.environment import Environment
 from quorate.consul.http.router import Endpoint, Router
-from quorate.consul.kv.backend import Backend
+from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.forwarder import Forwarder
 from quorate.consul.kv.settings import ConsulSettings
 from quorate.consul.store_endpoints import endpoints
@@ -99,7 +99,7 @@ class VirtualConsul:
             shards.append(shard)
         front.serve(shards)
         env.listen("", CLIENTS, front.accept)
-        backend = Backend(env, front, Forwarder(env, lambda: clients), f"node-{sid}")
+        backend = KvBackend(env, front, Forwarder(env, lambda: clients), f"node-{sid}")
         self.routers[sid] = Router({**endpoints(backend, ConsulSettings()), **self._others(env)})
 
     def cut_off(self, sid: int) -> None:

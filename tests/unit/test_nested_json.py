@@ -24,5 +24,5 @@ def test_in_a_decision() -> None:
 
 def test_in_a_node_that_the_registry_watches() -> None:
     assert curator._fields(NESTED) is None
-    with pytest.raises(records.BadRecord):
+    with pytest.raises(records.InvalidRecordError):
         records._loaded(NESTED, records.Instance, (), ())

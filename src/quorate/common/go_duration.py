@@ -7,7 +7,7 @@ _PART = re.compile(r"(\d+(?:\.\d*)?|\.\d+)(ns|us|µs|ms|s|m|h)")
 _NUMBER = re.compile(r"\d+(\.\d*)?|\.\d+")
 
 
-def duration(text: str) -> int:
+def parse_duration(text: str) -> int:
     """Nanoseconds of a duration in Go's notation, "1m30s". Raises ValueError with Go's words."""
     unsigned = text[1:] if text[:1] in ("+", "-") else text
     if unsigned == "0":
@@ -23,7 +23,7 @@ def duration(text: str) -> int:
     return -int(total) if text.startswith("-") else int(total)
 
 
-def go_duration(ns: int) -> str:
+def format_duration(ns: int) -> str:
     """As Go prints it: "500ms", "1.5s", "1m0s", "24h0m0s"."""
     if ns < 10**9:
         return f"{ns / 10**6:g}ms" if ns else "0s"

@@ -3,16 +3,16 @@
 import json
 from collections.abc import Mapping
 
-from quorate.consul.acl.resolver import Access
+from quorate.consul.acl.resolver import AclResolver
 from quorate.consul.acl_api import static_endpoints
 from quorate.consul.agent.status import AGENT_SELF
-from quorate.consul.http.responses import answer
+from quorate.consul.http.responses import json_response
 from quorate.consul.http.router import Endpoint, Router
 from quorate.net.http.message import Request, Response
 
 
 def create_router(
-    access: Access, *, store: Mapping[str, Endpoint] | None = None, registry: Mapping[str, Endpoint] | None = None
+    access: AclResolver, *, store: Mapping[str, Endpoint] | None = None, registry: Mapping[str, Endpoint] | None = None
 ) -> Router:
     """Return the router for a node that runs the key-value store, the registry or both.
 
@@ -34,9 +34,9 @@ def _combine_agent_self(store: Endpoint, registry: Endpoint) -> Endpoint:
     """Return the registry's ``/v1/agent/self`` with the store's settings added."""
 
     def agent_self(request: Request, rest: str) -> Response:
-        responses = [store.answer(request, rest), registry.answer(request, rest)]
+        responses = [store.handler(request, rest), registry.handler(request, rest)]
         settings, agent = (json.loads(response.body) for response in responses if isinstance(response, Response))
         config = {**settings["Config"], **agent["Config"]}
-        return answer({**agent, "Config": config, "DebugConfig": settings["DebugConfig"]})
+        return json_response({**agent, "Config": config, "DebugConfig": settings["DebugConfig"]})
 
     return Endpoint("GET", agent_self)

@@ -9,7 +9,7 @@ DECODE_FAILED: Final = "Request decode failed"
 """The prefix of Consul's errors for a malformed request body."""
 
 
-class Refusal(Exception):
+class HttpError(Exception):
     """An error that is sent to the client with ``status`` and its text as the body. Consul calls it ``HTTPError``."""
 
     def __init__(self, status: int, text: str) -> None:

@@ -7,8 +7,8 @@ from typing import Final
 
 from quorate.cluster.services.table import Address
 from quorate.common.environment import Environment
-from quorate.consul.catalog.backend import Backend
-from quorate.consul.errors import Refusal
+from quorate.consul.catalog.backend import CatalogBackend
+from quorate.consul.errors import HttpError
 from quorate.dashboard.members import Members
 from quorate.dashboard.services import Services
 from quorate.net.http.message import Pending, Request, Response, method_not_allowed
@@ -27,7 +27,7 @@ _HEADERS: Final = (
 class Page:
     """``members``: as ``Members`` takes them."""
 
-    def __init__(self, env: Environment, backend: Backend, members: Mapping[str, Sequence[Address]]) -> None:
+    def __init__(self, env: Environment, backend: CatalogBackend, members: Mapping[str, Sequence[Address]]) -> None:
         self._members = Members(env, members)
         self._services = Services(backend)
 
@@ -47,7 +47,7 @@ class Page:
                 return self._services.all(request)
             if path.startswith(f"{_SERVICES}/"):
                 return self._services.one(request, path[len(_SERVICES) + 1 :])
-        except Refusal as error:
+        except HttpError as error:
             return error.response()
         return None
 

@@ -6,7 +6,7 @@ Both are blocking reads like Consul's: with ``?index=`` they are answered when s
 from collections import Counter
 from typing import Any
 
-from quorate.consul.catalog.backend import Backend, packed
+from quorate.consul.catalog.backend import CatalogBackend, encode_json
 from quorate.consul.catalog.blocking_queries import read_list
 from quorate.net.http.message import Pending, Request
 from quorate.registry.catalog.catalog import Service
@@ -14,31 +14,31 @@ from quorate.registry.catalog.records import CRITICAL, PASSING, WARNING, Instanc
 
 
 class Services:
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: CatalogBackend) -> None:
         self._backend = backend
 
     def all(self, request: Request) -> Pending:
         """Raises Refusal."""
-        catalog = self._backend.catalogue
+        catalog = self._backend.catalog
 
-        def query() -> tuple[int, Any]:
+        def reader() -> tuple[int, Any]:
             index = catalog.index
-            return index, lambda: self._backend.cached(("page",), index, lambda: packed(self._list()))
+            return index, lambda: self._backend.cached(("page",), index, lambda: encode_json(self._list()))
 
-        return read_list(self._backend, request, None, query, None)
+        return read_list(self._backend, request, None, reader, None)
 
     def one(self, request: Request, name: str) -> Pending:
         """Raises Refusal."""
-        catalog = self._backend.catalogue
+        catalog = self._backend.catalog
 
-        def query() -> tuple[int, Any]:
+        def reader() -> tuple[int, Any]:
             found = catalog.instances(name)
-            return catalog.index_of(name), lambda: packed([_instance(instance) for instance in found])
+            return catalog.index_of(name), lambda: encode_json([_instance(instance) for instance in found])
 
-        return read_list(self._backend, request, name, query, None)
+        return read_list(self._backend, request, name, reader, None)
 
     def _list(self) -> list[dict[str, Any]]:
-        services = self._backend.catalogue.services()
+        services = self._backend.catalog.services()
         return [_service(services[name]) for name in sorted(services)]
 
 

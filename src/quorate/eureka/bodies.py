@@ -4,9 +4,9 @@ import json
 import zlib
 from typing import Any, Final
 
-from quorate.eureka.applications import JSON, XML, Shape
+from quorate.eureka.applications import JSON, XML, Format
 from quorate.eureka.instance_info import DATA_CENTER_CLASS
-from quorate.eureka.registrations import Unreadable
+from quorate.eureka.registrations import MalformedBodyError
 from quorate.eureka.xml_codec import element, parse
 from quorate.net.http import json_body
 from quorate.net.http.message import Request
@@ -22,32 +22,32 @@ def acceptable(request: Request) -> bool:
     return accept is None or any(part.partition(";")[0].strip() in _ACCEPTED for part in accept.split(","))
 
 
-def shape(request: Request) -> Shape:
+def response_format(request: Request) -> Format:
     """What the client asks for; XML if it does not say."""
     headers = request.headers
-    return Shape(
+    return Format(
         JSON if "json" in headers.get("accept", "") else XML,
         headers.get("x-eureka-accept", "").lower() == "compact",
         "gzip" in headers.get("accept-encoding", ""),
     )
 
 
-def written(name: str, value: Any, type: str) -> bytes:
+def encode_body(name: str, value: Any, type: str) -> bytes:
     return json.dumps({name: value}, separators=(",", ":")).encode() if type == JSON else element(name, value).encode()
 
 
-def document(request: Request) -> dict[str, Any]:
+def decode_body(request: Request) -> dict[str, Any]:
     """The body's one object. Raises Unreadable."""
     body = request.body
     if "gzip" in request.headers.get("content-encoding", ""):
-        body = _unpacked(body)
+        body = _gunzip(body)
     xml = XML in request.headers.get("content-type", "")
     try:
         found = parse(body) if xml else json_body.loads(body)
     except (ValueError, RecursionError):
-        raise Unreadable from None
+        raise MalformedBodyError from None
     if not isinstance(found, dict):
-        raise Unreadable
+        raise MalformedBodyError
     if xml:
         _name_classes(found)
     return found
@@ -61,13 +61,13 @@ def _name_classes(found: dict[str, Any]) -> None:
         center["@class"] = DATA_CENTER_CLASS
 
 
-def _unpacked(body: bytes) -> bytes:
+def _gunzip(body: bytes) -> bytes:
     """Raises Unreadable, also for a small body that would become a large one."""
     unpacker = zlib.decompressobj(_GZIP)
     try:
         found = unpacker.decompress(body, BODY_MAX)
     except zlib.error:
-        raise Unreadable from None
+        raise MalformedBodyError from None
     if unpacker.unconsumed_tail or not unpacker.eof:
-        raise Unreadable
+        raise MalformedBodyError
     return found

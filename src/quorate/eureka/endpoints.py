@@ -13,11 +13,11 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from quorate.common.environment import Environment
 from quorate.consul.acl.resolver import unauthorized
-from quorate.eureka.applications import JSON, XML, Applications, Shape
-from quorate.eureka.bodies import acceptable, document, shape, written
-from quorate.eureka.leases import LeaseAnswer, Leases
+from quorate.eureka.applications import JSON, XML, Applications, Format
+from quorate.eureka.bodies import acceptable, decode_body, encode_body, response_format
+from quorate.eureka.leases import LeaseResult, Leases
 from quorate.eureka.peers import Peers
-from quorate.eureka.registrations import Incomplete, Unreadable, vips
+from quorate.eureka.registrations import InvalidInstanceError, MalformedBodyError, vips
 from quorate.eureka.replication import Batch
 from quorate.eureka.settings import EurekaSettings
 from quorate.eureka.statuses import DOWN, STATUSES, UNKNOWN
@@ -36,13 +36,13 @@ _DEFAULTS: Final = EurekaSettings()
 _UNREADABLE: Final = "cannot parse request body"
 
 
-class _Failed(Exception):
+class _StatusError(Exception):
     """Answered with the status that it is made with."""
 
 
 class _Call(NamedTuple):
     request: Request
-    shape: Shape
+    format: Format
     names: tuple[str, ...]
     """What the path has where the endpoint's has a star."""
 
@@ -56,13 +56,13 @@ class _Call(NamedTuple):
         return self.request.headers.get(REPLICATED) == "true"
 
     @property
-    def changed(self) -> int | None:
+    def dirty_ms(self) -> int | None:
         """The dirty timestamp. Raises _Failed."""
         found = self.request.argument("lastDirtyTimestamp")
         if found is None:
             return None
         if not found.isascii() or not found.removeprefix("-").isdigit() or len(found) > 19:
-            raise _Failed(500)
+            raise _StatusError(500)
         return int(found)
 
     def status(self, default: str | None = None) -> str:
@@ -70,16 +70,16 @@ class _Call(NamedTuple):
         found = self.request.argument("value")
         found = default if found is None else found
         if found not in STATUSES:
-            raise _Failed(500)
+            raise _StatusError(500)
         return found
 
 
-Answer = Response | Pending
+Result = Response | Pending
 Value = TypeVar("Value")
-Endpoint = Callable[[_Call], Answer]
+Endpoint = Callable[[_Call], Result]
 
 
-class Eureka:
+class EurekaEndpoints:
     """Answers requests whose path begins with PREFIX."""
 
     def __init__(
@@ -88,7 +88,7 @@ class Eureka:
         """``backlog``: for answers that may be large."""
         self._env = env
         self._registry = registry
-        self._applications = Applications(env, registry.catalogue, backlog or Backlog(env))
+        self._applications = Applications(env, registry.catalog, backlog or Backlog(env))
         self._leases = Leases(env, registry, self._applications)
         self._peers = Peers(env, registry, self._applications, self._leases, settings.peers)
         self._endpoints: Mapping[tuple[str, ...], Mapping[str, Endpoint]] = {
@@ -96,8 +96,8 @@ class Eureka:
             ("apps", "delta"): {"GET": self._changes},
             ("apps", "*"): {"GET": self._application, "POST": self._register},
             ("apps", "*", "*"): {"GET": self._instance, "PUT": self._renew, "DELETE": self._cancel},
-            ("apps", "*", "*", "status"): {"PUT": self._override, "DELETE": self._decide_again},
-            ("apps", "*", "*", "metadata"): {"PUT": self._annotate},
+            ("apps", "*", "*", "status"): {"PUT": self._override, "DELETE": self._delete_override},
+            ("apps", "*", "*", "metadata"): {"PUT": self._update_metadata},
             ("instances", "*"): {"GET": self._instance_alone},
             ("vips", "*"): {"GET": self._with_vip},
             ("svips", "*"): {"GET": self._with_secure_vip},
@@ -107,7 +107,7 @@ class Eureka:
     def stop(self) -> None:
         self._peers.stop()
 
-    def __call__(self, request: Request) -> Answer:
+    def __call__(self, request: Request) -> Result:
         parts = tuple(part for part in request.path[len(PREFIX) :].split("/") if part)
         if parts[:1] == ("v2",):
             parts = parts[1:]
@@ -126,59 +126,59 @@ class Eureka:
             # a client asks the next server then
             return self._error(request, 503)
         names = tuple(part for part, name in zip(parts, path, strict=True) if name == "*")
-        if request.rights.limited and not self._allowed(request, names):
+        if request.authorizer.restricted and not self._allowed(request, names):
             return unauthorized()
-        call = _Call(request, shape(request), names)
+        call = _Call(request, response_format(request), names)
         try:
             return methods[request.method](call)
-        except Unreadable:
+        except MalformedBodyError:
             if XML in request.headers.get("content-type", ""):
-                return Response(400, written("error", {"message": _UNREADABLE}, XML), XML)
+                return Response(400, encode_body("error", {"message": _UNREADABLE}, XML), XML)
             return Response(400, json.dumps({"error": _UNREADABLE}).encode(), JSON)
-        except Incomplete as error:
-            return Response(400, str(error).encode(), call.shape.type)
-        except _Failed as error:
+        except InvalidInstanceError as error:
+            return Response(400, str(error).encode(), call.format.type)
+        except _StatusError as error:
             return self._error(request, error.args[0])
 
     def _allowed(self, request: Request, names: tuple[str, ...]) -> bool:
         """Clients compare what they have with a hash code of all applications, so they see all or none. ``names``: as in ``_Call``."""
         write = request.method != "GET"
         if not write or not names:
-            return bool(request.rights.may_all("service", write=write))
+            return bool(request.authorizer.allows_prefix("service", write=write))
         return self._may_write(request, names[0])
 
     def _may_write(self, request: Request, name: str) -> bool:
         """``name``: of an application or a VIP address. Clients ignore the case of both."""
         app = name.upper()
         services = {app.lower(), *self._applications.services(app)}
-        return all(request.rights.may("service", service, write=True) for service in services)
+        return all(request.authorizer.allows("service", service, write=True) for service in services)
 
     # ---- reads
 
-    def _whole(self, call: _Call) -> Answer:
-        return _pending(partial(self._applications.whole, call.shape), partial(_listed, call.shape))
+    def _whole(self, call: _Call) -> Result:
+        return _pending(partial(self._applications.whole, call.format), partial(_listed, call.format))
 
-    def _changes(self, call: _Call) -> Answer:
-        return _pending(partial(self._applications.changes, call.shape), partial(_listed, call.shape))
+    def _changes(self, call: _Call) -> Result:
+        return _pending(partial(self._applications.changes, call.format), partial(_listed, call.format))
 
-    def _application(self, call: _Call) -> Answer:
+    def _application(self, call: _Call) -> Result:
         pending = Pending()
         known = self._applications.one(
-            call.names[0].upper(), call.shape, lambda body: pending.respond(Response(200, body, call.shape.type))
+            call.names[0].upper(), call.format, lambda body: pending.respond(Response(200, body, call.format.type))
         )
         return pending if known else self._error(call.request, 404)
 
-    def _instance(self, call: _Call) -> Answer:
+    def _instance(self, call: _Call) -> Result:
         return self._described(call, self._applications.find(*call.instance))
 
-    def _instance_alone(self, call: _Call) -> Answer:
+    def _instance_alone(self, call: _Call) -> Result:
         return self._described(call, self._applications.with_id(call.names[0]))
 
     def _described(self, call: _Call, instance: Instance | None, status: int = 200) -> Response:
         if instance is None:
             return self._error(call.request, 404)
-        type = call.shape.type
-        return Response(status, written("instance", self._fields(instance, type), type), type)
+        type = call.format.type
+        return Response(status, encode_body("instance", self._fields(instance, type), type), type)
 
     def _fields(self, instance: Instance, type: str) -> dict[str, Any]:
         """Of an instance alone. In XML it has the words of Eureka's first version, which knew no OUT_OF_SERVICE."""
@@ -187,82 +187,88 @@ class Eureka:
             fields["status"] = DOWN
         return fields
 
-    def _with_vip(self, call: _Call) -> Answer:
+    def _with_vip(self, call: _Call) -> Result:
         return self._with_address("vipAddress", call)
 
-    def _with_secure_vip(self, call: _Call) -> Answer:
+    def _with_secure_vip(self, call: _Call) -> Result:
         return self._with_address("secureVipAddress", call)
 
-    def _with_address(self, field: str, call: _Call) -> Answer:
-        ask = partial(self._applications.with_address, field, call.names[0], call.shape)
-        return _pending(ask, lambda body: Response(200, body, call.shape.type))
+    def _with_address(self, field: str, call: _Call) -> Result:
+        start = partial(self._applications.with_address, field, call.names[0], call.format)
+        return _pending(start, lambda body: Response(200, body, call.format.type))
 
     # ---- changes
 
-    def _register(self, call: _Call) -> Answer:
+    def _register(self, call: _Call) -> Result:
         type = call.request.headers.get("content-type", "").partition(";")[0].strip()
         if type not in (JSON, XML):
-            raise _Failed(415)
-        body = document(call.request)
+            raise _StatusError(415)
+        body = decode_body(call.request)
         if "instance" not in body:
-            raise Unreadable
+            raise MalformedBodyError
         # clients find a service by these addresses, whatever its application is called
-        if call.request.rights.limited and not all(
+        if call.request.authorizer.restricted and not all(
             self._may_write(call.request, vip) for vip in vips(body["instance"])
         ):
             return unauthorized()
         app = call.names[0].upper()
-        return self._later(call, lambda told: self._leases.register(app, body["instance"], call.replicated, told))
+        return self._later(
+            call, lambda callback: self._leases.register(app, body["instance"], call.replicated, callback)
+        )
 
-    def _renew(self, call: _Call) -> Answer:
-        changed = call.changed
-        return self._later(call, lambda told: self._leases.renew(*call.instance, changed, call.replicated, told))
+    def _renew(self, call: _Call) -> Result:
+        dirty_ms = call.dirty_ms
+        return self._later(
+            call, lambda callback: self._leases.renew(*call.instance, dirty_ms, call.replicated, callback)
+        )
 
-    def _cancel(self, call: _Call) -> Answer:
-        return self._later(call, lambda told: self._leases.cancel(*call.instance, told))
+    def _cancel(self, call: _Call) -> Result:
+        return self._later(call, lambda callback: self._leases.cancel(*call.instance, callback))
 
-    def _override(self, call: _Call) -> Answer:
-        value, changed = call.status(), call.changed or 0
-        return self._later(call, lambda told: self._leases.override(*call.instance, value, changed, told))
+    def _override(self, call: _Call) -> Result:
+        value, dirty_ms = call.status(), call.dirty_ms or 0
+        return self._later(call, lambda callback: self._leases.override(*call.instance, value, dirty_ms, callback))
 
-    def _decide_again(self, call: _Call) -> Answer:
-        value, changed = call.status(UNKNOWN), call.changed or 0
-        return self._later(call, lambda told: self._leases.decide_again(*call.instance, value, changed, told))
+    def _delete_override(self, call: _Call) -> Result:
+        value, dirty_ms = call.status(UNKNOWN), call.dirty_ms or 0
+        return self._later(
+            call, lambda callback: self._leases.delete_override(*call.instance, value, dirty_ms, callback)
+        )
 
-    def _annotate(self, call: _Call) -> Answer:
+    def _update_metadata(self, call: _Call) -> Result:
         # the first value of a name counts
         added = dict(reversed(call.request.query))
-        return self._later(call, lambda told: self._leases.annotate(*call.instance, added, told))
+        return self._later(call, lambda callback: self._leases.update_metadata(*call.instance, added, callback))
 
-    def _replicate(self, call: _Call) -> Answer:
-        body = document(call.request)
+    def _replicate(self, call: _Call) -> Result:
+        body = decode_body(call.request)
         if "replicationList" not in body:
-            raise _Failed(500)
+            raise _StatusError(500)
         batch = Batch(self._env, self._leases, body["replicationList"])
 
-        def respond(outcomes: list[LeaseAnswer]) -> Response:
-            found = [self._replicated(outcome, call.shape.type) for outcome in outcomes]
-            if call.shape.type == JSON:
-                return Response(200, written("responseList", found, JSON), JSON)
-            return Response(200, written(_CLASSES, {"responseList": {_CLASS: found}}, XML), XML)
+        def respond(outcomes: list[LeaseResult]) -> Response:
+            found = [self._replicated(outcome, call.format.type) for outcome in outcomes]
+            if call.format.type == JSON:
+                return Response(200, encode_body("responseList", found, JSON), JSON)
+            return Response(200, encode_body(_CLASSES, {"responseList": {_CLASS: found}}, XML), XML)
 
         return _pending(batch.run, respond)
 
-    def _replicated(self, outcome: LeaseAnswer, type: str) -> dict[str, Any]:
+    def _replicated(self, outcome: LeaseResult, type: str) -> dict[str, Any]:
         found: dict[str, Any] = {"statusCode": outcome.status}
         if outcome.instance is not None:
             found["responseEntity"] = self._fields(outcome.instance, type)
         return found
 
-    def _later(self, call: _Call, ask: Callable[[Callable[[LeaseAnswer], None]], None]) -> Pending:
-        def respond(outcome: LeaseAnswer) -> Response:
+    def _later(self, call: _Call, start: Callable[[Callable[[LeaseResult], None]], None]) -> Pending:
+        def respond(outcome: LeaseResult) -> Response:
             if outcome.instance is not None:
                 return self._described(call, outcome.instance, outcome.status)
             if outcome.status >= 300:
                 return self._error(call.request, outcome.status)
             return Response(outcome.status)
 
-        return _pending(ask, respond)
+        return _pending(start, respond)
 
     def _error(self, request: Request, status: int, headers: tuple[tuple[str, str], ...] = ()) -> Response:
         """In the words of Spring Boot."""
@@ -277,7 +283,7 @@ class Eureka:
         if "json" not in accept and "xml" not in accept and "*" not in accept:
             return Response(status, headers=headers)
         if "xml" in accept and "json" not in accept:
-            return Response(status, written("Map", fields, XML), f"{XML};charset=UTF-8", headers)
+            return Response(status, encode_body("Map", fields, XML), f"{XML};charset=UTF-8", headers)
         return Response(status, json.dumps(fields, separators=(",", ":")).encode(), JSON, headers)
 
 
@@ -285,11 +291,11 @@ def _fits(path: tuple[str, ...], parts: tuple[str, ...]) -> bool:
     return len(path) == len(parts) and all(name in ("*", part) for name, part in zip(path, parts, strict=True))
 
 
-def _pending(ask: Callable[[Callable[[Value], None]], None], respond: Callable[[Value], Response]) -> Pending:
-    """Answer with ``respond`` of what ``ask`` tells."""
+def _pending(start: Callable[[Callable[[Value], None]], None], respond: Callable[[Value], Response]) -> Pending:
+    """Answer with ``respond`` of what ``start`` tells."""
     pending = Pending()
 
-    def told(value: Value) -> None:
+    def callback(value: Value) -> None:
         try:
             response = respond(value)
         except Exception:
@@ -298,9 +304,9 @@ def _pending(ask: Callable[[Callable[[Value], None]], None], respond: Callable[[
             response = error_response(500)
         pending.respond(response)
 
-    ask(told)
+    start(callback)
     return pending
 
 
-def _listed(shape: Shape, body: bytes) -> Response:
-    return Response(200, body, shape.type, (("Content-Encoding", "gzip"),) if shape.packed else ())
+def _listed(format: Format, body: bytes) -> Response:
+    return Response(200, body, format.type, (("Content-Encoding", "gzip"),) if format.gzip else ())

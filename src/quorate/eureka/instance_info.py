@@ -7,7 +7,7 @@ An application's name is the service's in upper case. An instance that another f
 from collections.abc import Mapping
 from typing import Any, Final
 
-from quorate.eureka.statuses import FACE, UNKNOWN, status
+from quorate.eureka.statuses import SOURCE, UNKNOWN, status
 from quorate.registry.catalog.records import OWN_NODE, Instance
 
 RENEWAL_S: Final = 30
@@ -59,20 +59,20 @@ def eureka_id(instance: Instance) -> str:
     return instance.id if instance.node == OWN_NODE else f"{instance.node}:{instance.id}"
 
 
-def dirty(instance: Instance) -> int:
+def dirty_timestamp(instance: Instance) -> int:
     """Milliseconds since the Unix epoch at which the instance last changed what it says of itself."""
-    return int(instance.extra.get(FACE, {}).get("lastDirtyTimestamp", instance.modified_ms))
+    return int(instance.extra.get(SOURCE, {}).get("lastDirtyTimestamp", instance.modified_ms))
 
 
 def address_of(instance: Instance, field: str) -> str:
     """``field``: "vipAddress" or "secureVipAddress"."""
-    return str(instance.extra[FACE].get(field, "")) if FACE in instance.extra else instance.service
+    return str(instance.extra[SOURCE].get(field, "")) if SOURCE in instance.extra else instance.service
 
 
-def described(instance: Instance, address: str, action: str = "") -> dict[str, Any]:
+def instance_info(instance: Instance, address: str, action: str = "") -> dict[str, Any]:
     """All fields in Eureka's order. ``address``: for an instance that has none itself. ``action``: instead of the last one that is known."""
-    own = FACE in instance.extra
-    known: Mapping[str, Any] = instance.extra.get(FACE, {})
+    own = SOURCE in instance.extra
+    known: Mapping[str, Any] = instance.extra.get(SOURCE, {})
     ip = instance.address or address or LOCALHOST
     port = known.get("port", (instance.port, True))
     secure_port = known.get("securePort", (0, False))
@@ -105,7 +105,7 @@ def described(instance: Instance, address: str, action: str = "") -> dict[str, A
         result["vipAddress"] = result["secureVipAddress"] = instance.service
     result["isCoordinatingDiscoveryServer"] = "false"
     result["lastUpdatedTimestamp"] = str(instance.modified_ms)
-    result["lastDirtyTimestamp"] = str(dirty(instance))
+    result["lastDirtyTimestamp"] = str(dirty_timestamp(instance))
     result["actionType"] = action or known.get("actionType", ADDED)
     if "asgName" in known:
         result["asgName"] = known["asgName"]

@@ -6,10 +6,10 @@ from typing import Final, NamedTuple
 
 from quorate.common.environment import Environment
 from quorate.eureka.applications import Applications
-from quorate.eureka.edits import annotating, deciding_again, heard_from, overriding, registration
-from quorate.eureka.instance_info import dirty
-from quorate.eureka.registrations import read
-from quorate.eureka.statuses import FACE, PEER, UNKNOWN, lease_id, status
+from quorate.eureka.edits import delete_status_override, heard_from, metadata_update, registration, status_update
+from quorate.eureka.instance_info import dirty_timestamp
+from quorate.eureka.registrations import parse_instance
+from quorate.eureka.statuses import PEER, SOURCE, UNKNOWN, lease_id, status
 from quorate.registry.catalog.records import PASSING, Instance, Key
 from quorate.registry.registry import UNAVAILABLE as UNREACHABLE
 from quorate.registry.registry import UNKNOWN as ABSENT
@@ -25,14 +25,14 @@ FAILED: Final = 500
 UNAVAILABLE: Final = 503
 
 
-class LeaseAnswer(NamedTuple):
+class LeaseResult(NamedTuple):
     status: int
     """Of HTTP."""
     instance: Instance | None = None
     """With CONFLICT: what is known, for a server that knows less."""
 
 
-Told = Callable[[LeaseAnswer], None]
+LeaseCallback = Callable[[LeaseResult], None]
 
 
 class Leases:
@@ -41,76 +41,80 @@ class Leases:
         self._registry = registry
         self._applications = applications
 
-    def register(self, app: str, fields: object, replicated: bool, told: Told) -> None:
+    def register(self, app: str, fields: object, replicated: bool, callback: LeaseCallback) -> None:
         """``app``: in upper case, here as below. Raises Unreadable, Incomplete."""
         now = self._env.wall_ms()
-        new = read(fields, app, now)
+        new = parse_instance(fields, app, now)
         # perhaps another face knows it, by a name that differs in case
         old = self._applications.find(app, new.id)
         new = new if old is None else new._replace(service=old.service, node=old.node)
 
-        def written(problem: str) -> None:
-            if problem:
-                told(_outcome(problem))
+        def written(error: str) -> None:
+            if error:
+                callback(_outcome(error))
             else:
                 # the same registration again starts a lease again, though there was nothing to write
-                self._beat(new.key, lambda problem: told(_outcome(problem) if problem else LeaseAnswer(NO_CONTENT)))
+                self._heartbeat(new.key, lambda error: callback(_outcome(error) if error else LeaseResult(NO_CONTENT)))
 
         self._registry.change(new.key, registration(new, self._registry.member, now, replicated), written)
 
-    def renew(self, app: str, id: str, changed: int | None, replicated: bool, told: Told) -> None:
-        """``changed``: the dirty timestamp that the caller knows. NOT_FOUND asks for a registration."""
+    def renew(self, app: str, id: str, dirty_ms: int | None, replicated: bool, callback: LeaseCallback) -> None:
+        """``dirty_ms``: the dirty timestamp that the caller knows. NOT_FOUND asks for a registration."""
 
-        def renewed(instance: Instance, problem: str) -> None:
-            if problem:
-                told(_outcome(problem))
-            elif changed is None or changed == dirty(instance) or (changed < dirty(instance) and not replicated):
-                told(LeaseAnswer(OK))
-            elif changed < dirty(instance):
-                told(LeaseAnswer(CONFLICT, instance))
+        def renewed(instance: Instance, error: str) -> None:
+            if error:
+                callback(_outcome(error))
+            elif (
+                dirty_ms is None
+                or dirty_ms == dirty_timestamp(instance)
+                or (dirty_ms < dirty_timestamp(instance) and not replicated)
+            ):
+                callback(LeaseResult(OK))
+            elif dirty_ms < dirty_timestamp(instance):
+                callback(LeaseResult(CONFLICT, instance))
             else:
-                told(LeaseAnswer(NOT_FOUND))
+                callback(LeaseResult(NOT_FOUND))
 
         def located(instance: Instance | None) -> None:
             # one that another face registered has no lease: its client is to register
-            if instance is None or FACE not in instance.extra or status(instance) == UNKNOWN:
-                told(LeaseAnswer(NOT_FOUND))
+            if instance is None or SOURCE not in instance.extra or status(instance) == UNKNOWN:
+                callback(LeaseResult(NOT_FOUND))
             else:
-                if bool(instance.extra[FACE].get(PEER)) != replicated:
+                if bool(instance.extra[SOURCE].get(PEER)) != replicated:
                     self._registry.change(instance.key, heard_from(replicated), lambda _: None)
-                self._beat(instance.key, lambda problem: renewed(instance, problem))
+                self._heartbeat(instance.key, lambda error: renewed(instance, error))
 
         self._locate(app, id, located)
 
-    def _beat(self, key: Key, done: Callable[[str], None]) -> None:
+    def _heartbeat(self, key: Key, done: Callable[[str], None]) -> None:
         self._registry.heartbeat(key, lease_id(key.id), PASSING, "", done)
 
-    def cancel(self, app: str, id: str, told: Told) -> None:
+    def cancel(self, app: str, id: str, callback: LeaseCallback) -> None:
         def located(instance: Instance | None) -> None:
             if instance is None:
-                told(LeaseAnswer(NOT_FOUND))
+                callback(LeaseResult(NOT_FOUND))
             else:
-                self._registry.deregister(instance.key, lambda problem: told(_outcome(problem)))
+                self._registry.deregister(instance.key, lambda error: callback(_outcome(error)))
 
         self._locate(app, id, located)
 
-    def override(self, app: str, id: str, value: str, changed: int, told: Told) -> None:
-        """``changed``: the dirty timestamp that comes with it, or 0."""
-        self._edit(app, id, overriding(value, changed, self._env.wall_ms()), told)
+    def override(self, app: str, id: str, value: str, dirty_ms: int, callback: LeaseCallback) -> None:
+        """``dirty_ms``: the dirty timestamp that comes with it, or 0."""
+        self._edit(app, id, status_update(value, dirty_ms, self._env.wall_ms()), callback)
 
-    def decide_again(self, app: str, id: str, value: str, changed: int, told: Told) -> None:
+    def delete_override(self, app: str, id: str, value: str, dirty_ms: int, callback: LeaseCallback) -> None:
         """End the override. The status is ``value`` until the instance says something."""
-        self._edit(app, id, deciding_again(value, changed), told)
+        self._edit(app, id, delete_status_override(value, dirty_ms), callback)
 
-    def annotate(self, app: str, id: str, added: Mapping[str, str], told: Told) -> None:
-        self._edit(app, id, annotating(added), told)
+    def update_metadata(self, app: str, id: str, added: Mapping[str, str], callback: LeaseCallback) -> None:
+        self._edit(app, id, metadata_update(added), callback)
 
-    def _edit(self, app: str, id: str, edit: Edit, told: Told) -> None:
+    def _edit(self, app: str, id: str, edit: Edit, callback: LeaseCallback) -> None:
         def located(instance: Instance | None) -> None:
             if instance is None:
-                told(LeaseAnswer(NOT_FOUND))
+                callback(LeaseResult(NOT_FOUND))
             else:
-                self._registry.change(instance.key, edit, lambda problem: told(_outcome(problem)))
+                self._registry.change(instance.key, edit, lambda error: callback(_outcome(error)))
 
         self._locate(app, id, located)
 
@@ -120,10 +124,10 @@ class Leases:
         if found is not None:
             located(found)
         else:
-            self._registry.freshen(lambda _: located(self._applications.find(app, id)))
+            self._registry.sync_read(lambda _: located(self._applications.find(app, id)))
 
 
-def _outcome(problem: str) -> LeaseAnswer:
-    if problem not in ("", ABSENT, UNREACHABLE):
-        log.debug("a call of a Eureka client failed: %s", problem)
-    return LeaseAnswer({"": OK, ABSENT: NOT_FOUND, UNREACHABLE: UNAVAILABLE}.get(problem, FAILED))
+def _outcome(error: str) -> LeaseResult:
+    if error not in ("", ABSENT, UNREACHABLE):
+        log.debug("a call of a Eureka client failed: %s", error)
+    return LeaseResult({"": OK, ABSENT: NOT_FOUND, UNREACHABLE: UNAVAILABLE}.get(error, FAILED))

@@ -15,11 +15,11 @@ from zlib import crc32
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
 from quorate.eureka.applications import Applications
-from quorate.eureka.instance_info import RENEWAL_S, app_name, dirty, eureka_id
+from quorate.eureka.instance_info import RENEWAL_S, app_name, dirty_timestamp, eureka_id
 from quorate.eureka.leases import CONFLICT, NOT_FOUND, Leases
-from quorate.eureka.registrations import Incomplete, Unreadable
+from quorate.eureka.registrations import InvalidInstanceError, MalformedBodyError
 from quorate.eureka.settings import Peer
-from quorate.eureka.statuses import FACE, PEER
+from quorate.eureka.statuses import PEER, SOURCE
 from quorate.net.http.client import Exchange, ResponseCallback
 from quorate.registry.catalog.records import Instance, Key
 from quorate.registry.registry import Registry
@@ -27,19 +27,19 @@ from quorate.registry.registry import Registry
 log = logging.getLogger(__name__)
 
 _TICK: Final = 1000 * MILLISECOND
-_COLLECTED: Final = 50 * MILLISECOND
-_AGAIN: Final = 1000 * MILLISECOND
+_BATCH_DELAY: Final = 50 * MILLISECOND
+_RETRY_DELAY: Final = 1000 * MILLISECOND
 _TIMEOUT_MS: Final = 5000
-_MOST: Final = 250
+_BATCH_MAX: Final = 250
 """In one request, as Netflix's servers do."""
-_ANSWER_MAX: Final = 64 << 20
+_RESPONSE_MAX: Final = 64 << 20
 _JSON: Final = (("Content-Type", "application/json"), ("Accept", "application/json"))
 
 _REGISTER: Final = "Register"
-_BEAT: Final = "Heartbeat"
+_HEARTBEAT: Final = "Heartbeat"
 _CANCEL: Final = "Cancel"
 _OVERRIDE: Final = "StatusUpdate"
-_DECIDE_AGAIN: Final = "DeleteStatusOverride"
+_DELETE_OVERRIDE: Final = "DeleteStatusOverride"
 
 
 class Peers:
@@ -48,12 +48,12 @@ class Peers:
     ) -> None:
         self._env = env
         self._registry = registry
-        self._servers = [_Server(env, registry, applications, leases, peer) for peer in peers]
+        self._servers = [_PeerNode(env, registry, applications, leases, peer) for peer in peers]
         self._timer: Timer | None = None
         self._ticks = 0
         if peers:
-            registry.catalogue.listeners.append(self._changed)
-            self._beat()
+            registry.catalog.listeners.append(self._changed)
+            self._heartbeat()
 
     def stop(self) -> None:
         if self._timer is not None:
@@ -61,35 +61,35 @@ class Peers:
         for server in self._servers:
             server.stop()
 
-    def _ours(self, instance: Instance) -> bool:
-        return not instance.extra.get(FACE, {}).get(PEER) and self._registry.members.mine(instance)
+    def _is_ours(self, instance: Instance) -> bool:
+        return not instance.extra.get(SOURCE, {}).get(PEER) and self._registry.members.mine(instance)
 
     def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
         instance = after or before
-        if instance is None or not self._ours(instance):
+        if instance is None or not self._is_ours(instance):
             return
         actions = [_REGISTER]
         if after is None:
             actions = [_CANCEL]
         elif before is not None and before.override != after.override:
-            actions = [_OVERRIDE if after.override else _DECIDE_AGAIN]
+            actions = [_OVERRIDE if after.override else _DELETE_OVERRIDE]
         for server in self._servers:
-            server.tell(instance, actions)
+            server.enqueue(instance, actions)
 
-    def _beat(self) -> None:
+    def _heartbeat(self) -> None:
         """Each second for those whose turn it is: as often as their clients say that they send one."""
-        self._timer = self._env.call_at(self._env.now() + _TICK, self._beat)
+        self._timer = self._env.call_at(self._env.now() + _TICK, self._heartbeat)
         if not self._registry.loaded:
             return
         self._ticks += 1
-        for key, instance in self._registry.catalogue.all().items():
-            every = instance.extra.get(FACE, {}).get("renewalIntervalInSecs", RENEWAL_S)
-            if (self._ticks + crc32(key.id.encode())) % every == 0 and self._ours(instance):
+        for key, instance in self._registry.catalog.all().items():
+            every = instance.extra.get(SOURCE, {}).get("renewalIntervalInSecs", RENEWAL_S)
+            if (self._ticks + crc32(key.id.encode())) % every == 0 and self._is_ours(instance):
                 for server in self._servers:
-                    server.tell(instance, [_BEAT])
+                    server.enqueue(instance, [_HEARTBEAT])
 
 
-class _Server:
+class _PeerNode:
     """What one of them has to be told: at most one change of each kind for an instance, in their order."""
 
     def __init__(
@@ -104,7 +104,7 @@ class _Server:
         self._waiting: dict[tuple[Key, str], Instance] = {}
         self._timer: Timer | None = None
         self._exchange: Exchange | None = None
-        self._well = True
+        self._healthy = True
         self._fetch()
 
     def stop(self) -> None:
@@ -113,15 +113,15 @@ class _Server:
         if self._exchange is not None:
             self._exchange.cancel()
 
-    def tell(self, instance: Instance, actions: list[str]) -> None:
+    def enqueue(self, instance: Instance, actions: list[str]) -> None:
         for action in actions:
             if action in (_REGISTER, _CANCEL):
-                for other in (_REGISTER, _BEAT, _CANCEL, _OVERRIDE, _DECIDE_AGAIN):
+                for other in (_REGISTER, _HEARTBEAT, _CANCEL, _OVERRIDE, _DELETE_OVERRIDE):
                     self._waiting.pop((instance.key, other), None)
             # the latest one comes last
             self._waiting.pop((instance.key, action), None)
             self._waiting[instance.key, action] = instance
-        self._soon(_COLLECTED)
+        self._soon(_BATCH_DELAY)
 
     def _soon(self, pause: int) -> None:
         if self._timer is None and self._exchange is None:
@@ -133,59 +133,59 @@ class _Server:
         self._timer = None
         if not self._waiting:
             return
-        sent = dict(list(self._waiting.items())[:_MOST])
+        sent = dict(list(self._waiting.items())[:_BATCH_MAX])
         for place in sent:
             del self._waiting[place]
         items = [self._item(instance, action) for (_, action), instance in sent.items()]
         body = json.dumps({"replicationList": items}, separators=(",", ":")).encode()
 
-        def told(status: int, answer: bytes) -> None:
+        def callback(status: int, content: bytes) -> None:
             self._exchange = None
             if status == 200:
-                self._tell_health("")
-                self._answered(list(sent.items()), answer)
-                self._soon(_COLLECTED if self._waiting else _AGAIN)
+                self._log_health("")
+                self._on_batch_response(list(sent.items()), content)
+                self._soon(_BATCH_DELAY if self._waiting else _RETRY_DELAY)
             else:
-                self._tell_health(f"status {status}" if status else answer.decode("utf-8", "replace"))
+                self._log_health(f"status {status}" if status else content.decode("utf-8", "replace"))
                 self._waiting = sent | self._waiting
-                self._soon(_AGAIN)
+                self._soon(_RETRY_DELAY)
 
-        self._exchange = self._ask("POST", "peerreplication/batch/", body, told)
+        self._exchange = self._request("POST", "peerreplication/batch/", body, callback)
 
-    def _ask(self, method: str, path: str, body: bytes, told: ResponseCallback) -> Exchange:
+    def _request(self, method: str, path: str, body: bytes, callback: ResponseCallback) -> Exchange:
         address = (self._peer.host, self._peer.port)
         path = self._peer.path + path
-        return Exchange(self._env, address, method, path, self._headers, body, _TIMEOUT_MS, told, _ANSWER_MAX)
+        return Exchange(self._env, address, method, path, self._headers, body, _TIMEOUT_MS, callback, _RESPONSE_MAX)
 
-    def _tell_health(self, problem: str) -> None:
+    def _log_health(self, error: str) -> None:
         """Once for each change of it."""
-        if problem and self._well:
-            log.warning("Eureka server %s cannot be told of changes: %s", self._peer, problem)
-        elif not problem and not self._well:
+        if error and self._healthy:
+            log.warning("Eureka server %s cannot be told of changes: %s", self._peer, error)
+        elif not error and not self._healthy:
             log.info("Eureka server %s is told of changes again", self._peer)
-        self._well = not problem
+        self._healthy = not error
 
     def _item(self, instance: Instance, action: str) -> dict[str, Any]:
         item: dict[str, Any] = {"appName": app_name(instance.service), "id": eureka_id(instance), "action": action}
         if action == _CANCEL:
             return item
         fields = self._applications.fields(instance)
-        item |= {"lastDirtyTimestamp": dirty(instance), "status": fields["status"]}
+        item |= {"lastDirtyTimestamp": dirty_timestamp(instance), "status": fields["status"]}
         if action == _REGISTER:
             item |= {"overriddenStatus": fields["overriddenStatus"], "instanceInfo": fields}
         return item
 
-    def _answered(self, sent: list[tuple[tuple[Key, str], Instance]], answer: bytes) -> None:
+    def _on_batch_response(self, sent: list[tuple[tuple[Key, str], Instance]], content: bytes) -> None:
         try:
-            outcomes = json.loads(answer)["responseList"]
+            outcomes = json.loads(content)["responseList"]
             for ((key, action), _), outcome in zip(sent, outcomes, strict=False):
-                now = self._registry.catalogue.instance(key)
+                now = self._registry.catalog.instance(key)
                 if action == _CANCEL or now is None:
                     continue
                 if outcome["statusCode"] == NOT_FOUND:
-                    self.tell(now, [_REGISTER])
+                    self.enqueue(now, [_REGISTER])
                 elif outcome["statusCode"] == CONFLICT and "responseEntity" in outcome:
-                    self._take(app_name(key.service), outcome["responseEntity"])
+                    self._import(app_name(key.service), outcome["responseEntity"])
         except (ValueError, TypeError, KeyError, RecursionError) as error:
             log.warning("Eureka server %s gave an answer that is none: %r", self._peer, error)
 
@@ -194,30 +194,30 @@ class _Server:
     def _fetch(self) -> None:
         """What it knows already. All later news it sends by itself."""
 
-        def told(status: int, answer: bytes) -> None:
+        def callback(status: int, content: bytes) -> None:
             self._exchange = None
             if status != 200:
-                self._tell_health(f"status {status}" if status else answer.decode("utf-8", "replace"))
-                self._timer = self._env.call_at(self._env.now() + _AGAIN, self._fetch)
+                self._log_health(f"status {status}" if status else content.decode("utf-8", "replace"))
+                self._timer = self._env.call_at(self._env.now() + _RETRY_DELAY, self._fetch)
                 return
-            self._tell_health("")
+            self._log_health("")
             try:
-                for app in json.loads(answer)["applications"]["application"]:
+                for app in json.loads(content)["applications"]["application"]:
                     for fields in app["instance"]:
                         if self._applications.find(app["name"], fields.get("instanceId", fields["hostName"])) is None:
-                            self._take(app["name"], fields)
+                            self._import(app["name"], fields)
             except (ValueError, TypeError, KeyError, RecursionError, AttributeError) as error:
                 log.warning("Eureka server %s gave applications that are none: %r", self._peer, error)
-            self._soon(_COLLECTED)
+            self._soon(_BATCH_DELAY)
 
         self._timer = None
         if self._registry.loaded:
-            self._exchange = self._ask("GET", "apps/", b"", told)
+            self._exchange = self._request("GET", "apps/", b"", callback)
         else:
-            self._timer = self._env.call_at(self._env.now() + _AGAIN, self._fetch)
+            self._timer = self._env.call_at(self._env.now() + _RETRY_DELAY, self._fetch)
 
-    def _take(self, app: str, fields: Mapping[str, Any]) -> None:
+    def _import(self, app: str, fields: Mapping[str, Any]) -> None:
         try:
             self._leases.register(app, dict(fields), True, lambda _: None)
-        except (Incomplete, Unreadable):
+        except (InvalidInstanceError, MalformedBodyError):
             log.warning("Eureka server %s has an instance of %s that is none", self._peer, app)

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from quorate.eureka.instance_info import ADDRESSES, DATA_CENTER_CLASS, DURATION_S, RENEWAL_S
-from quorate.eureka.statuses import FACE, STATUSES, UNKNOWN, lease_id
+from quorate.eureka.statuses import SOURCE, STATUSES, UNKNOWN, lease_id
 from quorate.registry.catalog.records import PASSING, TTL, UP, Check, Instance
 
 PORT: Final = 7001
@@ -16,28 +16,28 @@ _CLASSES: Final = (_AMAZON_CLASS, DATA_CENTER_CLASS, "com.netflix.appinfo.MyData
 _DATA_CENTERS: Final = ("Netflix", _AMAZON, "MyOwn")
 
 
-class Unreadable(Exception):
+class MalformedBodyError(Exception):
     """A body of which Eureka cannot make an instance."""
 
 
-class Incomplete(Exception):
+class InvalidInstanceError(Exception):
     """An instance without a field that Eureka needs. The text is Eureka's own."""
 
 
-def read(fields: object, app: str, now: int) -> Instance:
+def parse_instance(fields: object, app: str, now: int) -> Instance:
     """``app``: the application that the request names, in upper case. ``now``: milliseconds since the Unix epoch. Raises Unreadable, Incomplete."""
     if not isinstance(fields, dict):
-        raise Unreadable
+        raise MalformedBodyError
     given = {name: value for name, value in fields.items() if value is not None}
     if "app" not in given:
-        raise Unreadable
+        raise MalformedBodyError
     center = _data_center(given.get("dataCenterInfo"))
     known: dict[str, Any] = {}
     id = text(given, "instanceId")
     if not id:
         known["anonymous"] = True
         id = (center or {}).get("metadata", {}).get("instance-id", "") or text(given, "hostName")
-    _complete(id, given, app, center)
+    _validate(id, given, app, center)
     known["hostName"] = text(given, "hostName")
     port = known["port"] = _port(given.get("port"), PORT, True)
     secure_port = known["securePort"] = _port(given.get("securePort"), SECURE_PORT, False)
@@ -46,8 +46,8 @@ def read(fields: object, app: str, now: int) -> Instance:
     known["dataCenterInfo"] = center
     if text(given, "sid") not in ("", "na", "unknown"):
         known["sid"] = text(given, "sid")
-    if (said := _status(given, "status", UP)) != UP:
-        known["status"] = said
+    if (reported_status := _status(given, "status", UP)) != UP:
+        known["status"] = reported_status
     if (country := number(given.get("countryId"), 1)) != 1:
         known["countryId"] = country
     lease = given.get("leaseInfo")
@@ -70,43 +70,43 @@ def read(fields: object, app: str, now: int) -> Instance:
         meta=_metadata(given.get("metadata")),
         checks=(Check(lease_id(id), "Eureka lease", PASSING, kind=TTL, ttl_ms=ttl, remove_after_ms=0),),
         override="" if overridden == UNKNOWN else overridden,
-        source=FACE,
-        extra={FACE: known},
+        source=SOURCE,
+        extra={SOURCE: known},
     )
 
 
 def vips(fields: object) -> set[str]:
     """All VIP addresses that a registration claims. Raises Unreadable."""
     if not isinstance(fields, dict):
-        raise Unreadable
+        raise MalformedBodyError
     given = [text(fields, name) for name in ("vipAddress", "secureVipAddress") if fields.get(name) is not None]
     return {address for addresses in given for address in addresses.split(",") if address}
 
 
-def _complete(id: str, given: Mapping[str, Any], app: str, center: Mapping[str, Any] | None) -> None:
+def _validate(id: str, given: Mapping[str, Any], app: str, center: Mapping[str, Any] | None) -> None:
     """Raises Incomplete."""
     named = text(given, "app").upper()
-    for value, wrong in (
+    for value, error_text in (
         (id, "instanceId"),
         (text(given, "hostName"), "hostname"),
         (text(given, "ipAddr"), "ip address"),
         (named, "appName"),
     ):
         if not value:
-            raise Incomplete(f"Missing {wrong}")
+            raise InvalidInstanceError(f"Missing {error_text}")
     if named != app:
-        raise Incomplete(f"Mismatched appName, expecting {app} but was {named}")
+        raise InvalidInstanceError(f"Mismatched appName, expecting {app} but was {named}")
     if center is None:
-        raise Incomplete("Missing dataCenterInfo")
+        raise InvalidInstanceError("Missing dataCenterInfo")
     if "name" not in center:
-        raise Incomplete("Missing dataCenterInfo Name")
+        raise InvalidInstanceError("Missing dataCenterInfo Name")
 
 
 def text(fields: Mapping[str, Any], name: str) -> str:
     """Empty if it is missing. Raises Unreadable."""
     value = fields.get(name, "")
     if isinstance(value, dict | list):
-        raise Unreadable
+        raise MalformedBodyError
     if isinstance(value, bool):
         return "true" if value else "false"
     # half of a surrogate pair is no character
@@ -140,12 +140,12 @@ def _data_center(value: object) -> dict[str, Any] | None:
     if value is None:
         return None
     if not isinstance(value, dict) or value.get("@class") not in _CLASSES:
-        raise Unreadable
+        raise MalformedBodyError
     name = value.get("name")
     if name is None:
         return {}
     if name not in _DATA_CENTERS:
-        raise Unreadable
+        raise MalformedBodyError
     if name != _AMAZON:
         return {"@class": DATA_CENTER_CLASS, "name": name}
     return {"@class": _AMAZON_CLASS, "name": name, "metadata": _metadata(value.get("metadata"))}
@@ -156,5 +156,5 @@ def _metadata(value: object) -> dict[str, str]:
     if value is None or value == "":
         return {}
     if not isinstance(value, dict):
-        raise Unreadable
+        raise MalformedBodyError
     return {str(name): text(value, name) for name in value if name[:1] != "@" and value[name] is not None}

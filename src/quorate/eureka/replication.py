@@ -8,14 +8,14 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from quorate.common.environment import Environment
-from quorate.eureka.leases import LeaseAnswer, Leases
-from quorate.eureka.registrations import Incomplete, Unreadable, number, text
+from quorate.eureka.leases import LeaseResult, Leases
+from quorate.eureka.registrations import InvalidInstanceError, MalformedBodyError, number, text
 from quorate.eureka.statuses import STATUSES, UNKNOWN
 
 ITEMS_MAX: Final = 10_000
 """Netflix's server sends 250 at most."""
 _ACTIONS: Final = ("Register", "Heartbeat", "Cancel", "StatusUpdate", "DeleteStatusOverride")
-_FAILED: Final = LeaseAnswer(500)
+_FAILED: Final = LeaseResult(500)
 
 
 class _Item(NamedTuple):
@@ -26,23 +26,23 @@ class _Item(NamedTuple):
 
 
 class Batch:
-    """Calls for one instance are made one after the other, those for several at once. ``told`` gets the outcomes in the order of the calls."""
+    """Calls for one instance are made one after the other, those for several at once. ``callback`` gets the outcomes in the order of the calls."""
 
     def __init__(self, env: Environment, leases: Leases, listed: object) -> None:
         """``listed``: the calls. Raises Unreadable."""
         if not isinstance(listed, list) or len(listed) > ITEMS_MAX:
-            raise Unreadable
+            raise MalformedBodyError
         self._env = env
         self._leases = leases
         self._items = [_item(fields) for fields in listed]
-        self._outcomes: list[LeaseAnswer] = [_FAILED] * len(listed)
+        self._outcomes: list[LeaseResult] = [_FAILED] * len(listed)
         self._left = len(listed)
-        self._told: Callable[[list[LeaseAnswer]], None] | None = None
+        self._callback: Callable[[list[LeaseResult]], None] | None = None
 
-    def run(self, told: Callable[[list[LeaseAnswer]], None]) -> None:
-        self._told = told
+    def run(self, callback: Callable[[list[LeaseResult]], None]) -> None:
+        self._callback = callback
         if not self._items:
-            told([])
+            callback([])
         waiting: dict[tuple[str, str], deque[int]] = {}
         for place, item in enumerate(self._items):
             waiting.setdefault((item.app, item.id), deque()).append(place)
@@ -54,44 +54,44 @@ class Batch:
             return
         place = places.popleft()
 
-        def told(outcome: LeaseAnswer) -> None:
+        def callback(outcome: LeaseResult) -> None:
             self._outcomes[place] = outcome
             self._left -= 1
-            if not self._left and self._told is not None:
-                self._told(self._outcomes)
+            if not self._left and self._callback is not None:
+                self._callback(self._outcomes)
             self._env.call_soon(lambda: self._next(places))
 
         item = self._items[place]
         try:
-            self._call(item, told)
-        except (Incomplete, Unreadable):
+            self._call(item, callback)
+        except (InvalidInstanceError, MalformedBodyError):
             # as Eureka answers a registration that it does not take
-            told(LeaseAnswer(200 if item.action == "Register" else 500))
+            callback(LeaseResult(200 if item.action == "Register" else 500))
 
-    def _call(self, item: _Item, told: Callable[[LeaseAnswer], None]) -> None:
+    def _call(self, item: _Item, callback: Callable[[LeaseResult], None]) -> None:
         leases, (action, app, id, fields) = self._leases, item
         value = text(fields, "status") or UNKNOWN
-        changed = number(fields.get("lastDirtyTimestamp"), 0)
+        dirty_ms = number(fields.get("lastDirtyTimestamp"), 0)
         if not app or not id or value not in STATUSES:
-            told(_FAILED)
+            callback(_FAILED)
         elif action == "Register":
-            leases.register(app, fields.get("instanceInfo"), True, lambda outcome: told(_registered(outcome)))
+            leases.register(app, fields.get("instanceInfo"), True, lambda outcome: callback(_registered(outcome)))
         elif action == "Heartbeat":
-            leases.renew(app, id, changed if "lastDirtyTimestamp" in fields else None, True, told)
+            leases.renew(app, id, dirty_ms if "lastDirtyTimestamp" in fields else None, True, callback)
         elif action == "Cancel":
-            leases.cancel(app, id, told)
+            leases.cancel(app, id, callback)
         elif action == "StatusUpdate":
-            leases.override(app, id, value, changed, told)
+            leases.override(app, id, value, dirty_ms, callback)
         else:
-            leases.decide_again(app, id, value, changed, told)
+            leases.delete_override(app, id, value, dirty_ms, callback)
 
 
-def _registered(outcome: LeaseAnswer) -> LeaseAnswer:
-    return LeaseAnswer(200) if outcome.status < 300 else outcome
+def _registered(outcome: LeaseResult) -> LeaseResult:
+    return LeaseResult(200) if outcome.status < 300 else outcome
 
 
 def _item(fields: object) -> _Item:
     """Raises Unreadable."""
     if not isinstance(fields, dict) or fields.get("action") not in _ACTIONS:
-        raise Unreadable
+        raise MalformedBodyError
     return _Item(fields["action"], text(fields, "appName").upper(), text(fields, "id"), fields)

@@ -14,7 +14,7 @@ UNKNOWN: Final = "UNKNOWN"
 STATUSES: Final = (UP, DOWN, STARTING, OUT_OF_SERVICE, UNKNOWN)
 _OPEN: Final = (UP, OUT_OF_SERVICE)
 
-FACE: Final = "eureka"
+SOURCE: Final = "eureka"
 """The key of what only this face knows, in ``Instance.extra``."""
 PEER: Final = "peer"
 """In there: the instance's client speaks to another Eureka server, which tells us of it."""
@@ -32,28 +32,28 @@ def report_id(id: str) -> str:
 
 def reported(instance: Instance) -> str:
     """What the instance says of itself; DOWN if a check that another face added fails."""
-    said = str(instance.extra.get(FACE, {}).get("status", UP))
+    reported_status = str(instance.extra.get(SOURCE, {}).get("status", UP))
     ours = (lease_id(instance.id), report_id(instance.id))
     others = tuple(check for check in instance.checks if check.id not in ours)
-    return DOWN if said == UP and worst(others) == CRITICAL else said
+    return DOWN if reported_status == UP and worst(others) == CRITICAL else reported_status
 
 
 def status(instance: Instance) -> str:
-    return decided(reported(instance), instance.override)
+    return effective_status(reported(instance), instance.override)
 
 
-def decided(said: str, override: str) -> str:
-    return override if override and said in _OPEN else said
+def effective_status(reported_status: str, override: str) -> str:
+    return override if override and reported_status in _OPEN else reported_status
 
 
-def registered(said: str, override: str, before: str) -> str:
-    """The status of an instance that registers again with ``said``. ``before``: its status until now, empty if it does not matter.
+def status_on_registration(reported_status: str, override: str, before: str) -> str:
+    """The status of an instance that registers again with ``reported_status``. ``before``: its status until now, empty if it does not matter.
 
     An instance cannot take itself out of service, or back, while it has a lease: only an override can.
     """
-    return before if said in _OPEN and not override and before in _OPEN else said
+    return before if reported_status in _OPEN and not override and before in _OPEN else reported_status
 
 
-def passes(said: str, override: str) -> str:
+def report_check_status(reported_status: str, override: str) -> str:
     """The status of the check ``report_id``. Other faces see an override to OUT_OF_SERVICE by itself."""
-    return PASSING if said == UP or (said == OUT_OF_SERVICE and override == UP) else CRITICAL
+    return PASSING if reported_status == UP or (reported_status == OUT_OF_SERVICE and override == UP) else CRITICAL

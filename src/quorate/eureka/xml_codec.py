@@ -19,24 +19,24 @@ _NOT_IN_TEXTS = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff
 
 def element(name: str, value: Any) -> str:
     """``value``: a dict for an element with others in it, a list for one element each, else its text."""
-    name = _written_name(name)
+    name = _encode_name(name)
     if isinstance(value, list):
         return "".join([element(name, item) for item in value])
     if not isinstance(value, dict):
-        return f"<{name}>{_written_text(value)}</{name}>"
+        return f"<{name}>{_encode_text(value)}</{name}>"
     attributes, inner = "", []
     for key, part in value.items():
         if key == "$":
-            inner.append(_written_text(part))
+            inner.append(_encode_text(part))
         elif key[:1] == "@":
-            attributes += f" {key[1:]}={quoteattr(_written_text(part))}"
+            attributes += f" {key[1:]}={quoteattr(_encode_text(part))}"
         else:
             inner.append(element(key, part))
     return f"<{name}{attributes}>{''.join(inner)}</{name}>" if inner else f"<{name}{attributes}/>"
 
 
 @lru_cache(1000)
-def _written_name(name: str) -> str:
+def _encode_name(name: str) -> str:
     """Keys of metadata are names of elements, whatever is in them."""
     if name == "overriddenStatus":
         return "overriddenstatus"
@@ -45,7 +45,7 @@ def _written_name(name: str) -> str:
     return _NOT_IN_NAMES.sub(lambda found: f"_.{ord(found[0]):04x}", name) or "_"
 
 
-def _written_text(value: object) -> str:
+def _encode_text(value: object) -> str:
     text = str(value)
     return escape(text if text.isprintable() else _NOT_IN_TEXTS.sub("\ufffd", text))
 

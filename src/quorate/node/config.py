@@ -60,7 +60,7 @@ from quorate.common import toml
 from quorate.common.address import is_host_port, split_host_port
 from quorate.common.toml import Table
 from quorate.consensus.paxos.members import Members, PaxosMember
-from quorate.consul.acl.resolver import OPEN, Access
+from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
 from quorate.consul.acl.resolver import load as load_access
 from quorate.consul.kv.settings import ConsulSettings
 from quorate.consul.kv.settings import load as load_consul
@@ -152,7 +152,7 @@ class NodeConfig(NamedTuple):
     kv: KvConfig | None
     registry: RegistryConfig | None
     tls: TlsConfig | None
-    access: Access
+    access: AclResolver
     hosts: Sequence[str]
     """The host names by which clients reach the node over HTTP."""
 
@@ -167,7 +167,7 @@ def load(file: str) -> NodeConfig:
     page = _page(top.table("page")) if top.has("page") else {}
     node = top.table("node")
     hosts = node.texts("hosts", [])
-    access = load_access(top.table("acl")) if top.has("acl") else OPEN
+    access = load_access(top.table("acl")) if top.has("acl") else ACLS_DISABLED
     has_registry = top.has("registry")
     kv_table = top.table("kv") if top.has("kv") or not has_registry else None
     tls = _tls(top.table("tls")) if top.has("tls") else None

@@ -11,9 +11,9 @@ from quorate.consensus.paxos.group import Limits
 from quorate.consensus.paxos.handshake import Keys, no_key
 from quorate.consensus.paxos.host import Host, HostSettings
 from quorate.consensus.state_machine import LogReplica
-from quorate.consul.acl.resolver import OPEN, Access
+from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
 from quorate.consul.api import create_router
-from quorate.consul.kv.backend import Backend
+from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.forwarder import Forwarder
 from quorate.consul.store_endpoints import endpoints
 from quorate.errors import UsageError
@@ -45,7 +45,10 @@ log = logging.getLogger(__name__)
 
 
 def run(
-    config: KvConfig, registry: RegistryConfig | None = None, access: Access = OPEN, hosts: Sequence[str] = ()
+    config: KvConfig,
+    registry: RegistryConfig | None = None,
+    access: AclResolver = ACLS_DISABLED,
+    hosts: Sequence[str] = (),
 ) -> int:
     """Serve until SIGTERM or SIGINT; the exit status. Raises UsageError, StorageError, CorruptionError."""
     return loop.run(lambda env: KvProcess(env, config, registry, access, hosts).stop)
@@ -59,7 +62,7 @@ class KvProcess:
         env: AsyncioEnvironment,
         config: KvConfig,
         registry: RegistryConfig | None = None,
-        access: Access = OPEN,
+        access: AclResolver = ACLS_DISABLED,
         hosts: Sequence[str] = (),
     ) -> None:
         """``hosts``: names by which clients reach the member's HTTP port, besides those in ``config``."""
@@ -115,7 +118,7 @@ class KvProcess:
         metrics = Metrics(self.host, self.front, self._disks[0].syncs, usage)
         registry = self._registry
         agent = OWN_NODE if registry is not None else ""
-        backend = Backend(env, self.front, self.forwarder, f"node-{config.sid}", agent)
+        backend = KvBackend(env, self.front, self.forwarder, f"node-{config.sid}", agent)
         if registry is not None:
             self._session_checks = SessionChecks(env, backend, registry.consul)
             self._session_queries = SessionQueries(env, backend, registry.registry, registry.queries)

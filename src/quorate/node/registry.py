@@ -6,18 +6,18 @@ from functools import partial
 
 from quorate.common.address import split_host_port
 from quorate.common.environment import Listener
-from quorate.consul.acl.resolver import OPEN, Access, Rights
+from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver, Authorizer
 from quorate.consul.acl_api import managed_endpoints
 from quorate.consul.api import create_router
-from quorate.consul.catalog.backend import Backend
+from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.http.router import Endpoint
-from quorate.consul.query.prepared_queries import QueryFamily
+from quorate.consul.query.prepared_queries import QueryEndpoints
 from quorate.consul.registry_endpoints import endpoints
 from quorate.dashboard.endpoints import Page
 from quorate.errors import UsageError
 from quorate.eureka.bodies import BODY_MAX
 from quorate.eureka.endpoints import PREFIX as EUREKA
-from quorate.eureka.endpoints import Eureka
+from quorate.eureka.endpoints import EurekaEndpoints
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, not_found
 from quorate.node import open_ports
@@ -46,7 +46,7 @@ class RegistryPart:
         env: AsyncioEnvironment,
         members_env: AsyncioEnvironment,
         config: RegistryConfig,
-        access: Access,
+        access: AclResolver,
         backlog: Backlog,
     ) -> None:
         self.registry = Registry(
@@ -60,19 +60,19 @@ class RegistryPart:
             config.eureka.self_preservation,
             config.credentials,
             config.spring,
-            access.management,
+            access.management_token,
             partial(Script, env.loop) if config.script_checks else None,
         )
-        self._eureka = Eureka(env, self.registry, config.eureka, backlog)
-        backend = self.consul = Backend(env, self.registry, config.address, backlog)
-        queries = self.queries = QueryFamily(backend, access)
+        self._eureka = EurekaEndpoints(env, self.registry, config.eureka, backlog)
+        backend = self.consul = CatalogBackend(env, self.registry, config.address, backlog)
+        queries = self.queries = QueryEndpoints(backend, access)
         self.endpoints: dict[str, Endpoint] = endpoints(backend, queries)
         if access.enabled and config.credentials:
             self.endpoints.update(managed_endpoints.endpoints(backend, access))
         page = Page(env, backend, config.page)
-        self._show = access.guarded(lambda request: page.route(request) or not_found(), _sees_all)
-        self._lease = access.guarded(self._eureka)
-        self._hear = access.guarded(self.registry.health.witnesses.route, lambda rights: not rights.limited)
+        self._show = access.protect(lambda request: page.route(request) or not_found(), _sees_all)
+        self._lease = access.protect(self._eureka)
+        self._hear = access.protect(self.registry.health.witnesses.route, lambda authorizer: not authorizer.restricted)
         self._names = (
             DnsListener(env, backend, queries, access.anonymous, *split_host_port(config.dns)) if config.dns else None
         )
@@ -96,7 +96,7 @@ class RegistryPart:
 
 
 def open_http(
-    address: tuple[str, int], tls: TlsConfig | None, access: Access, registry: RegistryConfig | None
+    address: tuple[str, int], tls: TlsConfig | None, access: AclResolver, registry: RegistryConfig | None
 ) -> Iterator[OpenPort]:
     """Of a node's HTTP and DNS, those that ask nobody who they are."""
     if access.enabled:
@@ -107,11 +107,13 @@ def open_http(
         yield OpenPort(*split_host_port(registry.dns), "ask for services over DNS", "a table [acl]")
 
 
-def _sees_all(rights: Rights) -> bool:
-    return rights.may_all("service") and rights.may_all("node")
+def _sees_all(authorizer: Authorizer) -> bool:
+    return authorizer.allows_prefix("service") and authorizer.allows_prefix("node")
 
 
-def run(config: RegistryConfig, tls: TlsConfig | None, access: Access = OPEN, hosts: Sequence[str] = ()) -> int:
+def run(
+    config: RegistryConfig, tls: TlsConfig | None, access: AclResolver = ACLS_DISABLED, hosts: Sequence[str] = ()
+) -> int:
     """Serve until SIGTERM or SIGINT; the exit status. Raises UsageError."""
     return loop.run(lambda env: RegistryProcess(env, config, tls, access, hosts).stop)
 
@@ -124,7 +126,7 @@ class RegistryProcess:
         env: AsyncioEnvironment,
         config: RegistryConfig,
         tls: TlsConfig | None,
-        access: Access,
+        access: AclResolver,
         hosts: Sequence[str],
     ) -> None:
         self._tls = NodeTls(env, tls)

@@ -8,8 +8,8 @@ import logging
 from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
-from quorate.consul.catalog.backend import Backend as Services
-from quorate.consul.kv.backend import Backend as Store
+from quorate.consul.catalog.backend import CatalogBackend as Services
+from quorate.consul.kv.backend import KvBackend as Store
 from quorate.consul.kv.json import session_meta
 from quorate.consul.session.sessions import CRITICAL, checks_of
 from quorate.kv.protocol import commands
@@ -32,7 +32,7 @@ class SessionChecks:
         self._soon = False
         self._timer: Timer | None = None
         store.check_status = services.check_status
-        services.catalogue.listeners.append(self._changed)
+        services.catalog.listeners.append(self._changed)
         self._tick()
 
     def _tick(self) -> None:
@@ -63,7 +63,7 @@ class SessionChecks:
 
     def _end(self, lease: int) -> None:
         self._ending.add(lease)
-        self._store.everywhere(
+        self._store.command_all_shards(
             commands.REVOKE_LEASES, commands.numbers_body([lease]), lambda result: self._ending.discard(lease)
         )
 

@@ -9,10 +9,10 @@ from functools import partial
 from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
-from quorate.consul.errors import NO_LEADER, Refusal
-from quorate.consul.kv.backend import Backend as Store
+from quorate.consul.errors import NO_LEADER, HttpError
+from quorate.consul.kv.backend import KvBackend as Store
 from quorate.consul.kv.json import known_lease_of, session_meta
-from quorate.consul.query.prepared_queries import QueryFamily, Told
+from quorate.consul.query.prepared_queries import QueryEndpoints, SessionCallback
 from quorate.registry.registry import Registry
 
 _EVERY: Final = 2_000 * MILLISECOND
@@ -20,23 +20,23 @@ _TASK: Final = "queries of sessions"
 
 
 class SessionQueries:
-    def __init__(self, env: Environment, store: Store, registry: Registry, queries: QueryFamily) -> None:
+    def __init__(self, env: Environment, store: Store, registry: Registry, queries: QueryEndpoints) -> None:
         self._env = env
         self._sessions = store.front.shards.services[0]
         self._registry = registry
         self._queries = queries
         self._timer: Timer | None = None
-        queries.look_up = self._look_up
+        queries.check_session = self._look_up
         self._sessions.lease_waiters[self] = self._poll
         self._tick()
 
-    def _look_up(self, session: str, callback: Told) -> None:
+    def _look_up(self, session: str, callback: SessionCallback) -> None:
         def ready(fresh: bool) -> None:
             callback((f'invalid session "{session}"' if not self._is_there(session) else "") if fresh else NO_LEADER)
 
         try:
             known_lease_of(session)
-        except Refusal as error:
+        except HttpError as error:
             callback(str(error).replace("failed session lookup", "invalid session"))
         else:
             self._sessions.read(ready)

@@ -15,11 +15,11 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.registry.catalog.catalog import Catalogue
+from quorate.registry.catalog.catalog import Catalog
 from quorate.registry.catalog.ensemble import Ensemble
 from quorate.registry.catalog.members import Members
 from quorate.registry.catalog.records import CRITICAL, Instance, Key, Node, encode_name
-from quorate.registry.catalog.tree_cache import Found
+from quorate.registry.catalog.tree_cache import ChildData
 from quorate.zookeeper.client import Reply, UnsentError, requests
 from quorate.zookeeper.client.requests import Request, Stat
 from quorate.zookeeper.protocol.constants import Code
@@ -44,14 +44,14 @@ _URI: Final = {
 }
 
 
-class _Shown(NamedTuple):
+class _Published(NamedTuple):
     """A node of ours."""
 
     data: bytes
     version: int
 
 
-class Curator:
+class CuratorBridge:
     """``base``: a path without a slash at its end. ``spring``: all clients are Spring Cloud's, who find metadata in a payload that no other program can read."""
 
     def __init__(
@@ -59,7 +59,7 @@ class Curator:
         env: Environment,
         ensemble: Ensemble,
         members: Members,
-        catalogue: Catalogue,
+        catalog: Catalog,
         base: str,
         spring: bool = False,
     ) -> None:
@@ -67,17 +67,17 @@ class Curator:
         self._env = env
         self._ensemble = ensemble
         self._members = members
-        self._catalogue = catalogue
+        self._catalog = catalog
         self._base = base
-        self._ours: dict[str, _Shown] = {}
+        self._published: dict[str, _Published] = {}
         """By path below the base."""
-        self._theirs: dict[str, Instance] = {}
+        self._imported: dict[str, Instance] = {}
         self._paths: dict[Key, dict[str, None]] = {}
         """Of theirs: clients of the type DYNAMIC_SEQUENTIAL leave several nodes with one id."""
         self._wanted: dict[str, Key] = {}
         """What is to be shown."""
         ensemble.follow(base, self._found)
-        catalogue.listeners.append(self._changed)
+        catalog.listeners.append(self._changed)
 
     def remove(self, key: Key, done: Callable[[str], None]) -> None:
         """Delete the nodes of an instance of theirs."""
@@ -88,83 +88,83 @@ class Curator:
                 done(f"{self._base}/{paths[0]} cannot be deleted: error {reply.code}")
             elif len(paths) > 1:
                 paths.pop(0)
-                ask()
+                submit()
             else:
                 self._ensemble.after(removed)
 
         def removed(_: bool) -> None:
-            self._hide(key, 0)
+            self._remove_imported(key, 0)
             done("")
 
-        def ask() -> None:
+        def submit() -> None:
             try:
-                self._ensemble.ask(requests.delete(f"{self._base}/{paths[0]}"), deleted)
+                self._ensemble.submit(requests.delete(f"{self._base}/{paths[0]}"), deleted)
             except UnsentError as error:
                 done(str(error))
 
         if paths:
-            ask()
+            submit()
         else:
             done("")
 
     # ---- theirs
 
-    def _found(self, found: list[Found], whole: bool) -> None:
-        self._catalogue.begin()
+    def _found(self, found: list[ChildData], whole: bool) -> None:
+        self._catalog.begin()
         touched: dict[Key, int] = {}
         seen: set[str] = set()
         for node in found:
             if node.path.count("/") == 1:
                 seen.add(node.path)
-                self._look(node, touched)
+                self._update_znode(node, touched)
         if whole:
-            for path in [path for path in (*self._ours, *self._theirs) if path not in seen]:
-                self._look(Found(path, b"", None, 0), touched)
+            for path in [path for path in (*self._published, *self._imported) if path not in seen]:
+                self._update_znode(ChildData(path, b"", None, 0), touched)
         for key, zxid in touched.items():
-            self._show(key, zxid)
+            self._import(key, zxid)
 
-    def _look(self, node: Found, touched: dict[Key, int]) -> None:
+    def _update_znode(self, node: ChildData, touched: dict[Key, int]) -> None:
         path = node.path
-        before = self._theirs.pop(path, None)
+        before = self._imported.pop(path, None)
         if before is not None:
             touched[before.key] = node.zxid
             self._paths[before.key].pop(path)
-        self._ours.pop(path, None)
+        self._published.pop(path, None)
         if node.stat is not None:
             fields = _fields(node.data)
             if fields is not None and fields.get(_MARK[0]) == _MARK[1]:
-                self._ours[path] = _Shown(node.data, node.stat.version)
+                self._published[path] = _Published(node.data, node.stat.version)
             elif fields is not None:
                 instance = _instance(path.partition("/")[0], fields, node.stat)
                 if instance is not None:
-                    self._theirs[path] = instance
+                    self._imported[path] = instance
                     self._paths.setdefault(instance.key, {})[path] = None
                     touched[instance.key] = node.zxid
-        self._settle(path)
+        self._reconcile(path)
 
-    def _show(self, key: Key, zxid: int) -> None:
+    def _import(self, key: Key, zxid: int) -> None:
         """In the catalogue what there is now."""
         paths = self._paths.get(key, {})
-        known = self._catalogue.instance(key)
+        known = self._catalog.instance(key)
         if not paths:
             self._paths.pop(key, None)
             if known is not None:
-                self._env.call_at(self._env.now() + _HOLD, lambda: self._hide(key, zxid))
+                self._env.call_at(self._env.now() + _HOLD, lambda: self._remove_imported(key, zxid))
             return
-        newest = max((self._theirs[path] for path in paths), key=lambda instance: instance.modified)
-        if self._catalogue.instance(Key(key.service, key.id)) is not None:
-            self._catalogue.remove(key, zxid)
+        newest = max((self._imported[path] for path in paths), key=lambda instance: instance.modified)
+        if self._catalog.instance(Key(key.service, key.id)) is not None:
+            self._catalog.remove(key, zxid)
         elif known is None or _content(known) != _content(newest):
-            if CURATOR not in self._catalogue.nodes():
-                self._catalogue.put_node(Node(CURATOR, modified=newest.modified, created=newest.created))
-            self._catalogue.put(newest)
+            if CURATOR not in self._catalog.nodes():
+                self._catalog.put_node(Node(CURATOR, modified=newest.modified, created=newest.created))
+            self._catalog.put(newest)
 
-    def _hide(self, key: Key, zxid: int) -> None:
+    def _remove_imported(self, key: Key, zxid: int) -> None:
         if key not in self._paths:
-            self._catalogue.begin()
-            self._catalogue.remove(key, zxid)
-            if not self._catalogue.on_node(CURATOR):
-                self._catalogue.remove_node(CURATOR, zxid)
+            self._catalog.begin()
+            self._catalog.remove(key, zxid)
+            if not self._catalog.on_node(CURATOR):
+                self._catalog.remove_node(CURATOR, zxid)
 
     # ---- ours
 
@@ -175,7 +175,7 @@ class Curator:
         twin = Key(key.service, key.id, CURATOR)
         if twin in self._paths and (before is None) != (after is None):
             # at once, so that nobody sees neither of them
-            self._show(twin, 0)
+            self._import(twin, 0)
         path = _path(key)
         if not path:
             return
@@ -183,34 +183,34 @@ class Curator:
             self._wanted[path] = key
         elif self._wanted.get(path) == key:
             del self._wanted[path]
-        self._settle(path)
+        self._reconcile(path)
 
     def settle(self) -> None:
         """All of ours, for another member may have left something undone."""
-        for path in {**self._ours, **self._wanted}:
-            self._settle(path)
+        for path in {**self._published, **self._wanted}:
+            self._reconcile(path)
 
-    def _settle(self, path: str) -> None:
+    def _reconcile(self, path: str) -> None:
         """Make the node what it should be, if that is for this member to do."""
-        if path in self._theirs or not self._ensemble.loaded or not self._members.chosen(path):
+        if path in self._imported or not self._ensemble.loaded or not self._members.chosen(path):
             return
-        key, shown = self._wanted.get(path), self._ours.get(path)
-        instance = self._catalogue.instance(key) if key is not None else None
+        key, shown = self._wanted.get(path), self._published.get(path)
+        instance = self._catalog.instance(key) if key is not None else None
         whole = f"{self._base}/{path}"
         if instance is None:
             if shown is not None:
-                self._ask(requests.delete(whole, shown.version), path)
+                self._send(requests.delete(whole, shown.version), path)
             return
         data = self._data(instance)
         if shown is None:
             # never of version 0, as a node is that Curator's client has just made in the place of ours
             made = [self._ensemble.create(whole, data), requests.set_data(whole, data, 0)]
-            self._ask(requests.multi(made), path)
+            self._send(requests.multi(made), path)
         elif shown.data != data:
-            self._ask(requests.set_data(whole, data, shown.version), path)
+            self._send(requests.set_data(whole, data, shown.version), path)
 
     def _data(self, instance: Instance) -> bytes:
-        node = self._catalogue.nodes().get(instance.node)
+        node = self._catalog.nodes().get(instance.node)
         payload = None
         if self._spring:
             metadata = {"instance_status": "UP", **instance.meta}
@@ -229,7 +229,7 @@ class Curator:
         }
         return json.dumps(fields, separators=(",", ":"), ensure_ascii=False).encode()
 
-    def _ask(self, request: Request, path: str) -> None:
+    def _send(self, request: Request, path: str) -> None:
         def done(reply: Reply) -> None:
             if reply.code == Code.NO_NODE and path in self._wanted:
                 self._make_parents(f"{self._base}/{path}".rpartition("/")[0], path)
@@ -237,7 +237,7 @@ class Curator:
                 log.warning("%s/%s cannot be written: error %d", self._base, path, reply.code)
 
         try:
-            self._ensemble.ask(request, done)
+            self._ensemble.submit(request, done)
         except UnsentError:
             return  # everything is looked at again with the next connection
 
@@ -246,12 +246,12 @@ class Curator:
 
         def made(reply: Reply) -> None:
             if reply.code in (0, Code.NODE_EXISTS):
-                self._settle(path)
+                self._reconcile(path)
             elif reply.code == Code.NO_NODE:
                 self._make_parents(parent.rpartition("/")[0], path)
 
         try:
-            self._ensemble.ask(self._ensemble.create(parent, container=True), made)
+            self._ensemble.submit(self._ensemble.create(parent, container=True), made)
         except UnsentError:
             return
 

@@ -1,4 +1,4 @@
-"""The registry as its faces use it: reads from ``catalogue``, changes through the calls below.
+"""The registry as its faces use it: reads from ``catalog``, changes through the calls below.
 
 Every change is a compare-and-set on the record's znode, tried again with the newer record if another member was faster. ``done`` is called once, with an
 empty text when the change is committed and in this member's catalogue, else with what went wrong: ``UNKNOWN``, ``UNAVAILABLE`` or one sentence.
@@ -15,11 +15,11 @@ from typing import Any, Final
 
 from quorate.common.callbacks import recursive
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.registry.catalog.catalog import Catalogue
-from quorate.registry.catalog.catalog_updater import Following
+from quorate.registry.catalog.catalog import Catalog
+from quorate.registry.catalog.catalog_updater import CatalogUpdater
 from quorate.registry.catalog.ensemble import TRUST, Ensemble
 from quorate.registry.catalog.guards import Guards
-from quorate.registry.catalog.index_offset import Offset
+from quorate.registry.catalog.index_offset import IndexOffset
 from quorate.registry.catalog.members import Members
 from quorate.registry.catalog.records import (
     CRITICAL,
@@ -31,15 +31,15 @@ from quorate.registry.catalog.records import (
     encode_name,
     instance_name,
 )
-from quorate.registry.catalog.tree_cache import Found
-from quorate.registry.catalog.writer import UNAVAILABLE, UNKNOWN, Done, Refused, Writer
-from quorate.registry.curator import CURATOR, Curator
-from quorate.registry.health.checks import Probes, RunScript, Secured
+from quorate.registry.catalog.tree_cache import ChildData
+from quorate.registry.catalog.writer import UNAVAILABLE, UNKNOWN, Done, EditRejectedError, Writer
+from quorate.registry.curator import CURATOR, CuratorBridge
+from quorate.registry.health.checks import CheckRunner, RunScript, Secured
 from quorate.registry.health.deadlines import Deadlines
-from quorate.registry.health.links import Question
-from quorate.registry.health.monitor import Health, Record, expires, node_key, renews, stamped
+from quorate.registry.health.links import CheckMessage
+from quorate.registry.health.monitor import HealthMonitor, Record, expires, node_key, renews, stamped
 
-__all__ = ["ROOT", "UNAVAILABLE", "UNKNOWN", "Done", "Edit", "EditNode", "Refused", "Registry"]
+__all__ = ["ROOT", "UNAVAILABLE", "UNKNOWN", "Done", "Edit", "EditNode", "EditRejectedError", "Registry"]
 
 ROOT: Final = "/quorate/registry"
 OUTPUT_EVERY: Final = 300_000 * MILLISECOND
@@ -78,18 +78,18 @@ class Registry:
     ) -> None:
         self.env = env
         self.member = member
-        self.catalogue = Catalogue()
+        self.catalog = Catalog()
         self._ensemble = Ensemble(env, servers, self._opened, self._read, ROOT, credentials)
         self._writer = Writer(env, self._ensemble, Guards(self._ensemble, ROOT))
         self.members = Members(env, self._ensemble, f"{ROOT}/members", member, address, self._members_changed)
-        self._offset = Offset(self._ensemble, self.catalogue, ROOT)
-        self._following = Following(self.catalogue, self.members, self._offset)
+        self._offset = IndexOffset(self._ensemble, self.catalog, ROOT)
+        self._updater = CatalogUpdater(self.catalog, self.members, self._offset)
         self._ensemble.follow(ROOT, self._found)
         self.runs_scripts = script is not None
-        probes = Probes(env, secured or (lambda definition, alpn: env), self._probed, script)
-        self.health = Health(
+        probes = CheckRunner(env, secured or (lambda definition, alpn: env), self._probed, script)
+        self.health = HealthMonitor(
             env,
-            self.catalogue,
+            self.catalog,
             self.members,
             probes,
             self._ensemble,
@@ -101,7 +101,9 @@ class Registry:
         self._outputs: Deadlines[tuple[Key, str]] = Deadlines(env, self._output_due)
         self._output: dict[tuple[Key, str], str | None] = {}
         """Of checks whose output was written lately: what else it was since."""
-        self._curator = Curator(env, self._ensemble, self.members, self.catalogue, curator, spring) if curator else None
+        self._curator = (
+            CuratorBridge(env, self._ensemble, self.members, self.catalog, curator, spring) if curator else None
+        )
 
     @property
     def loaded(self) -> bool:
@@ -127,12 +129,12 @@ class Registry:
 
     # ---- reading
 
-    def freshen(self, told: Callable[[bool], None], staleness: int = 0, certain: bool = False) -> None:
-        """Call ``told`` once the catalogue is at most ``staleness`` nanoseconds old (as ``consul.http.blocking_query.BlockingRead`` wants it); with False if the ensemble cannot be asked.
+    def sync_read(self, callback: Callable[[bool], None], staleness: int = 0, quorum: bool = False) -> None:
+        """Call ``callback`` once the catalogue is at most ``staleness`` nanoseconds old (as ``consul.http.blocking_query.BlockingRead`` wants it); with False if the ensemble cannot be asked.
 
-        ``certain``: also if the ensemble's leader was replaced without knowing it yet.
+        ``quorum``: also if the ensemble's leader was replaced without knowing it yet.
         """
-        self._ensemble.freshen(told, staleness, certain)
+        self._ensemble.sync_read(callback, staleness, quorum)
 
     def hold(self, work: Callable[[], None]) -> None:
         """Call ``work`` with the next connection to the ensemble, once everything was read on it, unless it is dropped."""
@@ -149,15 +151,15 @@ class Registry:
             self._change_curators(key, edit, done)
             return
         path = f"{ROOT}/services/{encode_name(key.service)}/{instance_name(key.id, key.node)}"
-        self._writer.change(path, lambda: self.catalogue.instance(key), stamped(edit), done)
+        self._writer.change(path, lambda: self.catalog.instance(key), stamped(edit), done)
 
     def _change_curators(self, key: Key, edit: Edit, done: Done) -> None:
         """One that a client of Curator has registered can be removed, but not be changed."""
-        before = self.catalogue.instance(key)
+        before = self.catalog.instance(key)
         try:
             after = edit(before)
-        except Refused as refusal:
-            done(str(refusal))
+        except EditRejectedError as error:
+            done(str(error))
             return
         if after is not None and after != before:
             done(f"{key.id} was registered by a client of Curator, and only that client can change it")
@@ -167,11 +169,11 @@ class Registry:
             self._curator.remove(key, done)
 
     def change_node(self, name: str, edit: EditNode, done: Done) -> None:
-        def look() -> Node | None:
-            found = self.catalogue.nodes().get(name)
+        def read() -> Node | None:
+            found = self.catalog.nodes().get(name)
             return found if found is not None and found.version >= 0 else None
 
-        self._writer.change(f"{ROOT}/nodes/{encode_name(name)}", look, stamped(edit), done)
+        self._writer.change(f"{ROOT}/nodes/{encode_name(name)}", read, stamped(edit), done)
 
     def register(
         self,
@@ -189,8 +191,8 @@ class Registry:
         unchanged: list[Check] = []
 
         def edit(before: Instance | None) -> Instance:
-            if before is not None and (problem := refuse(before)):
-                raise Refused(problem)
+            if before is not None and (error := refuse(before)):
+                raise EditRejectedError(error)
             known = {check.id: check for check in before.checks} if before is not None else {}
             checks = [
                 check
@@ -211,20 +213,20 @@ class Registry:
             return after._replace(owner=before.owner, override=before.override, reason=before.reason)
 
         @recursive
-        def registered(itself: Done, problem: str) -> None:
-            if problem or not unchanged:
-                done(problem)
+        def registered(itself: Done, error: str) -> None:
+            if error or not unchanged:
+                done(error)
             else:
                 # the same registration again is a sign of life
                 check = unchanged.pop()
-                self._beat(Question(instance.key, check.id, check.status), itself, check.output)
+                self._heartbeat(CheckMessage(instance.key, check.id, check.status), itself, check.output)
 
         self.change(instance.key, edit, registered)
 
     def deregister(self, key: Key, done: Done) -> None:
         def edit(before: Instance | None) -> None:
             if before is None:
-                raise Refused(UNKNOWN)
+                raise EditRejectedError(UNKNOWN)
 
         self.change(key, edit, done)
 
@@ -233,7 +235,7 @@ class Registry:
 
         def edit(before: Instance | None) -> Instance:
             if before is None:
-                raise Refused(UNKNOWN)
+                raise EditRejectedError(UNKNOWN)
             return before._replace(override=status, reason=reason)
 
         self.change(key, edit, done)
@@ -243,10 +245,10 @@ class Registry:
 
     def heartbeat(self, key: Key, check: str, status: str, output: str, done: Done) -> None:
         """Start a check's time to live again, and write its status and output if they changed. One that changes nothing costs no write."""
-        heartbeat = Question(key, check, status)
+        heartbeat = CheckMessage(key, check, status)
         found = self._check(heartbeat)
         if found is not None and status == found.status and (output == found.output or self._defer(key, check, output)):
-            self._beat(heartbeat, done, output)
+            self._heartbeat(heartbeat, done, output)
             return
         if found is not None and status == found.status:
             self._spread(heartbeat)
@@ -256,7 +258,7 @@ class Registry:
             check,
             status,
             output,
-            lambda problem: done(problem) if problem else self._beat(heartbeat, done, output),
+            lambda error: done(error) if error else self._heartbeat(heartbeat, done, output),
         )
 
     def heartbeat_node(self, node: str, check: str, status: str, output: str, done: Done) -> None:
@@ -270,7 +272,7 @@ class Registry:
         def edit(before: Record | None) -> Record:
             found = before.check(check) if before is not None else None
             if before is None or found is None:
-                raise Refused(UNKNOWN)
+                raise EditRejectedError(UNKNOWN)
             return before.with_check(found._replace(status=status or found.status, output=output))
 
         self._change_record(key, edit, done)
@@ -292,12 +294,12 @@ class Registry:
 
     def deregister_node(self, name: str, done: Done) -> None:
         """Remove the node with all its instances."""
-        left = [instance.key for instance in self.catalogue.on_node(name)]
+        left = [instance.key for instance in self.catalog.on_node(name)]
 
         @recursive
-        def removed(itself: Done, problem: str = "") -> None:
-            if problem not in ("", UNKNOWN):
-                done(problem)
+        def removed(itself: Done, error: str = "") -> None:
+            if error not in ("", UNKNOWN):
+                done(error)
             elif left:
                 self.deregister(left.pop(), itself)
             else:
@@ -305,9 +307,9 @@ class Registry:
 
         removed()
 
-    def _check(self, heartbeat: Question) -> Check | None:
+    def _check(self, heartbeat: CheckMessage) -> Check | None:
         key = heartbeat.key
-        record = self.catalogue.instance(key) if key.service else self.catalogue.nodes().get(key.node)
+        record = self.catalog.instance(key) if key.service else self.catalog.nodes().get(key.node)
         return record.check(heartbeat.check) if record is not None else None
 
     def _change_record(self, key: Key, edit: Callable[[Any], Any], done: Done) -> None:
@@ -321,8 +323,8 @@ class Registry:
     def _opened(self) -> None:
         self.members.announce()
 
-    def _found(self, found: list[Found], whole: bool) -> None:
-        self._following.found(found, whole)
+    def _found(self, found: list[ChildData], whole: bool) -> None:
+        self._updater.found(found, whole)
         # last, because a listener of the catalogue may write while other records are still old
         self._writer.guards.found(found, whole)
 
@@ -337,23 +339,23 @@ class Registry:
         if self.loaded:
             self._read()
 
-    def _beat(self, heartbeat: Question, done: Done, output: str) -> None:
+    def _heartbeat(self, heartbeat: CheckMessage, done: Done, output: str) -> None:
         """Acknowledge a heartbeat once it would outlive this member: a second member vouches for it, or it is written."""
         came = self.env.now()
 
         def seen(fresh: bool) -> None:
             if fresh and self._ensemble.trusted():
-                self._beat(heartbeat, done, output)
+                self._heartbeat(heartbeat, done, output)
             else:
                 done(UNAVAILABLE)
 
         def renew(before: Record | None) -> Record:
             found = before.check(heartbeat.check) if before is not None else None
             if before is None or found is None:
-                raise Refused(UNKNOWN)
+                raise EditRejectedError(UNKNOWN)
             if self.env.now() - came > TRUST:
                 # it would revive a dead instance, or undo what the client has told another member since
-                raise Refused(UNAVAILABLE)
+                raise EditRejectedError(UNAVAILABLE)
             return before.with_check(found._replace(status=heartbeat.state, output=output, stamp=found.stamp + 1))
 
         def witnessed(yes: bool) -> None:
@@ -367,12 +369,12 @@ class Registry:
         else:
             # the others may hold this member for dead; a heartbeat that is refused is still a sign of life
             self._spread(heartbeat)
-            self._ensemble.freshen(seen)
+            self._ensemble.sync_read(seen)
 
-    def _spread(self, heartbeat: Question, witnessed: Callable[[bool], None] = lambda _: None) -> None:
+    def _spread(self, heartbeat: CheckMessage, witnessed: Callable[[bool], None] = lambda _: None) -> None:
         check = self._check(heartbeat)
         if check is not None and expires(check):
             self.health.hear(heartbeat)
-            self.health.witnesses.tell(heartbeat, witnessed)
+            self.health.witnesses.broadcast(heartbeat, witnessed)
         else:
             witnessed(True)

@@ -7,9 +7,9 @@ import pytest
 from tests.support.virtualconsul import Asked, VirtualConsul
 
 from quorate.common.environment import Environment
-from quorate.consul.errors import Refusal
-from quorate.consul.http.blocking_query import HOLD, Answer, BlockingRead
-from quorate.consul.http.responses import answer
+from quorate.consul.errors import HttpError
+from quorate.consul.http.blocking_query import HOLD, BlockingQuery, QueryResult
+from quorate.consul.http.responses import json_response
 from quorate.consul.http.router import Endpoint
 from quorate.net.http.message import Pending, Request, Response
 
@@ -41,23 +41,23 @@ class Catalog:
 
     def port(self, request: Request, rest: str) -> Response:
         if rest not in self.ports:
-            raise Refusal(404, f"unknown service ID: {rest}")
-        return answer(self.ports[rest])
+            raise HttpError(404, f"unknown service ID: {rest}")
+        return json_response(self.ports[rest])
 
     def show(self, request: Request, rest: str) -> Pending:
-        def look() -> Answer:
+        def look() -> QueryResult:
             index, found = self.index, [self.ports[rest]] if rest in self.ports else []
-            return index, lambda: answer(found, index)
+            return index, lambda: json_response(found, index)
 
         return CatalogRead(self, request, look).start()
 
 
-class CatalogRead(BlockingRead):
-    def __init__(self, catalog: Catalog, request: Request, look: Callable[[], Answer]) -> None:
+class CatalogRead(BlockingQuery):
+    def __init__(self, catalog: Catalog, request: Request, look: Callable[[], QueryResult]) -> None:
         super().__init__(catalog.env, request, look)
         self._waiting = catalog.waiting
 
-    def freshen(self, told: Callable[[bool], None], staleness: int = 0) -> None:
+    def sync_read(self, told: Callable[[bool], None], staleness: int = 0) -> None:
         told(True)
 
     def watch(self) -> None:
@@ -71,10 +71,10 @@ class LateRead(CatalogRead):
     """Of a member so busy that it finds out only after the time to wait for a leader that there was none for a moment."""
 
     def __init__(self, catalog: Catalog, request: Request) -> None:
-        super().__init__(catalog, request, lambda: (1, lambda: answer("read", 1)))
+        super().__init__(catalog, request, lambda: (1, lambda: json_response("read", 1)))
         self._tried = False
 
-    def freshen(self, told: Callable[[bool], None], staleness: int = 0) -> None:
+    def sync_read(self, told: Callable[[bool], None], staleness: int = 0) -> None:
         if self._tried:
             told(True)
         else:

@@ -18,28 +18,40 @@ operator = "read"
 
 def test_the_exact_name_counts_then_the_longest_prefix() -> None:
     rules = Rules(parse(TEXT), allowed=False)
-    found = {name: (rules.may("key", name, False), rules.may("key", name, True)) for name in ("a/b", "a/bc", "b", "")}
+    found = {
+        name: (rules.allows("key", name, False), rules.allows("key", name, True)) for name in ("a/b", "a/bc", "b", "")
+    }
     assert found == {"a/b": (False, False), "a/bc": (True, True), "b": (True, False), "": (True, False)}
-    assert rules.may("service", "web", True)
-    assert not rules.may("service", "web-1", False)
-    assert (rules.may("operator", "", False), rules.may("operator", "", True)) == (True, False)
+    assert rules.allows("service", "web", True)
+    assert not rules.allows("service", "web-1", False)
+    assert (rules.allows("operator", "", False), rules.allows("operator", "", True)) == (True, False)
 
 
 def test_a_prefix_as_a_whole_needs_every_rule_below_it() -> None:
     rules = Rules(parse(TEXT), allowed=False)
-    assert [rules.may_all("key", prefix, True) for prefix in ("a/", "a/bc", "a", "")] == [False, True, False, False]
-    assert [rules.may_all("key", prefix, False) for prefix in ("a/", "a/bc", "b", "")] == [False, True, True, False]
+    assert [rules.allows_prefix("key", prefix, True) for prefix in ("a/", "a/bc", "a", "")] == [
+        False,
+        True,
+        False,
+        False,
+    ]
+    assert [rules.allows_prefix("key", prefix, False) for prefix in ("a/", "a/bc", "b", "")] == [
+        False,
+        True,
+        True,
+        False,
+    ]
 
 
 def test_the_default_is_for_what_no_rule_names() -> None:
     rules = Rules(parse('key "a" { policy = "read" }'), allowed=True)
-    assert [rules.may(kind, "a", True) for kind in ("key", "node", "operator", "acl")] == [False, True, True, False]
+    assert [rules.allows(kind, "a", True) for kind in ("key", "node", "operator", "acl")] == [False, True, True, False]
 
 
 @pytest.mark.parametrize("first", ["read", "write", "deny"])
 def test_the_strictest_of_equal_rules_counts(first: str) -> None:
     text = "".join(f'node "n" {{ policy = "{policy}" }}\n' for policy in (first, "write", "read"))
-    assert Rules(parse(text), allowed=False).may("node", "n", True) == (first != "deny")
+    assert Rules(parse(text), allowed=False).allows("node", "n", True) == (first != "deny")
 
 
 @pytest.mark.parametrize(

@@ -22,13 +22,13 @@ def test_a_leader_alone_makes_nobody_certain(kind: str, tmp_path: Path) -> None:
         while not registry.members.alive:  # noqa: ASYNC110
             # its own writes would hold a sync up
             await asyncio.sleep(0.01)
-        assert await call(lambda told: registry.freshen(told, certain=True))
+        assert await call(lambda told: registry.sync_read(told, quorum=True))
         others = [member for member in ensemble.members if member is not leader]
         for member in others:
             member.pause()
         try:
-            assert await call(registry.freshen), "a sync is the leader's word alone"
-            assert not await call(lambda told: registry.freshen(told, certain=True))
+            assert await call(registry.sync_read), "a sync is the leader's word alone"
+            assert not await call(lambda told: registry.sync_read(told, quorum=True))
         finally:
             for member in others:
                 member.resume()

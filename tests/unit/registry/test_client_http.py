@@ -4,12 +4,12 @@ import pytest
 
 from quorate.errors import RemoteProtocolError, UsageError
 from quorate.net.http.client import ClientProtocol
-from quorate.registry.client.http import Answer, decode_response, encode_request, parse_addresses
+from quorate.registry.client.http import Response, decode_response, encode_request, parse_addresses
 
 REQUEST = b"PUT /v1/x HTTP/1.1\r\nHost: a:1\r\nConnection: close\r\nContent-Length: 2\r\n\r\nhi"
 
 
-def answered(*parts: bytes) -> Answer:
+def answered(*parts: bytes) -> Response:
     protocol = ClientProtocol()
     assert encode_request(protocol, "PUT", "/v1/x", {"Host": "a:1"}, b"hi") == REQUEST
     for part in parts:
@@ -26,7 +26,7 @@ def answered(*parts: bytes) -> Answer:
     ],
 )
 def test_an_answer_in_any_pieces(data: bytes) -> None:
-    assert answered(data) == answered(*[data[at : at + 1] for at in range(len(data))]) == Answer(200, 7, b"true")
+    assert answered(data) == answered(*[data[at : at + 1] for at in range(len(data))]) == Response(200, 7, b"true")
 
 
 @pytest.mark.parametrize(

@@ -7,9 +7,9 @@ import pytest
 from tests.support import soaking
 
 from quorate.common.regex import Regex, RegexError
-from quorate.consul.catalog.filters import DEPTH_MAX, LENGTH_MAX, compiled
+from quorate.consul.catalog.filters import DEPTH_MAX, LENGTH_MAX, compile_filter
 from quorate.consul.catalog.selectors import INSTANCE
-from quorate.consul.errors import Refusal
+from quorate.consul.errors import HttpError
 
 WEB = {
     "Node": {"Node": "n1", "Meta": None},
@@ -31,7 +31,7 @@ WEB = {
     ],
 )
 def test_expressions(expression: str, expected: bool) -> None:
-    assert compiled(expression, INSTANCE)(WEB) is expected
+    assert compile_filter(expression, INSTANCE)(WEB) is expected
 
 
 @pytest.mark.parametrize(
@@ -45,8 +45,8 @@ def test_expressions(expression: str, expected: bool) -> None:
     ],
 )
 def test_what_is_no_expression_is_refused(expression: str) -> None:
-    with pytest.raises(Refusal, match="Failed to create boolean expression evaluator"):
-        compiled(expression, INSTANCE)
+    with pytest.raises(HttpError, match="Failed to create boolean expression evaluator"):
+        compile_filter(expression, INSTANCE)
 
 
 def test_any_text_is_an_expression_or_refused() -> None:
@@ -56,8 +56,8 @@ def test_any_text_is_an_expression_or_refused() -> None:
     for _ in range(3000):
         text = "".join(draw.choice(words) + draw.choice(("", " ")) for _ in range(draw.randrange(9)))
         try:
-            compiled(text, INSTANCE)(WEB)
-        except Refusal:
+            compile_filter(text, INSTANCE)(WEB)
+        except HttpError:
             continue
         except Exception as error:
             error.add_note(f"seed {seed}: {text!r}")
@@ -116,10 +116,10 @@ def test_a_hostile_pattern_ends() -> None:
 )
 def test_matches_selects_the_same_entries_as_consul(pattern: str, expected: list[str]) -> None:
     """The expected results are those of Consul 1.8.7."""
-    matches = compiled(f"Service.Meta.env matches `{pattern}`", INSTANCE)
+    matches = compile_filter(f"Service.Meta.env matches `{pattern}`", INSTANCE)
     assert [env for env in ("prod", "dev", "pre prod") if matches({"Service": {"Meta": {"env": env}}})] == expected
 
 
 def test_matches_accepts_a_missing_value_and_a_lone_surrogate() -> None:
-    assert compiled("Service.Address matches `^$`", INSTANCE)(WEB)
-    assert compiled("Service.ID matches `^a.b$`", INSTANCE)({"Service": {"ID": "a\ud800b"}})
+    assert compile_filter("Service.Address matches `^$`", INSTANCE)(WEB)
+    assert compile_filter("Service.ID matches `^a.b$`", INSTANCE)({"Service": {"ID": "a\ud800b"}})

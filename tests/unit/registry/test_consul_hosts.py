@@ -9,9 +9,9 @@ import pytest
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.registry import fresh, run
 
-from quorate.consul.catalog.backend import Backend
+from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.http.router import Router
-from quorate.consul.query.prepared_queries import QueryFamily
+from quorate.consul.query.prepared_queries import QueryEndpoints
 from quorate.consul.registry_endpoints import endpoints
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Request, Response
@@ -28,8 +28,8 @@ def ensemble(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
 
 class Member:
     def __init__(self, registry: Registry) -> None:
-        backend = Backend(registry.env, registry, "10.0.0.1:8500", Backlog(registry.env))
-        self._router = Router(endpoints(backend, QueryFamily(backend)))
+        backend = CatalogBackend(registry.env, registry, "10.0.0.1:8500", Backlog(registry.env))
+        self._router = Router(endpoints(backend, QueryEndpoints(backend)))
 
     async def ask(self, host: str, method: str, path: str, body: object = None) -> Any:
         """By a client on that host."""

@@ -6,10 +6,10 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from quorate.consul.acl.resolver import EVERYTHING
-from quorate.consul.errors import Refusal
-from quorate.consul.query.prepared_queries import QueryFamily
-from quorate.consul.query.templates import BadTemplate, rendered
+from quorate.consul.acl.resolver import ALLOW_ALL
+from quorate.consul.errors import HttpError
+from quorate.consul.query.prepared_queries import QueryEndpoints
+from quorate.consul.query.templates import TemplateError, render
 from quorate.net.http.message import Request
 
 
@@ -23,15 +23,15 @@ def template(service: str, pattern: str = "") -> dict[str, Any]:
 
 def test_a_hostile_pattern_takes_no_time() -> None:
     """Python's own ``re`` would not end."""
-    assert rendered(template("${match(0)}!", "^(a+)+$"), "a" * 1000 + "b")["Service"]["Service"] == "!"
+    assert render(template("${match(0)}!", "^(a+)+$"), "a" * 1000 + "b")["Service"]["Service"] == "!"
 
 
 def test_a_template_cannot_be_made_to_fill_the_memory() -> None:
     body = json.dumps(template("${name.full}" * 2000)).encode()
     request = Request("POST", "/v1/query", [], {}, body, ("10.0.0.5", 1))
-    request.rights = EVERYTHING
-    with pytest.raises(Refusal, match=r"Service has 24[0-9]{3} bytes, expected at most 16384"):
-        QueryFamily(MagicMock()).all(request, "")
+    request.authorizer = ALLOW_ALL
+    with pytest.raises(HttpError, match=r"Service has 24[0-9]{3} bytes, expected at most 16384"):
+        QueryEndpoints(MagicMock()).collection(request, "")
 
 
 @pytest.mark.parametrize(
@@ -45,10 +45,10 @@ def test_a_template_cannot_be_made_to_fill_the_memory() -> None:
 )
 def test_a_pattern_is_bounded_whenever_it_is_used(pattern: str, why: str) -> None:
     """So the limits also hold for a query that an older build has stored."""
-    with pytest.raises(BadTemplate, match=why):
-        rendered(template("web", pattern), "a-b")
+    with pytest.raises(TemplateError, match=why):
+        render(template("web", pattern), "a-b")
 
 
 @pytest.mark.parametrize("pattern", [r"^(\pL+)-(\pL+)$", "^(.{1,63})-(.{1,63})$", "(a)-(b)" + "(c)?" * 30])
 def test_usual_patterns_are_within_the_bounds(pattern: str) -> None:
-    assert rendered(template("${match(2)}", pattern), "a-b")["Service"]["Service"] == "b"
+    assert render(template("${match(2)}", pattern), "a-b")["Service"]["Service"] == "b"

@@ -6,10 +6,10 @@ from pathlib import Path
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.registry import call, run
 
-from quorate.consul.acl.resolver import Access, Rights
-from quorate.consul.acl_api.token_store import Shapes, Tokens, digest
+from quorate.consul.acl.resolver import AclResolver, Authorizer
+from quorate.consul.acl_api.token_store import ObjectsById, TokenStore, digest
 from quorate.consul.catalog import acl_filter
-from quorate.consul.catalog.backend import Backend
+from quorate.consul.catalog.backend import CatalogBackend
 from quorate.net.backlog import Backlog
 from quorate.registry.registry import Registry
 
@@ -18,30 +18,30 @@ SERVICES = b'{"db":[],"web":[]}'
 
 def test_the_rights_of_a_request_follow_every_change_of_its_token(tmp_path: Path) -> None:
     async def main(registry: Registry, _: Registry) -> None:
-        backend = Backend(registry.env, registry, "10.0.0.1:8500", Backlog(registry.env))
-        access = Access({})
-        made = Tokens(backend, access)
+        backend = CatalogBackend(registry.env, registry, "10.0.0.1:8500", Backlog(registry.env))
+        access = AclResolver({})
+        made = TokenStore(backend, access)
 
         async def allow(secret: str, service: str) -> None:
-            def edit(policies: Shapes, tokens: Shapes, index: int) -> None:
+            def edit(policies: ObjectsById, tokens: ObjectsById, index: int) -> None:
                 rules = f'service "{service}" {{ policy = "read" }}'
                 policies["p"] = {"Rules": rules, "Datacenters": None, "ModifyIndex": index}
                 tokens["t"] = {"Digest": digest(secret), "Policies": ["p"], "ModifyIndex": index}
 
             assert await call(made.change, edit) == ""
 
-        def seen(rights: Rights) -> list[str]:
-            return list(json.loads(backend.visible.part(rights, acl_filter.services, SERVICES)))
+        def seen(authorizer: Authorizer) -> list[str]:
+            return list(json.loads(backend.acl_filter_cache.part(authorizer, acl_filter.services, SERVICES)))
 
         await allow("first", "web")
-        first = access.of("first")
+        first = access.resolve("first")
         for service in ("web", "db", "web"):
             await allow("first", service)
-            assert first.may("service", service)
+            assert first.allows("service", service)
             assert seen(first) == [service]
         # a member may learn in one step that a token was deleted and that a new one has its id
         await allow("second", "web")
-        second = access.of("second")
+        second = access.resolve("second")
         assert (seen(first), seen(second)) == ([], ["web"])
         await allow("second", "db")
         assert await call(made.change, lambda policies, tokens, index: tokens.clear()) == ""

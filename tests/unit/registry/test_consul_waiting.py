@@ -7,9 +7,9 @@ from pathlib import Path
 from tests.support.ensembles import OURS, Ensemble
 from tests.support.registry import run
 
-from quorate.consul.catalog.backend import Backend
+from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.http.router import Router
-from quorate.consul.query.prepared_queries import QueryFamily
+from quorate.consul.query.prepared_queries import QueryEndpoints
 from quorate.consul.registry_endpoints import endpoints
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response
@@ -21,8 +21,8 @@ MANY = 100
 
 class Member:
     def __init__(self, registry: Registry) -> None:
-        backend = Backend(registry.env, registry, "10.0.0.1:8500", Backlog(registry.env))
-        self._router = Router(endpoints(backend, QueryFamily(backend)))
+        backend = CatalogBackend(registry.env, registry, "10.0.0.1:8500", Backlog(registry.env))
+        self._router = Router(endpoints(backend, QueryEndpoints(backend)))
 
     def send(self, method: str, path: str, body: object = None, **query: str) -> tuple[Pending, asyncio.Future[Response]]:  # fmt: skip
         data = b"" if body is None else json.dumps(body).encode()

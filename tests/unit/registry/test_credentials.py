@@ -34,11 +34,11 @@ def test_what_the_registry_keeps_is_closed_to_others(ensemble: Ensemble, caplog:
         await fresh(one)
         assert await call(one.register, WEB) == ""
         await fresh(two)
-        assert two.catalogue.instance(WEB.key) is not None
+        assert two.catalog.instance(WEB.key) is not None
         stranger = member(environment, servers, "m3")
         while "is closed to this member" not in caplog.text:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
-        assert not await call(stranger.freshen)
+        assert not await call(stranger.sync_read)
         assert not stranger.loaded, "it must not take what it may not see for nothing"
         await asyncio.to_thread(outside)
         for registry in (one, two, stranger):

@@ -47,7 +47,7 @@ async def until(client: Client, path: str, fits: Callable[[Any], bool]) -> Any:
 
 async def change(registry: Registry, service: str) -> None:
     changed = asyncio.Event()
-    registry.catalogue.watch(service, registry.catalogue.index_of(service), changed.set)
+    registry.catalog.watch(service, registry.catalog.index_of(service), changed.set)
     await changed.wait()
 
 
@@ -67,7 +67,7 @@ def test_healthy_instances_are_shown(ensemble: Ensemble) -> None:
         await until(client, "/services/web/w1", lambda found: found is None)
         # nothing of it came back as an instance of Curator's
         await fresh(two)
-        assert two.catalogue.instances("web") == ()
+        assert two.catalog.instances("web") == ()
         client.stop()
 
     run(ensemble, main, "/services")
@@ -81,21 +81,21 @@ def test_instances_of_curators_clients_are_in_the_catalogue(ensemble: Ensemble) 
             assert (await call(client.ask, requests.create(path, container=True))).code in (0, Code.NODE_EXISTS)
         assert (await call(client.ask, requests.create("/services/db/d1", data, ephemeral=True))).code == 0
         await fresh(two)
-        (found,) = two.catalogue.instances("db")
+        (found,) = two.catalog.instances("db")
         assert (found.key, found.address, found.port, found.health) == (THEIR_KEY, "10.0.0.7", 5432, PASSING)
-        index = two.catalogue.index_of("db")
+        index = two.catalog.index_of("db")
 
         # a client that reconnects makes its node again: nobody sees that
         again = requests.create("/services/db/d1", data, ephemeral=True)
         await asyncio.gather(call(client.ask, requests.delete("/services/db/d1")), call(client.ask, again))
         await fresh(two)
-        assert two.catalogue.index_of("db") == index
+        assert two.catalog.index_of("db") == index
 
         assert "only that client can change it" in await call(two.override, THEIR_KEY, "DOWN", "")
         client.stop()
         await change(two, "db")
-        assert two.catalogue.instances("db") == ()
-        assert CURATOR not in two.catalogue.nodes()
+        assert two.catalog.instances("db") == ()
+        assert CURATOR not in two.catalog.nodes()
 
     run(ensemble, main, "/services")
 
@@ -109,7 +109,7 @@ def test_others_can_remove_them(ensemble: Ensemble) -> None:
         assert (await call(client.ask, requests.create("/services/db/d1", data, ephemeral=True))).code == 0
         await fresh(two)
         assert await call(two.deregister, THEIR_KEY) == ""
-        assert two.catalogue.instances("db") == ()
+        assert two.catalog.instances("db") == ()
         assert (await call(client.ask, requests.exists("/services/db/d1"))).value is None
         client.stop()
 
@@ -139,11 +139,11 @@ def test_an_id_that_both_have_is_one_instance(ensemble: Ensemble) -> None:
         while (await call(client.ask, requests.create("/services/web/w1", theirs, ephemeral=True))).code:
             await call(client.ask, requests.delete("/services/web/w1"))
         await fresh(two)
-        assert [instance.source for instance in two.catalogue.instances("web")] == ["consul"]
+        assert [instance.source for instance in two.catalog.instances("web")] == ["consul"]
         assert await call(one.deregister, WEB.key) == ""
-        if [instance.source for instance in two.catalogue.instances("web")] != ["curator"]:
+        if [instance.source for instance in two.catalog.instances("web")] != ["curator"]:
             await change(two, "web")
-        assert [instance.source for instance in two.catalogue.instances("web")] == ["curator"]
+        assert [instance.source for instance in two.catalog.instances("web")] == ["curator"]
         client.stop()
 
     run(ensemble, main, "/services")

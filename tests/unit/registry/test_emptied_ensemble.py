@@ -82,7 +82,7 @@ def test_members_and_watchers_go_back_to_an_older_copy(tmp_path: Path, monkeypat
         shutil.copytree(tmp_path / "copy", server.folder / "version-2")
         await asyncio.to_thread(server.start)
         await fresh(old)
-        assert old.catalogue.nodes()["host"].address == "10.0.0.1"
+        assert old.catalog.nodes()["host"].address == "10.0.0.1"
         web, db, events, queries = answers = await asyncio.gather(*waiting)
         assert ports(web) == ports(db) == [1]
         assert len(json.loads(events.body)) == len(json.loads(queries.body)) == 1
@@ -98,7 +98,7 @@ def test_members_and_watchers_go_back_to_an_older_copy(tmp_path: Path, monkeypat
         ]
         assert ports(web) == ports(db) == [3]
         assert len(json.loads(events.body)) == len(json.loads(queries.body)) == 2
-        assert old.catalogue.all() == new.catalogue.all()
+        assert old.catalog.all() == new.catalog.all()
         await stop(old)
         await stop(new)
 

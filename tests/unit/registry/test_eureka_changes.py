@@ -2,21 +2,21 @@
 
 from tests.support.logs import VirtualTime
 
-from quorate.eureka.applications import RECENT, Applications
+from quorate.eureka.applications import DELTA_RETENTION, Applications
 from quorate.net.backlog import Backlog
-from quorate.registry.catalog.catalog import Catalogue
+from quorate.registry.catalog.catalog import Catalog
 from quorate.registry.catalog.records import Instance
 from quorate.simulation.engine.scheduler import Scheduler
 
 
 def test_old_changes_are_dropped_though_no_client_asks_for_them() -> None:
-    scheduler, catalogue = Scheduler(), Catalogue()
+    scheduler, catalog = Scheduler(), Catalog()
     env = VirtualTime(scheduler, 1)
-    applications = Applications(env, catalogue, Backlog(env))
+    applications = Applications(env, catalog, Backlog(env))
     for number in range(10):
         instance = Instance("web", f"web-{number}")
-        catalogue.put(instance)
-        catalogue.remove(instance.key, number)
-        scheduler.at(scheduler.now + RECENT // 2, lambda: None)
+        catalog.put(instance)
+        catalog.remove(instance.key, number)
+        scheduler.at(scheduler.now + DELTA_RETENTION // 2, lambda: None)
         scheduler.step()
     assert [key.id for key in applications._changes] == ["web-8", "web-9"]

@@ -24,21 +24,21 @@ def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
 
 
 async def guards(registry: Registry) -> list[str]:
-    reply = await call(registry._ensemble.ask, requests.get_children(f"{ROOT}/guards"))
+    reply = await call(registry._ensemble.submit, requests.get_children(f"{ROOT}/guards"))
     return [] if reply.code else [f"{ROOT}/guards/{name}" for name in reply.value[0]]
 
 
 async def without_guards(registry: Registry) -> None:
     """Leave the ensemble as an older version of the registry does."""
     for path in [*await guards(registry), f"{ROOT}/guards"]:
-        await call(registry._ensemble.ask, requests.delete(path))
+        await call(registry._ensemble.submit, requests.delete(path))
     await fresh(registry)
 
 
 async def registered_again(registry: Registry) -> Instance:
     assert await call(registry.deregister, JOB.key) == ""
     assert await call(registry.register, JOB) == ""
-    return registry.catalogue.instances("job")[0]
+    return registry.catalog.instances("job")[0]
 
 
 @WRITES
@@ -49,7 +49,7 @@ def test_a_write_on_its_way_spares_a_new_record(ensemble: Ensemble, written: Ins
         assert await call(one.register, JOB) == ""
         for _ in range(removals):
             await registered_again(one)
-        (old,) = one.catalogue.instances("job")
+        (old,) = one.catalog.instances("job")
         held = hold_write(one)
         change = asyncio.create_task(call(one.change, JOB.key, lambda before: written if before == old else before))
         release = await held
@@ -57,7 +57,7 @@ def test_a_write_on_its_way_spares_a_new_record(ensemble: Ensemble, written: Ins
         assert new.version == old.version
         release()
         assert await change == ""
-        assert one.catalogue.instances("job") == (new,)
+        assert one.catalog.instances("job") == (new,)
 
     run(ensemble, main)
 
@@ -65,14 +65,14 @@ def test_a_write_on_its_way_spares_a_new_record(ensemble: Ensemble, written: Ins
 def test_a_write_on_its_way_spares_a_new_node(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.change_node, "host", lambda _: Node("host")) == ""
-        old, held = one.catalogue.nodes()["host"], hold_write(one)
+        old, held = one.catalog.nodes()["host"], hold_write(one)
         change = asyncio.create_task(call(one.change_node, "host", lambda before: None if before == old else before))
         release = await held
         assert await call(two.change_node, "host", lambda _: None) == ""
         assert await call(two.change_node, "host", lambda _: Node("host")) == ""
         release()
         assert await change == ""
-        assert one.catalogue.nodes().get("host") == two.catalogue.nodes()["host"]
+        assert one.catalog.nodes().get("host") == two.catalog.nodes()["host"]
         assert await call(one.deregister_node, "host") == ""
 
     run(ensemble, main)
@@ -87,25 +87,25 @@ def test_a_guard_that_is_read_before_its_record_lets_no_old_write_pass(
         assert await call(one.register, JOB) == ""
         old = await registered_again(one)
         (guard,) = await guards(one)
-        mirror = one._ensemble._mirrors[0]
+        mirror = one._ensemble._caches[0]
         reads: asyncio.Queue[tuple[Any, ...]] = asyncio.Queue()
         rounds: list[Callable[[], None]] = []
         with pytest.MonkeyPatch.context() as patch:
             # a round begins for the guard alone, as after the removal of another record
-            patch.setattr(mirror, "_ask", lambda *arguments: reads.put_nowait(arguments))
-            await call(two._ensemble.ask, requests.set_data(guard, b""))
+            patch.setattr(mirror, "_submit", lambda *arguments: reads.put_nowait(arguments))
+            await call(two._ensemble.submit, requests.set_data(guard, b""))
             read = await reads.get()
             new = await registered_again(two)
             patch.setattr(mirror, "_soon", rounds.append)
-            one._ensemble.ask(*read)
-            await call(one._ensemble.ask, requests.sync("/"))
+            one._ensemble.submit(*read)
+            await call(one._ensemble.submit, requests.sync("/"))
 
         def change(done: Callable[[str], None]) -> None:
             one.change(JOB.key, lambda before: written if before == old else before, done)
             rounds.pop()()
 
         assert await call(change) == ""
-        assert one.catalogue.instances("job") == (new,)
+        assert one.catalog.instances("job") == (new,)
 
     run(ensemble, main)
 
@@ -115,7 +115,7 @@ def test_a_write_over_what_is_no_record_spares_a_new_record(ensemble: Ensemble, 
     async def main(one: Registry, two: Registry) -> None:
         # keeps the service's znode
         assert await call(one.register, JOB._replace(id="other")) == ""
-        assert (await call(one._ensemble.ask, requests.create(PATH, b"nonsense"))).code == 0
+        assert (await call(one._ensemble.submit, requests.create(PATH, b"nonsense"))).code == 0
         held = hold_write(one, after)
         change = asyncio.create_task(call(one.change, JOB.key, lambda before: before or JOB._replace(port=1)))
         release = await held
@@ -123,7 +123,7 @@ def test_a_write_over_what_is_no_record_spares_a_new_record(ensemble: Ensemble, 
         new = await registered_again(two)
         release()
         assert await change == ""
-        assert one.catalogue.instance(JOB.key) == new
+        assert one.catalog.instance(JOB.key) == new
 
     run(ensemble, main)
 
@@ -137,11 +137,11 @@ def test_many_removals_at_once_repeat_few_writes(ensemble: Ensemble, monkeypatch
         await fresh(two)
         sent: list[object] = []
         for way in (one._ensemble, two._ensemble):
-            monkeypatch.setattr(way, "ask", lambda *given, ask=way.ask: sent.append(ask(*given)))
+            monkeypatch.setattr(way, "submit", lambda *given, submit=way.submit: sent.append(submit(*given)))
         removals = [call((one, two)[number % 2].deregister, job.key) for number, job in enumerate(jobs)]
         assert set(await asyncio.gather(*removals)) == {""}
         assert len(sent) < 3 * len(jobs)
         await fresh(one)
-        assert one.catalogue.instances("job") == ()
+        assert one.catalog.instances("job") == ()
 
     run(ensemble, main)

@@ -23,9 +23,9 @@ def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
 async def until(registry: Registry, condition: Callable[[Sequence[Instance]], bool]) -> None:
     """Watch the instances of web until they meet the condition, which they may do already."""
     await fresh(registry)
-    while not condition(registry.catalogue.instances("web")):
+    while not condition(registry.catalog.instances("web")):
         changed = asyncio.Event()
-        registry.catalogue.watch("web", registry.catalogue.index_of("web"), changed.set)
+        registry.catalog.watch("web", registry.catalog.index_of("web"), changed.set)
         await changed.wait()
 
 
@@ -34,7 +34,7 @@ def test_without_heartbeats_a_check_turns_critical_and_the_instance_is_removed(e
         check = LEASE._replace(ttl_ms=100, remove_after_ms=3000, output="all well")
         assert await call(one.register, WEB._replace(checks=(check,))) == ""
         await until(two, lambda found: not found or found[0].health != PASSING)
-        (found,) = two.catalogue.instances("web")
+        (found,) = two.catalog.instances("web")
         assert (found.health, found.checks[0].output) == (
             CRITICAL,
             "TTL expired (last output before timeout follows): all well",
@@ -57,12 +57,12 @@ def test_heartbeats_at_any_member_keep_an_instance_and_write_nothing(ensemble: E
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, WEB) == ""
         await fresh(two)
-        index = two.catalogue.index
+        index = two.catalog.index
         for _ in range(80):  # twice the time to live
             await asyncio.sleep(0.1)
             assert await call(two.heartbeat, WEB.key, "lease", PASSING, "") == ""
         await fresh(two)
-        assert (two.catalogue.index, two.catalogue.instances("web")[0].health) == (index, PASSING)
+        assert (two.catalog.index, two.catalog.instances("web")[0].health) == (index, PASSING)
 
     run(ensemble, main)
 
@@ -71,11 +71,11 @@ def test_another_member_takes_over_when_one_is_gone(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, WEB) == ""
         await fresh(two)
-        assert two.members.owner(two.catalogue.instances("web")[0]) == "m1"
+        assert two.members.owner(two.catalog.instances("web")[0]) == "m1"
         await stop(one)
         await until(two, lambda found: found[0].health != PASSING)
-        assert two.members.owner(two.catalogue.instances("web")[0]) == "m2"
-        assert two.catalogue.instances("web")[0].health == CRITICAL
+        assert two.members.owner(two.catalog.instances("web")[0]) == "m2"
+        assert two.catalog.instances("web")[0].health == CRITICAL
 
     run(ensemble, main)
 
@@ -87,6 +87,6 @@ def test_a_heartbeat_is_written_if_no_other_member_can_be_reached(ensemble: Ense
         two.members.found("m1", "127.0.0.1:1")
         assert await call(two.heartbeat, WEB.key, "lease", PASSING, "") == ""
         await fresh(one)
-        assert one.catalogue.instances("web")[0].checks[0].stamp == 1
+        assert one.catalog.instances("web")[0].checks[0].stamp == 1
 
     run(ensemble, main)

@@ -4,7 +4,7 @@ from tests.support.clock import Clock
 from tests.support.line import Line
 
 from quorate.common.environment import MILLISECOND
-from quorate.consul.dns.tcp import CONNECTIONS_MAX, IDLE, TURN, NameConnections
+from quorate.consul.dns.tcp import CONNECTIONS_MAX, IDLE, TURN, DnsTcpServer
 from quorate.runtime.net.stream import WRITE_HIGH_WATER
 
 LONG = 60_000
@@ -13,7 +13,7 @@ QUESTION = (5).to_bytes(2) + b"where"
 
 def test_answers_are_made_as_they_are_taken() -> None:
     clock = Clock()
-    names = NameConnections(clock, lambda query, client: query + bytes(LONG - len(query)))
+    names = DnsTcpServer(clock, lambda query, client: query + bytes(LONG - len(query)))
     handler = names.accept()
     line = Line(clock, handler)
     handler.received(QUESTION * 500 + QUESTION[:3])
@@ -41,7 +41,7 @@ def test_many_questions_at_once_leave_time_for_others() -> None:
         asked.append(query)
         return b""
 
-    handler = NameConnections(clock, answer).accept()
+    handler = DnsTcpServer(clock, answer).accept()
     Line(clock, handler)
     handler.received(QUESTION * 1000)
     assert len(asked) == TURN
@@ -55,7 +55,7 @@ def test_a_question_that_fails_here_ends_its_connection_alone() -> None:
     def answer(query: bytes, client: str) -> bytes:
         raise ZeroDivisionError
 
-    handler = NameConnections(clock, answer).accept()
+    handler = DnsTcpServer(clock, answer).accept()
     line = Line(clock, handler)
     handler.received(QUESTION)
     clock.go()
@@ -67,7 +67,7 @@ def test_one_address_leaves_connections_to_others() -> None:
         peer = ("10.0.0.8", 50000)
 
     clock = Clock()
-    names = NameConnections(clock, lambda query, client: query)
+    names = DnsTcpServer(clock, lambda query, client: query)
     lines = [Line(clock, names.accept()) for _ in range(CONNECTIONS_MAX)]
     assert not lines[-1].is_open()
     assert Other(clock, names.accept()).is_open()

@@ -1,6 +1,6 @@
 """Which leases end while heartbeats stay away, by a clock of the test's own."""
 
-from quorate.registry.health.self_preservation import Preservation
+from quorate.registry.health.self_preservation import SelfPreservation
 from quorate.simulation.engine.scheduler import SECOND
 
 
@@ -13,7 +13,7 @@ class Clock:
 
 def test_few_end_and_many_at_once_do_not() -> None:
     clock = Clock()
-    leases: Preservation[int] = Preservation(clock)  # type: ignore[arg-type]
+    leases: SelfPreservation[int] = SelfPreservation(clock)  # type: ignore[arg-type]
     for number in range(20):
         leases.keep(number)
     for number in range(3):
@@ -29,7 +29,7 @@ def test_few_end_and_many_at_once_do_not() -> None:
 
 
 def test_of_few_none_ends() -> None:
-    leases: Preservation[int] = Preservation(Clock())  # type: ignore[arg-type]
+    leases: SelfPreservation[int] = SelfPreservation(Clock())  # type: ignore[arg-type]
     leases.keep(1)
     leases.keep(2)
     assert not leases.may_end(1)

@@ -15,7 +15,7 @@ from quorate.net.http.message import Request, Response
 from quorate.net.http.server import HttpServer
 from quorate.node.tls import health_check_context
 from quorate.registry.catalog.records import CRITICAL, GRPC, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
-from quorate.registry.health.checks import Probes
+from quorate.registry.health.checks import CheckRunner
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 from quorate.runtime.process.scripts import Script
 
@@ -30,7 +30,7 @@ def results(check: Check, count: int, serve: Callable[[AsyncioEnvironment], Any]
         env = AsyncioEnvironment(asyncio.get_running_loop())
         listener = serve(env)
         found: asyncio.Queue[tuple[str, str]] = asyncio.Queue()
-        probes = Probes(
+        probes = CheckRunner(
             env,
             lambda how, alpn: env.secured(None, health_check_context(how, alpn)),
             lambda *told: found.put_nowait((told[2], told[3])),

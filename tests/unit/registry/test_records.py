@@ -6,9 +6,9 @@ from quorate.registry.catalog.records import (
     CRITICAL,
     PASSING,
     TTL,
-    BadRecord,
     Check,
     Instance,
+    InvalidRecordError,
     Node,
     instance_name,
     pack,
@@ -58,7 +58,7 @@ def test_fields_of_a_later_version_are_ignored() -> None:
     ],
 )
 def test_anything_else_is_refused(data: bytes) -> None:
-    with pytest.raises(BadRecord):
+    with pytest.raises(InvalidRecordError):
         unpack_instance(data)
 
 

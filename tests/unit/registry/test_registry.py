@@ -24,34 +24,34 @@ def ensemble(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
 def test_all_members_see_a_registration_its_changes_and_its_end(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, WEB) == ""
-        mine = one.catalogue.instance(WEB.key)
+        mine = one.catalog.instance(WEB.key)
         assert mine is not None
         assert (mine.address, mine.health, mine.owner) == ("10.0.0.5", CRITICAL, "m1")
         await fresh(two)
-        assert two.catalogue.instances("web") == (mine,)
-        assert one.catalogue.index == two.catalogue.index == mine.modified
+        assert two.catalog.instances("web") == (mine,)
+        assert one.catalog.index == two.catalog.index == mine.modified
 
         woken = asyncio.Event()
-        two.catalogue.watch("web", mine.modified, woken.set)
+        two.catalog.watch("web", mine.modified, woken.set)
         assert await call(one.heartbeat, WEB.key, "c", PASSING, "fine") == ""
         await woken.wait()
-        assert two.catalogue.instances("web")[0].health == PASSING
-        index = two.catalogue.index_of("web")
+        assert two.catalog.instances("web")[0].health == PASSING
+        index = two.catalog.index_of("web")
         assert index > mine.modified
 
         # the same again changes nothing
         assert await call(two.heartbeat, WEB.key, "c", PASSING, "fine") == ""
         assert await call(two.register, WEB) == ""
-        assert two.catalogue.index_of("web") == index
-        assert two.catalogue.instances("web")[0].health == PASSING
+        assert two.catalog.index_of("web") == index
+        assert two.catalog.instances("web")[0].health == PASSING
 
         woken.clear()
-        two.catalogue.watch("web", index, woken.set)
+        two.catalog.watch("web", index, woken.set)
         assert await call(one.deregister, WEB.key) == ""
         await woken.wait()
-        assert two.catalogue.instances("web") == ()
-        assert two.catalogue.services() == {}
-        assert two.catalogue.index == one.catalogue.index > index
+        assert two.catalog.instances("web") == ()
+        assert two.catalog.services() == {}
+        assert two.catalog.index == one.catalog.index > index
         assert await call(one.deregister, WEB.key) == UNKNOWN
 
     run(ensemble, main)
@@ -72,7 +72,7 @@ def test_changes_of_one_record_by_two_members_at_once_are_all_kept(ensemble: Ens
         changes = [call(registry.change, WEB.key, tagged(f"t{n}")) for n, registry in enumerate([one, two] * 10)]
         assert await asyncio.gather(*changes) == [""] * 20
         await fresh(one)
-        assert sorted(one.catalogue.instances("web")[0].tags) == sorted(["a", *(f"t{n}" for n in range(20))])
+        assert sorted(one.catalog.instances("web")[0].tags) == sorted(["a", *(f"t{n}" for n in range(20))])
 
     run(ensemble, main)
 
@@ -84,15 +84,15 @@ def test_a_node_goes_with_its_instances(ensemble: Ensemble) -> None:
         for service in ("pg", "redis"):
             assert await call(one.register, Instance(service, "x", "db 1")) == ""
         await fresh(two)
-        assert sorted(instance.key for instance in two.catalogue.on_node("db 1")) == [
+        assert sorted(instance.key for instance in two.catalog.on_node("db 1")) == [
             Key("pg", "x", "db 1"),
             Key("redis", "x", "db 1"),
         ]
-        assert list(two.catalogue.nodes()) == [OWN_NODE, "db 1"]
+        assert list(two.catalog.nodes()) == [OWN_NODE, "db 1"]
         assert await call(two.deregister_node, "db 1") == ""
         await fresh(one)
-        assert list(one.catalogue.nodes()) == [OWN_NODE]
-        assert one.catalogue.on_node("db 1") == ()
+        assert list(one.catalog.nodes()) == [OWN_NODE]
+        assert one.catalog.on_node("db 1") == ()
 
     run(ensemble, main)
 
@@ -106,9 +106,9 @@ def test_a_member_that_comes_later_has_the_same_index(ensemble: Ensemble) -> Non
         later.start()
         await fresh(later)
         await fresh(two)
-        assert later.catalogue.index == one.catalogue.index == two.catalogue.index
-        assert later.catalogue.index_of("web") == one.catalogue.index_of("web")
-        assert later.catalogue.instances("web") == one.catalogue.instances("web") == two.catalogue.instances("web")
+        assert later.catalog.index == one.catalog.index == two.catalog.index
+        assert later.catalog.index_of("web") == one.catalog.index_of("web")
+        assert later.catalog.instances("web") == one.catalog.instances("web") == two.catalog.instances("web")
         await stop(later)
 
     run(ensemble, main)
@@ -118,32 +118,32 @@ def test_what_is_no_record_is_left_out_and_can_be_replaced(ensemble: Ensemble) -
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, WEB) == ""
         path = f"{ROOT}/services/web/w1"
-        reply = await call(one._ensemble.ask, requests.set_data(path, b"nonsense"))
+        reply = await call(one._ensemble.submit, requests.set_data(path, b"nonsense"))
         assert reply.code == 0
         await fresh(two)
-        assert two.catalogue.instances("web") == ()
+        assert two.catalog.instances("web") == ()
         assert await call(two.register, WEB) == ""
-        assert two.catalogue.instances("web")[0].address == WEB.address
+        assert two.catalog.instances("web")[0].address == WEB.address
 
     run(ensemble, main)
 
 
-@pytest.mark.parametrize("step", ["_soon", "_ask"], ids=["before the read", "during the read"])
+@pytest.mark.parametrize("step", ["_soon", "_submit"], ids=["before the read", "during the read"])
 @pytest.mark.parametrize("written", [None, JOB._replace(port=1)], ids=["removal", "change"])
 def test_a_write_for_an_old_record_spares_a_new_one_that_was_told_of(
     ensemble: Ensemble, step: str, written: Instance | None
 ) -> None:
     async def main(one: Registry, two: Registry) -> None:
         assert await call(one.register, JOB) == ""
-        (old,) = one.catalogue.instances("job")
-        mirror = one._ensemble._mirrors[0]
+        (old,) = one.catalog.instances("job")
+        mirror = one._ensemble._caches[0]
         go_on, held = getattr(mirror, step), []
         setattr(mirror, step, lambda *arguments: held.append(arguments))
         assert await call(two.deregister, JOB.key) == ""
         assert await call(two.register, JOB) == ""
-        (new,) = two.catalogue.instances("job")
+        (new,) = two.catalog.instances("job")
         # the watch fires before this is answered
-        await call(one._ensemble.ask, requests.sync("/"))
+        await call(one._ensemble.submit, requests.sync("/"))
 
         def change(done: Callable[[str], None]) -> None:
             one.change(JOB.key, lambda before: written if before == old else before, done)
@@ -154,6 +154,6 @@ def test_a_write_for_an_old_record_spares_a_new_one_that_was_told_of(
         assert await call(change) == ""
         assert new.version == old.version
         await fresh(two)
-        assert two.catalogue.instances("job") == (new,)
+        assert two.catalog.instances("job") == (new,)
 
     run(ensemble, main)

@@ -11,7 +11,7 @@ from tests.support.registry import call, fresh, hold_write, member, run, stop
 from quorate.common.environment import MILLISECOND
 from quorate.registry.catalog.records import CRITICAL, NEVER, PASSING, TTL, Check, Instance
 from quorate.registry.health import monitor
-from quorate.registry.health.links import Answered, Question
+from quorate.registry.health.links import CheckMessage, ReplyCallback
 from quorate.registry.registry import Registry
 from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
 
@@ -28,7 +28,7 @@ def ensemble(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ensemble]:
 
 
 def silent(ensemble: Ensemble, instance: Instance, main: Callable[..., Coroutine[Any, Any, None]]) -> None:
-    """Run with three members that would vote for the instance's expiry. None asks before ``Health.age``."""
+    """Run with three members that would vote for the instance's expiry. None asks before ``HealthMonitor.age``."""
 
     async def three(one: Registry, two: Registry) -> None:
         servers = [(server.host, server.client_port) for server in ensemble.members]
@@ -36,7 +36,7 @@ def silent(ensemble: Ensemble, instance: Instance, main: Callable[..., Coroutine
         try:
             assert await call(one.register, instance) == ""
             for registry in (one, two, third):
-                while len(registry.members.alive) < 3 or not registry.catalogue.instances("web"):
+                while len(registry.members.alive) < 3 or not registry.catalog.instances("web"):
                     await fresh(registry)
                 registry.health.unheard(LONG)
             await main(one, two, third)
@@ -47,7 +47,7 @@ def silent(ensemble: Ensemble, instance: Instance, main: Callable[..., Coroutine
 
 
 def web(registry: Registry) -> Instance:
-    return registry.catalogue.instances("web")[0]
+    return registry.catalog.instances("web")[0]
 
 
 async def critical(registry: Registry) -> None:
@@ -60,8 +60,8 @@ def test_a_member_does_not_answer_for_others(ensemble: Ensemble, caplog: pytest.
         for other in others:
             one.members.found(other.member, one.members.alive["m1"])
         while "of member m2 leads to another member" not in caplog.text:
-            assert not await call(one.health.witnesses.tell, Question(WEB.key, "c", PASSING))
-        expiry = Question(WEB.key, "c", f"{web(one).created}/0")
+            assert not await call(one.health.witnesses.broadcast, CheckMessage(WEB.key, "c", PASSING))
+        expiry = CheckMessage(WEB.key, "c", f"{web(one).created}/0")
         assert not await call(one.health.witnesses.poll, expiry, 0)
         # with the right addresses, the same question is agreed to
         while not await call(others[0].health.witnesses.poll, expiry, 0):
@@ -86,7 +86,7 @@ def test_polls_are_bounded_and_refused_ones_starve_no_other(
     async def main(one: Registry, *others: Registry) -> None:
         poll, under_way = one.health.witnesses.poll, [0]
 
-        def counted(expiry: Question, ttl: int, decided: Answered) -> None:
+        def counted(expiry: CheckMessage, ttl: int, decided: ReplyCallback) -> None:
             def ended(agreed: bool) -> None:
                 under_way.append(under_way[-1] - 1)
                 decided(agreed)
@@ -97,14 +97,14 @@ def test_polls_are_bounded_and_refused_ones_starve_no_other(
         monkeypatch.setattr(one.health.witnesses, "poll", counted)
         for other in others:
             for check in MANY.checks[:4] + MANY.checks[5:]:
-                other.health.hear(Question(WEB.key, check.id, PASSING))
+                other.health.hear(CheckMessage(WEB.key, check.id, PASSING))
         one.health.age(LONG)
         await critical(one)
         assert [check.id for check in web(one).checks if check.status == CRITICAL] == ["c4"]
         assert max(under_way) == 2
 
-    monkeypatch.setattr(monitor, "_AT_ONCE", 2)
-    monkeypatch.setattr(monitor, "_AGAIN", 1)
+    monkeypatch.setattr(monitor, "_IN_FLIGHT_MAX", 2)
+    monkeypatch.setattr(monitor, "_RETRY_DELAY", 1)
     silent(ensemble, MANY, main)
 
 
@@ -112,10 +112,10 @@ def test_other_writes_void_neither_a_vote_nor_its_promise(ensemble: Ensemble, mo
     async def main(one: Registry, *_: Registry) -> None:
         poll, vouched = one.health.witnesses.poll, []
 
-        def overtaken(expiry: Question, ttl: int, decided: Answered) -> None:
+        def overtaken(expiry: CheckMessage, ttl: int, decided: ReplyCallback) -> None:
             def voted(agreed: bool) -> None:
                 def written(_: str) -> None:
-                    vouched.append(one.health.vouch(Question(WEB.key, "c", PASSING)))
+                    vouched.append(one.health.vouch(CheckMessage(WEB.key, "c", PASSING)))
                     decided(agreed)
 
                 one.change(WEB.key, lambda before: before and before._replace(port=before.port + 1), written)
@@ -132,17 +132,17 @@ def test_other_writes_void_neither_a_vote_nor_its_promise(ensemble: Ensemble, mo
 
 def test_skipped_versions_renew_only_the_checks_that_they_renewed(ensemble: Ensemble) -> None:
     async def main(one: Registry, two: Registry, _: Registry) -> None:
-        before, listeners = web(two), two.catalogue.listeners
-        two.catalogue.listeners = []
+        before, listeners = web(two), two.catalog.listeners
+        two.catalog.listeners = []
         # c0 goes and returns; c1 changes and changes back
         changed = (MANY.checks[1]._replace(notes="other"), *MANY.checks[2:])
         assert await call(one.change, WEB.key, lambda _: MANY._replace(checks=changed)) == ""
         assert await call(one.change, WEB.key, lambda _: MANY) == ""
         await fresh(two)
-        two.catalogue.listeners = listeners
+        two.catalog.listeners = listeners
         for listener in listeners:
             listener(WEB.key, before, web(two))
-        expiries = [Question(WEB.key, check.id, f"{before.created}/{check.stamp}") for check in web(two).checks]
+        expiries = [CheckMessage(WEB.key, check.id, f"{before.created}/{check.stamp}") for check in web(two).checks]
         assert [expiry.check for expiry in expiries if not two.health._vote(expiry)] == ["c0", "c1"]
 
         version = web(one).version
@@ -169,6 +169,6 @@ def test_an_expiry_on_its_way_spares_a_record_that_is_registered_again(
         release()
         while one.health._ending:
             await fresh(one)
-        assert one.catalogue.instances("web") == (new,)
+        assert one.catalog.instances("web") == (new,)
 
     silent(ensemble, instance, main)

@@ -24,7 +24,7 @@ from uuid import UUID
 
 from quorate.common.toml import Table
 from quorate.consul.acl.rules import WRITE, Rules, parse
-from quorate.consul.errors import Refusal
+from quorate.consul.errors import HttpError
 from quorate.errors import ConfigError
 from quorate.net.http.message import Pending, Request, Response, Router
 
@@ -37,10 +37,10 @@ ZERO_TIME: Final = "0001-01-01T00:00:00Z"
 """Go's zero time, which stands for "never" in a response."""
 _DEFAULT: Final = "default"
 _POLICIES: Final = ("allow", "deny")
-_ASK: Final = (("WWW-Authenticate", 'Basic realm="quorate"'),)
+_CHALLENGE: Final = (("WWW-Authenticate", 'Basic realm="quorate"'),)
 
 
-class Rights:
+class Authorizer:
     """What one client may do. ``kind`` is one of ``rules``, ``name`` that of a thing."""
 
     __slots__ = ("_rules", "name", "secret", "text")
@@ -52,7 +52,7 @@ class Rights:
         self.text = text
         self._rules = rules
 
-    def become(self, other: "Rights") -> None:
+    def replace_rules(self, other: "Authorizer") -> None:
         """From now on those of another one: a client that waits for an answer is held to what its token may do when the answer comes."""
         self._rules = other._rules
 
@@ -62,7 +62,7 @@ class Rights:
         return self._rules
 
     @property
-    def limited(self) -> bool:
+    def restricted(self) -> bool:
         return self._rules is not None
 
     @property
@@ -70,97 +70,97 @@ class Rights:
         """That may be shown."""
         return str(UUID(bytes=blake2b(self.name.encode(), digest_size=16).digest()))
 
-    def may(self, kind: str, name: str = "", *, write: bool = False) -> bool:
-        return self._rules is None or self._rules.may(kind, name, write)
+    def allows(self, kind: str, name: str = "", *, write: bool = False) -> bool:
+        return self._rules is None or self._rules.allows(kind, name, write)
 
-    def may_all(self, kind: str, prefix: str = "", *, write: bool = False) -> bool:
+    def allows_prefix(self, kind: str, prefix: str = "", *, write: bool = False) -> bool:
         """Whether everything whose name begins with ``prefix`` may be read, or changed."""
-        return self._rules is None or self._rules.may_all(kind, prefix, write)
+        return self._rules is None or self._rules.allows_prefix(kind, prefix, write)
 
-    def need(self, kind: str, name: str = "", *, write: bool = False) -> None:
+    def require(self, kind: str, name: str = "", *, write: bool = False) -> None:
         """Raises Refusal."""
-        if not self.may(kind, name, write=write):
+        if not self.allows(kind, name, write=write):
             raise denied()
 
-    def need_to_write(self, kind: str, name: str) -> None:
+    def require_write(self, kind: str, name: str) -> None:
         """The same in the words of Consul's agents. Raises Refusal."""
-        if not self.may(kind, name, write=True):
+        if not self.allows(kind, name, write=True):
             raise denied(f": Missing {kind}:{WRITE} on {name}")
 
 
 DENIED: Final = (403, "Permission denied")
 
 
-def denied(why: str = "") -> Refusal:
+def denied(why: str = "") -> HttpError:
     status, text = DENIED
-    return Refusal(status, text + why)
+    return HttpError(status, text + why)
 
 
-def acl_not_found() -> Refusal:
+def acl_not_found() -> HttpError:
     """Return Consul's error for an unknown token or policy."""
-    return Refusal(403, "ACL not found")
+    return HttpError(403, "ACL not found")
 
 
-EVERYTHING: Final = Rights()
+ALLOW_ALL: Final = Authorizer()
 
 
-class Access:
+class AclResolver:
     """``tokens``: by their secrets. ``anonymous``: the rights of clients that send none. ``allowed``: what no rule names is. Without arguments everybody may do everything."""
 
     def __init__(
-        self, tokens: Mapping[str, Rights] | None = None, anonymous: Rights = EVERYTHING, allowed: bool = False
+        self, tokens: Mapping[str, Authorizer] | None = None, anonymous: Authorizer = ALLOW_ALL, allowed: bool = False
     ) -> None:
         self.enabled = tokens is not None
-        self.allowed = allowed
+        self.default_allow = allowed
         self.anonymous = anonymous
         self.tokens = list((tokens or {}).values())
         # Python's dictionaries compare hashes of which no client knows the key: the time of a look tells nothing of a secret
         self._known = dict(tokens or {})
-        self.made: Callable[[str], Rights | None] = lambda secret: None
+        self.find_managed: Callable[[str], Authorizer | None] = lambda secret: None
         """Finds the rights of a token that was made over HTTP. The registry knows them."""
 
     @property
-    def management(self) -> str:
+    def management_token(self) -> str:
         """The token that members use for one another; empty if nobody needs one."""
-        return next((rights.secret for rights in self.tokens if not rights.limited), "")
+        return next((authorizer.secret for authorizer in self.tokens if not authorizer.restricted), "")
 
-    def rights(self, request: Request) -> Rights:
+    def resolve_request(self, request: Request) -> Authorizer:
         """Those of the client that sent the request. Raises Refusal for an unknown token."""
         if not self.enabled:
-            return EVERYTHING
+            return ALLOW_ALL
         given = token_of(request)
-        return self.of(given) if given else self.anonymous
+        return self.resolve(given) if given else self.anonymous
 
-    def of(self, secret: str) -> Rights:
+    def resolve(self, secret: str) -> Authorizer:
         """Those of a token. Raises Refusal for an unknown one."""
         if not self.enabled:
-            return EVERYTHING
-        found = self._known.get(secret) or self.made(secret)
+            return ALLOW_ALL
+        found = self._known.get(secret) or self.find_managed(secret)
         if found is None:
             raise acl_not_found()
         return found
 
-    def is_in_a_file(self, secret: str) -> bool:
+    def is_static(self, secret: str) -> bool:
         return secret in self._known
 
-    def guarded(self, router: Router, enough: Callable[[Rights], bool] = lambda rights: True) -> Router:
+    def protect(self, router: Router, enough: Callable[[Authorizer], bool] = lambda authorizer: True) -> Router:
         """``router`` for clients whose rights are enough. The others are asked for a password, as browsers and Eureka's clients know it."""
 
         def route(request: Request) -> Response | Pending:
             try:
-                request.rights = self.rights(request)
-            except Refusal as refusal:
-                return unauthorized() if refusal.status == DENIED[0] else refusal.response()
-            return router(request) if enough(request.rights) else unauthorized()
+                request.authorizer = self.resolve_request(request)
+            except HttpError as error:
+                return unauthorized() if error.status == DENIED[0] else error.response()
+            return router(request) if enough(request.authorizer) else unauthorized()
 
         return route
 
 
-OPEN: Final = Access()
+ACLS_DISABLED: Final = AclResolver()
 
 
 def unauthorized() -> Response:
-    return Response(401, b"a token with the rights for this is needed, as the password\n", headers=_ASK)
+    return Response(401, b"a token with the rights for this is needed, as the password\n", headers=_CHALLENGE)
 
 
 def token_of(request: Request) -> str:
@@ -176,13 +176,13 @@ def token_of(request: Request) -> str:
     return request.argument("token") or request.headers.get(HEADER.lower()) or value.strip()
 
 
-def load(table: Table) -> Access:
+def load(table: Table) -> AclResolver:
     """Raises ConfigError, which names the file and the key."""
     allowed = table.one_of("default_policy", _POLICIES, "deny") == "allow"
     tokens = table.table("tokens")
     table.reject_unknown_keys()
     management = _secret(tokens, MANAGEMENT)
-    found = {management: Rights(MANAGEMENT, management)}
+    found = {management: Authorizer(MANAGEMENT, management)}
     default = _secret(tokens, _DEFAULT) if tokens.has(_DEFAULT) else ""
     for name in tokens.names():
         if name in (MANAGEMENT, _DEFAULT):
@@ -197,12 +197,12 @@ def load(table: Table) -> Access:
         except ValueError as error:
             raise ConfigError(f"{token.key('rules')}: {error}", table.file) from None
         token.reject_unknown_keys()
-        found[secret] = Rights(name, secret, Rules(rules, allowed), text)
+        found[secret] = Authorizer(name, secret, Rules(rules, allowed), text)
     if default and default not in found:
         # the value is a secret
         raise ConfigError(f"{tokens.key(_DEFAULT)}: expected the secret of another token", table.file)
-    anonymous = found[default] if default else Rights("anonymous", "", Rules([], allowed))
-    return Access(found, anonymous, allowed)
+    anonymous = found[default] if default else Authorizer("anonymous", "", Rules([], allowed))
+    return AclResolver(found, anonymous, allowed)
 
 
 def _secret(table: Table, key: str) -> str:

@@ -19,13 +19,13 @@ WRITE: Final = "write"
 DENY: Final = "deny"
 _LIST: Final = "list"
 """Of keys: the same as ``read``, as long as Consul's ``enable_key_list_policy`` is off."""
-NAMED: Final = ("agent", "event", "key", "node", "query", "service", "session")
-WHOLE: Final = ("acl", "keyring", "operator")
+NAMED_RESOURCES: Final = ("agent", "event", "key", "node", "query", "service", "session")
+GLOBAL_RESOURCES: Final = ("acl", "keyring", "operator")
 """Kinds of which there is only one thing."""
-_STRICTNESS: Final = (READ, WRITE, DENY)
+_PRECEDENCE: Final = (READ, WRITE, DENY)
 """Of several rules for the same, the last in this order counts."""
 _TOKEN: Final = re.compile(r'\s+|(?:#|//)[^\n]*|/\*.*?\*/|("(?:[^"\\\n]|\\.)*"|[A-Za-z_]\w*|[{}=,])', re.DOTALL)
-_OTHERS: Final = ("intentions",)
+_IGNORED_SETTINGS: Final = ("intentions",)
 """Settings of a block that concern Consul's proxies."""
 
 
@@ -41,21 +41,21 @@ class Rules:
     """Of one token. ``allowed``: whether it may do what no rule names."""
 
     def __init__(self, rules: Sequence[Rule], allowed: bool) -> None:
-        self._allowed = allowed
+        self._default_allow = allowed
         self._exact: dict[tuple[str, str], str] = {}
         self._prefixes: dict[str, dict[str, str]] = {}
-        for rule in sorted(rules, key=lambda rule: _STRICTNESS.index(rule.policy)):
+        for rule in sorted(rules, key=lambda rule: _PRECEDENCE.index(rule.policy)):
             if rule.prefix:
                 self._prefixes.setdefault(rule.kind, {})[rule.name] = rule.policy
             else:
                 self._exact[rule.kind, rule.name] = rule.policy
 
-    def may(self, kind: str, name: str, write: bool) -> bool:
+    def allows(self, kind: str, name: str, write: bool) -> bool:
         """Whether one thing may be read, or changed. ``kind``: one of NAMED, or of WHOLE without a name."""
         policy = self._exact.get((kind, name)) or self._by_prefix(kind, name)
         return self._fits(policy, kind, write)
 
-    def may_all(self, kind: str, prefix: str, write: bool) -> bool:
+    def allows_prefix(self, kind: str, prefix: str, write: bool) -> bool:
         """The same of everything whose name begins with ``prefix``."""
         below = [policy for name, policy in self._prefixes.get(kind, {}).items() if name.startswith(prefix)]
         below += [policy for (of, name), policy in self._exact.items() if of == kind and name.startswith(prefix)]
@@ -70,18 +70,18 @@ class Rules:
     def _fits(self, policy: str, kind: str, write: bool) -> bool:
         if not policy:
             # a policy that allows everything does not allow to change the policies
-            return self._allowed and kind != "acl"
+            return self._default_allow and kind != "acl"
         return policy == WRITE or (policy == READ and not write)
 
 
 def parse(text: str) -> list[Rule]:
     """Raises ValueError, whose text says where what was expected."""
     if text.lstrip().startswith("{"):
-        return list(_of_json(text))
-    return list(_Statements(text))
+        return list(_parse_json(text))
+    return list(_HclParser(text))
 
 
-def _of_json(text: str) -> Iterator[Rule]:
+def _parse_json(text: str) -> Iterator[Rule]:
     """Raises ValueError."""
     try:
         found = json.loads(text)
@@ -101,18 +101,18 @@ def _rule(kind: str, name: str | None, policy: Any) -> Rule:
     """Raises ValueError."""
     policy = READ if policy == _LIST and kind in ("key", "key_prefix") else policy
     plain = kind.removesuffix("_prefix")
-    if plain not in NAMED and kind not in WHOLE:
-        known = [*[f"{named}, {named}_prefix" for named in NAMED], *WHOLE]
+    if plain not in NAMED_RESOURCES and kind not in GLOBAL_RESOURCES:
+        known = [*[f"{named}, {named}_prefix" for named in NAMED_RESOURCES], *GLOBAL_RESOURCES]
         raise ValueError(f"{kind} is not known, expected one of {', '.join(known)}")
-    if (name is None) != (kind in WHOLE):
-        example = f'{kind} = "read"' if kind in WHOLE else f'{kind} "name" {{ policy = "read" }}'
+    if (name is None) != (kind in GLOBAL_RESOURCES):
+        example = f'{kind} = "read"' if kind in GLOBAL_RESOURCES else f'{kind} "name" {{ policy = "read" }}'
         raise ValueError(f"{kind}: expected {example}")
-    if policy not in _STRICTNESS:
+    if policy not in _PRECEDENCE:
         raise ValueError(f"{kind}: invalid policy {policy!r}, expected {READ}, {WRITE} or {DENY}")
     return Rule(plain, name or "", kind != plain, policy)
 
 
-class _Statements:
+class _HclParser:
     """The rules of a text, one after another."""
 
     def __init__(self, text: str) -> None:
@@ -134,7 +134,7 @@ class _Statements:
             elif after == "{":
                 policy = self._block()
             else:
-                raise self._wrong(f'{{ policy = "{READ}" }}', after)
+                raise self._error_prefix(f'{{ policy = "{READ}" }}', after)
             try:
                 yield _rule(_unquoted(kind), name, policy)
             except ValueError as error:
@@ -144,8 +144,8 @@ class _Statements:
         """The policy in it."""
         policy = None
         while (setting := _unquoted(self._next())) != "}":
-            if setting != "policy" and setting not in _OTHERS:
-                raise self._wrong("policy", setting)
+            if setting != "policy" and setting not in _IGNORED_SETTINGS:
+                raise self._error_prefix("policy", setting)
             self._expect("=", "=")
             value = _unquoted(self._expect("a quoted text", '"'))
             policy = value if setting == "policy" else policy
@@ -154,7 +154,7 @@ class _Statements:
     def _expect(self, what: str, first: str) -> str:
         found = self._next()
         if found[:1] != first:
-            raise self._wrong(what, found)
+            raise self._error_prefix(what, found)
         return found
 
     def _next(self) -> str:
@@ -162,7 +162,7 @@ class _Statements:
         while self._at < len(self._text):
             found = _TOKEN.match(self._text, self._at)
             if found is None:
-                raise self._wrong("a rule", self._text[self._at])
+                raise self._error_prefix("a rule", self._text[self._at])
             self._at = found.end()
             if found[1] and found[1] != ",":
                 return found[1]
@@ -171,7 +171,7 @@ class _Statements:
     def _line(self) -> int:
         return self._text.count("\n", 0, self._at) + 1
 
-    def _wrong(self, expected: str, found: str) -> ValueError:
+    def _error_prefix(self, expected: str, found: str) -> ValueError:
         return ValueError(f"line {self._line()}: expected {expected}, found {found or 'the end'}")
 
 

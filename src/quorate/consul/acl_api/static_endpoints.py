@@ -7,9 +7,17 @@ from base64 import b64encode
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.consul.acl.resolver import MANAGEMENT, MANAGEMENT_POLICY, ZERO_TIME, Access, Rights, acl_not_found, denied
-from quorate.consul.errors import Refusal
-from quorate.consul.http.responses import answer
+from quorate.consul.acl.resolver import (
+    MANAGEMENT,
+    MANAGEMENT_POLICY,
+    ZERO_TIME,
+    AclResolver,
+    Authorizer,
+    acl_not_found,
+    denied,
+)
+from quorate.consul.errors import HttpError
+from quorate.consul.http.responses import json_response
 from quorate.consul.http.router import Endpoint
 from quorate.net.http.message import Request, Response
 
@@ -24,90 +32,92 @@ _REPLICATION: Final = {
     "LastSuccess": ZERO_TIME,
     "LastError": ZERO_TIME,
 }
-_FIXED: Final = "tokens and their rules are in the table [acl] of the nodes' files; others can be made where registry.credentials is set"
+_READ_ONLY: Final = "tokens and their rules are in the table [acl] of the nodes' files; others can be made where registry.credentials is set"
 
 
-def endpoints(access: Access) -> dict[str, Endpoint]:
+def endpoints(access: AclResolver) -> dict[str, Endpoint]:
     if not access.enabled:
         return {
             path: Endpoint("GET,PUT,POST,DELETE", _disabled, public=True) for path in ("/v1/acl/", "/v1/agent/token/")
         }
-    family = _AclFamily(access)
+    family = _AclEndpoints(access)
     lists: dict[str, Callable[[Request, str], Response]] = {
         "tokens": family.tokens,
         "policies": family.policies,
-        "roles": family.none,
-        "auth-methods": family.none,
-        "binding-rules": family.none,
+        "roles": family.empty_list,
+        "auth-methods": family.empty_list,
+        "binding-rules": family.empty_list,
     }
     return {
-        "/v1/acl/": Endpoint("GET,PUT,POST,DELETE", family.fixed),
-        "/v1/acl/token/self": Endpoint("GET", family.itself),
+        "/v1/acl/": Endpoint("GET,PUT,POST,DELETE", family.reject),
+        "/v1/acl/token/self": Endpoint("GET", family.read_self),
         "/v1/acl/token/": Endpoint("GET,PUT,DELETE", family.token),
-        "/v1/acl/replication": Endpoint("GET", lambda request, rest: answer(_REPLICATION), public=True),
-        "/v1/agent/token/": Endpoint("PUT", family.fixed),
+        "/v1/acl/replication": Endpoint("GET", lambda request, rest: json_response(_REPLICATION), public=True),
+        "/v1/agent/token/": Endpoint("PUT", family.reject),
         **{f"/v1/acl/{name}": Endpoint("GET", call) for name, call in lists.items()},
     }
 
 
 def _disabled(request: Request, rest: str) -> Response:
-    raise Refusal(401, "ACL support disabled")
+    raise HttpError(401, "ACL support disabled")
 
 
-class _AclFamily:
+class _AclEndpoints:
     """Its methods are endpoints."""
 
-    def __init__(self, access: Access) -> None:
+    def __init__(self, access: AclResolver) -> None:
         self._tokens = access.tokens
 
-    def itself(self, request: Request, rest: str) -> Response:
+    def read_self(self, request: Request, rest: str) -> Response:
         """Raises Refusal."""
-        rights: Rights = request.rights
-        if rights not in self._tokens:
+        authorizer: Authorizer = request.authorizer
+        if authorizer not in self._tokens:
             raise acl_not_found()
-        return answer({**_shape(rights), "SecretID": rights.secret})
+        return json_response({**_token_json(authorizer), "SecretID": authorizer.secret})
 
     def token(self, request: Request, rest: str) -> Response:
         """Raises Refusal."""
         if request.method != "GET":
-            return self.fixed(request, rest)
-        request.rights.need("acl")
-        found = next((rights for rights in self._tokens if rights.id == rest), None)
+            return self.reject(request, rest)
+        request.authorizer.require("acl")
+        found = next((authorizer for authorizer in self._tokens if authorizer.id == rest), None)
         if found is None:
             raise acl_not_found()
-        return answer(_shape(found))
+        return json_response(_token_json(found))
 
     def tokens(self, request: Request, rest: str) -> Response:
         """Raises Refusal."""
-        request.rights.need("acl")
-        return answer([_shape(rights) for rights in self._tokens], 1)
+        request.authorizer.require("acl")
+        return json_response([_token_json(authorizer) for authorizer in self._tokens], 1)
 
     def policies(self, request: Request, rest: str) -> Response:
         """Raises Refusal."""
-        request.rights.need("acl")
-        return answer([policy for rights in self._tokens for policy in _shape(rights)["Policies"]], 1)
+        request.authorizer.require("acl")
+        return json_response(
+            [policy for authorizer in self._tokens for policy in _token_json(authorizer)["Policies"]], 1
+        )
 
-    def none(self, request: Request, rest: str) -> Response:
+    def empty_list(self, request: Request, rest: str) -> Response:
         """Raises Refusal."""
-        request.rights.need("acl")
-        return answer([], 1)
+        request.authorizer.require("acl")
+        return json_response([], 1)
 
-    def fixed(self, request: Request, rest: str) -> Response:
+    def reject(self, request: Request, rest: str) -> Response:
         """Raises Refusal."""
-        request.rights.need("acl", write=request.method != "GET")
-        raise denied(f": {_FIXED}")
+        request.authorizer.require("acl", write=request.method != "GET")
+        raise denied(f": {_READ_ONLY}")
 
 
-def _shape(rights: Rights) -> dict[str, Any]:
+def _token_json(authorizer: Authorizer) -> dict[str, Any]:
     """Without the secret."""
-    policy = MANAGEMENT_POLICY if rights.name == MANAGEMENT else rights.name
+    policy = MANAGEMENT_POLICY if authorizer.name == MANAGEMENT else authorizer.name
     return {
-        "AccessorID": rights.id,
-        "Description": rights.name,
-        "Policies": [{"ID": rights.id, "Name": policy}],
+        "AccessorID": authorizer.id,
+        "Description": authorizer.name,
+        "Policies": [{"ID": authorizer.id, "Name": policy}],
         "Local": False,
         "CreateTime": ZERO_TIME,
-        "Hash": b64encode(rights.id.encode()).decode(),
+        "Hash": b64encode(authorizer.id.encode()).decode(),
         "CreateIndex": 1,
         "ModifyIndex": 1,
     }

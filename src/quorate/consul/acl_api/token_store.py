@@ -9,96 +9,99 @@ from collections.abc import Callable, Mapping
 from hashlib import blake2b
 from typing import Final
 
-from quorate.consul.acl.resolver import MANAGEMENT, MANAGEMENT_POLICY, ZERO_TIME, Access, Rights
-from quorate.consul.acl.rules import NAMED, WHOLE, Rules, parse
-from quorate.consul.catalog.backend import PLACE, Backend
-from quorate.consul.catalog.json import Shape
-from quorate.consul.errors import NO_LEADER, Refusal
+from quorate.consul.acl.resolver import MANAGEMENT, MANAGEMENT_POLICY, ZERO_TIME, AclResolver, Authorizer
+from quorate.consul.acl.rules import GLOBAL_RESOURCES, NAMED_RESOURCES, Rules, parse
+from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend
+from quorate.consul.catalog.json import JsonObject
+from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.responses import DATACENTER
 from quorate.registry.catalog.records import Node
 from quorate.registry.registry import Done
 
 log = logging.getLogger(__name__)
 
-ACL: Final = f"{PLACE}acl"
-EVERYTHING: Final = "00000000-0000-0000-0000-000000000001"
+ACL_RECORD: Final = f"{INTERNAL_PREFIX}acl"
+GLOBAL_MANAGEMENT_ID: Final = "00000000-0000-0000-0000-000000000001"
 """The policy of that id allows everything."""
 _ALL_RULES: Final = "\n".join(
-    [*[f'{kind} = "write"' for kind in WHOLE], *[f'{kind}_prefix "" {{ policy = "write" }}' for kind in NAMED]]
+    [
+        *[f'{kind} = "write"' for kind in GLOBAL_RESOURCES],
+        *[f'{kind}_prefix "" {{ policy = "write" }}' for kind in NAMED_RESOURCES],
+    ]
 )
 _IN_FILES: Final = "In the nodes' files"
-Shapes = dict[str, Shape]
+ObjectsById = dict[str, JsonObject]
 """By their ids."""
-Edit = Callable[[Shapes, Shapes, int], None]
+Edit = Callable[[ObjectsById, ObjectsById, int], None]
 """Changes the policies and the tokens that were made over HTTP; what is new gets the index. Raises Refused."""
 
 
-class Tokens:
+class TokenStore:
     """Answers ``access`` for the secrets that are in no file."""
 
-    def __init__(self, backend: Backend, access: Access) -> None:
+    def __init__(self, backend: CatalogBackend, access: AclResolver) -> None:
         self._backend = backend
-        self._allowed = access.allowed
-        self.is_in_a_file = access.is_in_a_file
-        self.fixed: Shapes = {
-            EVERYTHING: _policy(
-                EVERYTHING, MANAGEMENT_POLICY, "Builtin Policy that grants unlimited access", _ALL_RULES
+        self._default_allow = access.default_allow
+        self.is_static = access.is_static
+        self.static_policies: ObjectsById = {
+            GLOBAL_MANAGEMENT_ID: _policy(
+                GLOBAL_MANAGEMENT_ID, MANAGEMENT_POLICY, "Builtin Policy that grants unlimited access", _ALL_RULES
             )
         }
         """Policies that nobody changes over HTTP."""
-        self.tokens_of_files: Shapes = {}
+        self.static_tokens: ObjectsById = {}
         for found in access.tokens:
-            policy = EVERYTHING if found.name == MANAGEMENT else found.id
+            policy = GLOBAL_MANAGEMENT_ID if found.name == MANAGEMENT else found.id
             if policy == found.id:
-                self.fixed[policy] = _policy(policy, found.name, _IN_FILES, found.text)
-            self.tokens_of_files[found.id] = _token(found.id, found.name, policy)
-        self.policies: Shapes = {}
-        self.tokens: Shapes = {}
+                self.static_policies[policy] = _policy(policy, found.name, _IN_FILES, found.text)
+            self.static_tokens[found.id] = _token(found.id, found.name, policy)
+        self.policies: ObjectsById = {}
+        self.tokens: ObjectsById = {}
         """All, also those of the files."""
-        self._rights: dict[tuple[str, str], Rights] = {}
+        self._authorizers: dict[tuple[str, str], Authorizer] = {}
         """By id and digest. A token keeps one object for life, because requests that wait hold it."""
-        self._by_digest: dict[str, Rights] = {}
-        access.made = self._find
-        backend.catalogue.node_listeners.append(self._changed)
-        self._follow()
+        self._by_digest: dict[str, Authorizer] = {}
+        access.find_managed = self._find
+        backend.catalog.node_listeners.append(self._changed)
+        self._reload()
 
     def change(self, edit: Edit, done: Done) -> None:
         def change(before: Node | None) -> Node:
-            place = before or Node(ACL)
+            place = before or Node(ACL_RECORD)
             policies, tokens = dict(_part(place, "policies")), dict(_part(place, "tokens"))
             indexes = [one["ModifyIndex"] for one in (*policies.values(), *tokens.values())]
             edit(policies, tokens, max([place.modified, *indexes]) + 1)
             return place._replace(extra={"policies": policies, "tokens": tokens})
 
-        self._backend.registry.change_node(ACL, change, done)
+        self._backend.registry.change_node(ACL_RECORD, change, done)
 
-    def _find(self, secret: str) -> Rights | None:
+    def _find(self, secret: str) -> Authorizer | None:
         """Raises Refusal while this member does not know the tokens yet."""
         if not self._backend.registry.loaded:
-            raise Refusal(500, NO_LEADER)
+            raise HttpError(500, NO_LEADER)
         return self._by_digest.get(digest(secret))
 
     def _changed(self, name: str, before: Node | None, after: Node | None) -> None:
-        if name == ACL:
-            self._follow()
+        if name == ACL_RECORD:
+            self._reload()
 
-    def _follow(self) -> None:
-        place = self._backend.catalogue.nodes().get(ACL)
+    def _reload(self) -> None:
+        place = self._backend.catalog.nodes().get(ACL_RECORD)
         tokens = _part(place, "tokens")
-        self.policies = policies = {**self.fixed, **_part(place, "policies")}
-        self.tokens = {**self.tokens_of_files, **tokens}
-        before, self._rights = self._rights, {}
+        self.policies = policies = {**self.static_policies, **_part(place, "policies")}
+        self.tokens = {**self.static_tokens, **tokens}
+        before, self._authorizers = self._authorizers, {}
         for id_, token in tokens.items():
-            key, now = (id_, token["Digest"]), Rights(id_, rules=self._rules(token, policies))
-            self._rights[key] = before.pop(key, now)
-            self._rights[key].become(now)
+            key, now = (id_, token["Digest"]), Authorizer(id_, rules=self._rules(token, policies))
+            self._authorizers[key] = before.pop(key, now)
+            self._authorizers[key].replace_rules(now)
         for deleted in before.values():
-            deleted.become(Rights(rules=Rules([], False)))
-        self._by_digest = {hashed: rights for (_, hashed), rights in self._rights.items()}
+            deleted.replace_rules(Authorizer(rules=Rules([], False)))
+        self._by_digest = {hashed: authorizer for (_, hashed), authorizer in self._authorizers.items()}
 
-    def _rules(self, token: Shape, policies: Mapping[str, Shape]) -> Rules | None:
+    def _rules(self, token: JsonObject, policies: Mapping[str, JsonObject]) -> Rules | None:
         """None for everything."""
-        if token["Policies"] == [EVERYTHING]:
+        if token["Policies"] == [GLOBAL_MANAGEMENT_ID]:
             return None
         rules = []
         for policy in [policies[id_] for id_ in token["Policies"] if id_ in policies]:
@@ -109,7 +112,7 @@ class Tokens:
                     # it may deny something
                     log.error("token %s has no rights: policy %s: %s", token["AccessorID"], policy["Name"], error)
                     return Rules([], False)
-        return Rules(rules, self._allowed)
+        return Rules(rules, self._default_allow)
 
 
 def digest(secret: str) -> str:
@@ -117,16 +120,16 @@ def digest(secret: str) -> str:
     return blake2b(secret.encode(), digest_size=32).hexdigest()
 
 
-def _policy(id_: str, name: str, description: str, rules: str) -> Shape:
+def _policy(id_: str, name: str, description: str, rules: str) -> JsonObject:
     indexes = {"CreateIndex": 1, "ModifyIndex": 1}
     return {"ID": id_, "Name": name, "Description": description, "Rules": rules, "Datacenters": None, **indexes}
 
 
-def _token(id_: str, name: str, policy: str) -> Shape:
+def _token(id_: str, name: str, policy: str) -> JsonObject:
     created = {"CreateTime": ZERO_TIME, "CreateIndex": 1, "ModifyIndex": 1}
     return {"AccessorID": id_, "Description": name, "Policies": [policy], "Local": False, **created}
 
 
-def _part(place: Node | None, name: str) -> Shapes:
+def _part(place: Node | None, name: str) -> ObjectsById:
     found = None if place is None else place.extra.get(name)
     return found if isinstance(found, dict) else {}

@@ -6,32 +6,32 @@ from typing import Any, Final
 from uuid import UUID
 
 from quorate.consul.catalog import acl_filter
-from quorate.consul.catalog.backend import PLACE, Backend, packed
+from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend, encode_json
 from quorate.consul.catalog.blocking_queries import read_list
-from quorate.consul.errors import Refusal
-from quorate.consul.http.responses import answer
+from quorate.consul.errors import HttpError
+from quorate.consul.http.responses import json_response
 from quorate.net.http.message import Pending, Request
 from quorate.registry.catalog.records import Node
 
-EVENTS: Final = f"{PLACE}events"
+EVENTS: Final = f"{INTERNAL_PREFIX}events"
 KEPT_MAX: Final = 256
 KEPT_BYTES_MAX: Final = 128 << 10
 PAYLOAD_MAX: Final = 8 << 10
 
 
-class EventFamily:
+class EventEndpoints:
     """Its methods are endpoints."""
 
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: CatalogBackend) -> None:
         self._backend = backend
 
     def fire(self, request: Request, rest: str) -> Pending:
         """Raises Refusal."""
         if not rest:
-            raise Refusal(400, "Missing name")
-        request.rights.need("event", rest, write=True)
+            raise HttpError(400, "Missing name")
+        request.authorizer.require("event", rest, write=True)
         if len(request.body) > PAYLOAD_MAX:
-            raise Refusal(500, f"user event of {len(request.body)} bytes exceeds limit of {PAYLOAD_MAX} bytes")
+            raise HttpError(500, f"user event of {len(request.body)} bytes exceeds limit of {PAYLOAD_MAX} bytes")
         event: dict[str, Any] = {
             "ID": str(UUID(int=self._backend.env.random.getrandbits(128), version=4)),
             "Name": rest,
@@ -48,25 +48,25 @@ class EventFamily:
             events = _events(place)
             later = max((number for one in events if isinstance(number := one.get("LTime"), int)), default=1) + 1
             events = [*events, {**event, "LTime": later}][-KEPT_MAX:]
-            while len(events) > 1 and len(packed(events)) > KEPT_BYTES_MAX:
+            while len(events) > 1 and len(encode_json(events)) > KEPT_BYTES_MAX:
                 del events[: len(events) // 4 + 1]
             return place._replace(extra={"events": events})
 
         return self._backend.write(
-            lambda done: self._backend.registry.change_node(EVENTS, edit, done), lambda: answer(event)
+            lambda done: self._backend.registry.change_node(EVENTS, edit, done), lambda: json_response(event)
         )
 
     def list(self, request: Request, rest: str) -> Pending:
         """An event that comes wakes all who wait."""
         name = request.argument("name")
 
-        def look() -> tuple[int, Callable[[], bytes]]:
-            place = self._backend.catalogue.nodes().get(EVENTS)
+        def reader() -> tuple[int, Callable[[], bytes]]:
+            place = self._backend.catalog.nodes().get(EVENTS)
             found = [] if place is None else _events(place)
-            index = self._backend.catalogue.index_of_node(EVENTS)
-            return index, lambda: packed([event for event in found if not name or event.get("Name") == name])
+            index = self._backend.catalog.index_of_node(EVENTS)
+            return index, lambda: encode_json([event for event in found if not name or event.get("Name") == name])
 
-        return read_list(self._backend, request, None, look, acl_filter.events)
+        return read_list(self._backend, request, None, reader, acl_filter.events)
 
 
 def _events(place: Node) -> list[dict[str, Any]]:

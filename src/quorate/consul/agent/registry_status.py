@@ -2,11 +2,11 @@
 
 from typing import Any
 
-from quorate.consul.acl.resolver import Rights
-from quorate.consul.catalog.backend import Backend
+from quorate.consul.acl.resolver import Authorizer
+from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.catalog.json import NODE_ID
-from quorate.consul.errors import Refusal
-from quorate.consul.http.responses import DATACENTER, VERSION, answer
+from quorate.consul.errors import HttpError
+from quorate.consul.http.responses import DATACENTER, VERSION, json_response
 from quorate.net.http.message import Request, Response
 from quorate.registry.catalog.records import OWN_NODE
 
@@ -14,7 +14,7 @@ from quorate.registry.catalog.records import OWN_NODE
 class RegistryStatus:
     """Its methods are endpoints."""
 
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: CatalogBackend) -> None:
         self._backend = backend
 
     def leader(self) -> str:
@@ -26,9 +26,9 @@ class RegistryStatus:
         """The addresses of those that live."""
         return [address for _, address in sorted(self._backend.registry.members.alive.items())]
 
-    def describe_agent(self, rights: Rights) -> dict[str, Any]:
+    def describe_agent(self, authorizer: Authorizer) -> dict[str, Any]:
         """Raises Refusal."""
-        rights.need("agent", OWN_NODE)
+        authorizer.require("agent", OWN_NODE)
         return {
             "Config": {
                 "Datacenter": DATACENTER,
@@ -51,23 +51,23 @@ class RegistryStatus:
         }
 
     def members(self, request: Request, rest: str) -> Response:
-        shown = not request.argument("wan") and request.rights.may("node", OWN_NODE)
-        return answer([_member(address) for address in self.peers()] if shown else [])
+        shown = not request.argument("wan") and request.authorizer.allows("node", OWN_NODE)
+        return json_response([_member(address) for address in self.peers()] if shown else [])
 
     def empty(self, request: Request, rest: str) -> Response:
-        return answer([], 1)
+        return json_response([], 1)
 
-    def done(self, request: Request, rest: str) -> Response:
+    def no_op(self, request: Request, rest: str) -> Response:
         """The members find one another by themselves: joining is done. Raises Refusal."""
-        request.rights.need("agent", OWN_NODE, write=True)
+        request.authorizer.require("agent", OWN_NODE, write=True)
         return Response(200)
 
-    def missing(self, request: Request, rest: str) -> Response:
+    def not_found(self, request: Request, rest: str) -> Response:
         return Response(404)
 
-    def no_node(self, request: Request, rest: str) -> Response:
-        request.rights.need("operator", write=True)
-        raise Refusal(500, f"agent: No node found with name '{rest}'")
+    def force_leave(self, request: Request, rest: str) -> Response:
+        request.authorizer.require("operator", write=True)
+        raise HttpError(500, f"agent: No node found with name '{rest}'")
 
 
 def _member(address: str) -> dict[str, object]:

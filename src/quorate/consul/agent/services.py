@@ -5,32 +5,32 @@ from hashlib import blake2b
 from typing import Any
 
 from quorate.common.callbacks import recursive
-from quorate.consul.acl.resolver import Rights, denied
+from quorate.consul.acl.resolver import Authorizer, denied
 from quorate.consul.catalog import selectors
-from quorate.consul.catalog.backend import Backend
-from quorate.consul.catalog.blocking_queries import CatalogueRead
+from quorate.consul.catalog.backend import CatalogBackend
+from quorate.consul.catalog.blocking_queries import CatalogQuery
 from quorate.consul.catalog.catalog_endpoints import without_check
-from quorate.consul.catalog.definitions import SOURCE, fields, instance, only_with_scripts
+from quorate.consul.catalog.definitions import SOURCE, check_scripts_allowed, decode_definition, parse_service
 from quorate.consul.catalog.json import (
     NODE_MAINTENANCE,
     NODE_NO_REASON,
     SERF,
     SERVICE_MAINTENANCE,
     SERVICE_NO_REASON,
-    Shape,
-    agent_service_shape,
-    check_shape,
+    JsonObject,
+    agent_service_json,
+    check_json,
     checks_of,
     host_of,
     id_on_host,
     node_checks,
 )
 from quorate.consul.catalog.query_params import filter_of
-from quorate.consul.catalog.read_barrier import NOTHING_TO_DO, Missing
-from quorate.consul.errors import Refusal
-from quorate.consul.http.blocking_query import Answer
+from quorate.consul.catalog.read_barrier import NOTHING_TO_DO, NotFoundError
+from quorate.consul.errors import HttpError
+from quorate.consul.http.blocking_query import QueryResult
 from quorate.consul.http.parameters import BOOLEANS, has
-from quorate.consul.http.responses import JSON, answer
+from quorate.consul.http.responses import JSON, json_response
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.records import CRITICAL, OWN_NODE, PASSING, WARNING, Check, Instance, Node
 from quorate.registry.registry import UNKNOWN, Done
@@ -51,21 +51,21 @@ _OLD_DEFINITION = {
 _TAKEN = "another host has a service of that id"
 
 
-def _named(new: Instance, id_: str) -> Instance:
+def _with_catalog_id(new: Instance, id_: str) -> Instance:
     """Under another id in the catalogue."""
     if id_ == new.id:
         return new
     return new._replace(id=id_, extra={**new.extra, SOURCE: {**new.extra[SOURCE], "ID": new.id}})
 
 
-def _is_agents(found: Instance, host: str) -> bool:
+def _is_registered_from(found: Instance, host: str) -> bool:
     return found.source == SOURCE and host_of(found) == host
 
 
-class AgentFamily:
+class ServiceEndpoints:
     """Its methods are endpoints."""
 
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: CatalogBackend) -> None:
         self._backend = backend
 
     # ---- changes
@@ -73,79 +73,83 @@ class AgentFamily:
     def register(self, request: Request, rest: str) -> Pending:
         """Raises Refusal."""
         backend, host = self._backend, self._backend.host_of(request)
-        new = instance(fields(request.body), host)
-        only_with_scripts(new.checks, backend.registry.runs_scripts)
+        new = parse_service(decode_definition(request.body), host)
+        check_scripts_allowed(new.checks, backend.registry.runs_scripts)
         id_ = new.id
         replace = has(request, "replace-existing-checks")
-        request.rights.need_to_write("service", new.service)
+        request.authorizer.require_write("service", new.service)
         known = backend.agent_instance(id_, host)
         if (
             known is not None
             and host_of(known) == host
-            and not request.rights.may("service", known.service, write=True)
+            and not request.authorizer.allows("service", known.service, write=True)
         ):
             raise denied(f": Missing service:write on {new.service}")
         if known is not None and known.service == new.service and host_of(known) == host:
             # a check that is there keeps its status, whatever is given now
             checks = [check._replace(status="") if known.check(check.id) else check for check in new.checks]
-            new = _named(new, known.id)._replace(checks=tuple(checks))
+            new = _with_catalog_id(new, known.id)._replace(checks=tuple(checks))
 
-        def ask(done: Done) -> None:
+        def start(done: Done) -> None:
             @recursive
-            def registered(itself: Done, problem: str) -> None:
-                if problem == _TAKEN:
-                    other = _named(new, id_on_host(id_, host))
+            def registered(itself: Done, error: str) -> None:
+                if error == _TAKEN:
+                    other = _with_catalog_id(new, id_on_host(id_, host))
                     backend.registry.register(other, itself, keep_checks=not replace)
                     return
                 # an id belongs to one service of a host: the old one of another name ends
                 old = [
                     one.key
                     for one in backend.with_given_id(id_)
-                    if _is_agents(one, host)
+                    if _is_registered_from(one, host)
                     and one.service != new.service
-                    and request.rights.may("service", one.service, write=True)
+                    and request.authorizer.allows("service", one.service, write=True)
                 ]
-                if problem or not old:
-                    done(problem)
+                if error or not old:
+                    done(error)
                 else:
-                    backend.registry.deregister(old[0], lambda wrong: itself("" if wrong == UNKNOWN else wrong))
+                    backend.registry.deregister(
+                        old[0], lambda error_text: itself("" if error_text == UNKNOWN else error_text)
+                    )
 
             def refuse(before: Instance) -> str:
-                return "" if _is_agents(before, host) or before.source != SOURCE else _TAKEN
+                return "" if _is_registered_from(before, host) or before.source != SOURCE else _TAKEN
 
             backend.registry.register(new, registered, keep_checks=not replace, refuse=refuse)
 
-        return backend.write_replacing(backend.claim_checks(request.rights, new.checks, host), ask)
+        return backend.write_replacing(backend.claim_checks(request.authorizer, new.checks, host), start)
 
     def deregister(self, request: Request, rest: str) -> Pending:
         """One that is not there is gone already. Raises Refusal."""
         if not rest:
-            raise Refusal(500, "ServiceID missing")
+            raise HttpError(500, "ServiceID missing")
         found = self._backend.agent_instance(rest, self._backend.host_of(request))
         if found is None:
-            raise Missing(*NOTHING_TO_DO)
-        request.rights.need_to_write("service", found.service)
+            raise NotFoundError(*NOTHING_TO_DO)
+        request.authorizer.require_write("service", found.service)
         key = found.key
         return self._backend.write(
-            lambda done: self._backend.registry.deregister(key, lambda wrong: done("" if wrong == UNKNOWN else wrong))
+            lambda done: self._backend.registry.deregister(
+                key, lambda error_text: done("" if error_text == UNKNOWN else error_text)
+            )
         )
 
     def maintenance(self, request: Request, rest: str) -> Pending:
         """Raises Refusal."""
         if not rest:
-            raise Refusal(400, "Missing service ID")
+            raise HttpError(400, "Missing service ID")
         enable = _enable(request)
         found = self._backend.agent_instance(rest, self._backend.host_of(request))
         if found is None:
-            raise Missing(404, f'No service registered with ID "{rest}"')
-        request.rights.need_to_write("service", found.service)
+            raise NotFoundError(404, f'No service registered with ID "{rest}"')
+        request.authorizer.require_write("service", found.service)
         key, reason = found.key, request.argument("reason") or SERVICE_NO_REASON
         return self._backend.write(lambda done: self._backend.registry.maintenance(key, enable, reason, done))
 
     def host_maintenance(self, request: Request, rest: str) -> Pending:
         """Of the services on the client's host, and not of everybody's. Raises Refusal."""
         enable, host = _enable(request), self._backend.host_of(request)
-        request.rights.need("node", OWN_NODE, write=True)
+        request.authorizer.require("node", OWN_NODE, write=True)
         id_ = id_on_host(NODE_MAINTENANCE, host)
         definition = {"id": NODE_MAINTENANCE, "host": host, "type": "maintenance"}
         notes = request.argument("reason") or NODE_NO_REASON
@@ -160,55 +164,57 @@ class AgentFamily:
 
     def services(self, request: Request, rest: str) -> Response:
         """Raises Refusal."""
-        test = filter_of(request, selectors.SERVICE)
-        found: dict[str, Shape] = {}
+        predicate = filter_of(request, selectors.SERVICE)
+        found: dict[str, JsonObject] = {}
         for one in self._backend.agent_instances():
-            shape = agent_service_shape(one)
-            if request.rights.may("service", one.service) and (test is None or test(shape)):
+            entry = agent_service_json(one)
+            if request.authorizer.allows("service", one.service) and (predicate is None or predicate(entry)):
                 # ids of Eureka's instances are unique only within their service
-                found[shape["ID"] if shape["ID"] not in found else f"{one.service}:{one.id}"] = shape
-        return answer(found)
+                found[entry["ID"] if entry["ID"] not in found else f"{one.service}:{one.id}"] = entry
+        return json_response(found)
 
     def service(self, request: Request, rest: str) -> Pending:
         """It can be waited for by the hash of its content. Raises Refusal."""
-        return _ServiceRead(self._backend, request, rest).start()
+        return _ServiceQuery(self._backend, request, rest).start()
 
     def health_by_id(self, request: Request, rest: str) -> Response:
         """Raises Refusal."""
         if not rest:
-            raise Refusal(500, "Bad request: Missing serviceID")
+            raise HttpError(500, "Bad request: Missing serviceID")
         found = self._backend.agent_instance(rest, self._backend.host_of(request))
         if found is None:
             missing = {"AggregatedStatus": CRITICAL, "Service": None, "Checks": None}
-            return _health_answer(request, 404, missing, f"ServiceId {rest} not found")
-        request.rights.need("service", found.service)
-        shape = self._health(found, request.rights)
-        status = shape["AggregatedStatus"]
-        return _health_answer(request, _STATUSES[status], shape, status)
+            return _health_response(request, 404, missing, f"ServiceId {rest} not found")
+        request.authorizer.require("service", found.service)
+        entry = self._health(found, request.authorizer)
+        status = entry["AggregatedStatus"]
+        return _health_response(request, _STATUSES[status], entry, status)
 
     def health_by_name(self, request: Request, rest: str) -> Response:
         """Raises Refusal."""
         if not rest:
-            raise Refusal(500, "Bad request: Missing service Name")
+            raise HttpError(500, "Bad request: Missing service Name")
         name = self._backend.service_name(rest)
-        request.rights.need("service", name)
-        found = [self._health(one, request.rights) for one in self._backend.agent_instances() if one.service == name]
+        request.authorizer.require("service", name)
+        found = [
+            self._health(one, request.authorizer) for one in self._backend.agent_instances() if one.service == name
+        ]
         if not found:
-            return _health_answer(request, 404, [], f"ServiceName {rest} Not Found")
-        status = max((shape["AggregatedStatus"] for shape in found), key=list(_STATUSES).index)
-        return _health_answer(request, _STATUSES[status], found, status)
+            return _health_response(request, 404, [], f"ServiceName {rest} Not Found")
+        status = max((entry["AggregatedStatus"] for entry in found), key=list(_STATUSES).index)
+        return _health_response(request, _STATUSES[status], found, status)
 
-    def _health(self, found: Instance, rights: Rights) -> Shape:
+    def _health(self, found: Instance, authorizer: Authorizer) -> JsonObject:
         checks = checks_of(found)
         of_host: list[Check] = []
-        if rights.may("node", OWN_NODE):
-            of_host = [one for one in node_checks(self._backend.catalogue.nodes()[OWN_NODE], found) if one != SERF]
+        if authorizer.allows("node", OWN_NODE):
+            of_host = [one for one in node_checks(self._backend.catalog.nodes()[OWN_NODE], found) if one != SERF]
         return {
             "AggregatedStatus": _aggregated([*checks, *of_host]),
-            "Service": agent_service_shape(found),
+            "Service": agent_service_json(found),
             "Checks": [
-                *[_old_check_shape(check, found) for check in checks],
-                *[_old_check_shape(check) for check in of_host],
+                *[_old_check_json(check, found) for check in checks],
+                *[_old_check_json(check) for check in of_host],
             ],
         }
 
@@ -224,17 +230,17 @@ def _aggregated(checks: list[Check]) -> str:
     return CRITICAL if CRITICAL in statuses else WARNING if WARNING in statuses else PASSING
 
 
-def _old_check_shape(check: Check, found: Instance | None = None) -> Shape:
-    shape = check_shape(check, OWN_NODE, found, 0, 0)
-    return {**shape, "ServiceTags": shape["ServiceTags"] or None, "Type": "", "Definition": _OLD_DEFINITION}
+def _old_check_json(check: Check, found: Instance | None = None) -> JsonObject:
+    entry = check_json(check, OWN_NODE, found, 0, 0)
+    return {**entry, "ServiceTags": entry["ServiceTags"] or None, "Type": "", "Definition": _OLD_DEFINITION}
 
 
-def _health_answer(request: Request, code: int, shape: Any, reason: str) -> Response:
+def _health_response(request: Request, code: int, entry: Any, reason: str) -> Response:
     """Load balancers look at the code alone."""
     header = (("X-Consul-Reason", reason.encode("ascii", "replace").decode()),)
     if request.argument("format") == "text":
         return Response(code, reason.encode(), "text/plain", header)
-    response = answer(shape, status=code)
+    response = json_response(entry, status=code)
     response.headers = header
     return response
 
@@ -242,14 +248,14 @@ def _health_answer(request: Request, code: int, shape: Any, reason: str) -> Resp
 def _enable(request: Request) -> bool:
     value = request.argument("enable")
     if not value:
-        raise Refusal(400, "Missing value for enable")
+        raise HttpError(400, "Missing value for enable")
     if value not in BOOLEANS:
-        raise Refusal(400, f'Invalid value for enable: "{value}"')
+        raise HttpError(400, f'Invalid value for enable: "{value}"')
     return BOOLEANS[value]
 
 
-class _ServiceRead(CatalogueRead):
-    def __init__(self, backend: Backend, request: Request, id_: str) -> None:
+class _ServiceQuery(CatalogQuery):
+    def __init__(self, backend: CatalogBackend, request: Request, id_: str) -> None:
         """Raises Refusal."""
         known = request.argument("hash") or ""
         query = [pair for pair in request.query if pair[0] != "index"]
@@ -257,23 +263,23 @@ class _ServiceRead(CatalogueRead):
             # to wait at all, it takes an index
             query.append(("index", "1"))
         super().__init__(backend, request.with_query(query), self._find)
-        self._rights: Rights = request.rights
+        self._authorizer: Authorizer = request.authorizer
         self._id = id_
         self._host = backend.host_of(request)
         self._known = known
 
-    def _find(self) -> Answer:
+    def _find(self) -> QueryResult:
         """With an index that lets the read wait while the content is the same."""
         found = self._backend.agent_instance(self._id, self._host)
         if found is None:
-            return 2, lambda: Refusal(404, f"unknown service ID: {self._id}").response()
-        if not self._rights.may("service", found.service):
+            return 2, lambda: HttpError(404, f"unknown service ID: {self._id}").response()
+        if not self._authorizer.allows("service", found.service):
             return 2, lambda: denied().response()
-        shape = agent_service_shape(found)
-        digest = blake2b(json.dumps(shape, sort_keys=True).encode(), digest_size=8).hexdigest()
+        entry = agent_service_json(found)
+        digest = blake2b(json.dumps(entry, sort_keys=True).encode(), digest_size=8).hexdigest()
         # Consul has the hash before what belongs to its proxies
-        tail = {name: shape.pop(name) for name in ("Proxy", "Connect") if name in shape}
-        body = json.dumps({**shape, "ContentHash": digest, **tail}, separators=(",", ":")).encode()
+        tail = {name: entry.pop(name) for name in ("Proxy", "Connect") if name in entry}
+        body = json.dumps({**entry, "ContentHash": digest, **tail}, separators=(",", ":")).encode()
         return (1 if digest == self._known else 2), lambda: Response(
             200, body, JSON, (("X-Consul-ContentHash", digest),)
         )

@@ -2,8 +2,8 @@
 
 from typing import Any, Protocol
 
-from quorate.consul.acl.resolver import Rights
-from quorate.consul.http.responses import answer
+from quorate.consul.acl.resolver import Authorizer
+from quorate.consul.http.responses import json_response
 from quorate.consul.http.router import Endpoint
 
 AGENT_SELF = "/v1/agent/self"
@@ -18,14 +18,14 @@ class ClusterStatus(Protocol):
     def peers(self) -> list[str]:
         """Return the addresses of the members."""
 
-    def describe_agent(self, rights: Rights) -> dict[str, Any]:
+    def describe_agent(self, authorizer: Authorizer) -> dict[str, Any]:
         """Return the body of ``/v1/agent/self``. Raises Refusal if the client may not read the agent."""
 
 
 def status_endpoints(status: ClusterStatus) -> dict[str, Endpoint]:
     """Return the status endpoints by path."""
     return {
-        "/v1/status/leader": Endpoint("GET", lambda request, rest: answer(status.leader()), public=True),
-        "/v1/status/peers": Endpoint("GET", lambda request, rest: answer(status.peers()), public=True),
-        AGENT_SELF: Endpoint("GET", lambda request, rest: answer(status.describe_agent(request.rights))),
+        "/v1/status/leader": Endpoint("GET", lambda request, rest: json_response(status.leader()), public=True),
+        "/v1/status/peers": Endpoint("GET", lambda request, rest: json_response(status.peers()), public=True),
+        AGENT_SELF: Endpoint("GET", lambda request, rest: json_response(status.describe_agent(request.authorizer))),
     }

@@ -2,15 +2,15 @@
 
 from typing import Any
 
-from quorate.common.go_duration import go_duration
-from quorate.consul.acl.resolver import Rights
+from quorate.common.go_duration import format_duration
+from quorate.consul.acl.resolver import Authorizer
 from quorate.consul.http.responses import DATACENTER, VERSION
-from quorate.consul.kv.backend import Backend
+from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.settings import ConsulSettings
 
 
 class StoreStatus:
-    def __init__(self, backend: Backend, settings: ConsulSettings) -> None:
+    def __init__(self, backend: KvBackend, settings: ConsulSettings) -> None:
         self._backend = backend
         self._settings = settings
 
@@ -22,9 +22,9 @@ class StoreStatus:
         leader = self._backend.front.shards.services[0].leader
         return self._backend.members().get(f"node-{leader}", {}).get("peer", "")
 
-    def describe_agent(self, rights: Rights) -> dict[str, Any]:
+    def describe_agent(self, authorizer: Authorizer) -> dict[str, Any]:
         """The address is the one that clients reach this member at: Vault takes it for its own machine's. Raises Refusal."""
-        rights.need("agent", self._backend.agent)
+        authorizer.require("agent", self._backend.agent)
         node, settings = self._backend.node, self._settings
         http = self._backend.members().get(node, {}).get("http", "")
         return {
@@ -39,7 +39,7 @@ class StoreStatus:
                 "SessionTTLMin": settings.session_ttl_min,
             },
             "DebugConfig": {
-                "SessionTTLMin": go_duration(settings.session_ttl_min),
+                "SessionTTLMin": format_duration(settings.session_ttl_min),
                 "KVMaxValueSize": settings.kv_max_value_size,
                 "TxnMaxReqLen": settings.txn_max_req_len,
             },

@@ -4,32 +4,32 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from quorate.consul.acl.resolver import Rights
-from quorate.consul.catalog.acl_filter import See
-from quorate.consul.catalog.backend import Backend
-from quorate.consul.http.blocking_query import Answer, BlockingRead
+from quorate.consul.acl.resolver import Authorizer
+from quorate.consul.catalog.acl_filter import AclFilter
+from quorate.consul.catalog.backend import CatalogBackend
+from quorate.consul.http.blocking_query import BlockingQuery, QueryResult
 from quorate.consul.http.parameters import STALE, has
 from quorate.net.http.message import Pending, Request, Response, error_response
 from quorate.registry.catalog.catalog import Watch
 
 log = logging.getLogger(__name__)
 
-_AT_ONCE: Final = 32
+_BATCH_SIZE: Final = 32
 """Clients that are answered before others' work has its turn."""
-Look = Callable[[], tuple[int, Callable[[], bytes]]]
+ListReader = Callable[[], tuple[int, Callable[[], bytes]]]
 """Gives an index, and what makes the JSON of the answer."""
-Parts = Callable[[], Iterator[None] | None]
+Preparation = Callable[[], Iterator[None] | None]
 """Gives work that is to be done in parts before an answer is made, if there is much."""
 
 
-class CatalogueRead(BlockingRead):
-    __slots__ = ("_backend", "_certain", "_watch")
+class CatalogQuery(BlockingQuery):
+    __slots__ = ("_backend", "_consistent", "_watch")
 
-    def __init__(self, backend: Backend, request: Request, look: Callable[[], Answer]) -> None:
+    def __init__(self, backend: CatalogBackend, request: Request, reader: Callable[[], QueryResult]) -> None:
         """Raises Refusal."""
-        super().__init__(backend.env, request, look, backend.backlog)
+        super().__init__(backend.env, request, reader, backend.backlog)
         self._backend = backend
-        self._certain = has(request, "consistent")
+        self._consistent = has(request, "consistent")
         self._watch: Watch | None = None
 
     def start(self) -> Pending:
@@ -38,8 +38,8 @@ class CatalogueRead(BlockingRead):
             self._staleness = 0
         return super().start()
 
-    def freshen(self, told: Callable[[bool], None], staleness: int = 0) -> None:
-        self._backend.registry.freshen(told, staleness, self._certain)
+    def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
+        self._backend.registry.sync_read(callback, staleness, self._consistent)
 
     def hold(self, until: int) -> None:
         """Thousands may wait, and are not to ask in vain again and again: the ensemble needs the time to come back."""
@@ -61,8 +61,8 @@ class CatalogueRead(BlockingRead):
 
     def watch(self) -> None:
         """Called just after a look: what is there now was seen."""
-        catalogue = self._backend.catalogue
-        self._watch = catalogue.watch(None, catalogue.index, self.changed)
+        catalog = self._backend.catalog
+        self._watch = catalog.watch(None, catalog.index, self.changed)
 
     def unwatch(self) -> None:
         if self._watch is not None:
@@ -70,32 +70,34 @@ class CatalogueRead(BlockingRead):
             self._watch = None
 
 
-class Listing:
+class SharedQuery:
     """``service``: whose changes matter, None for the whole catalogue."""
 
-    __slots__ = ("_waiting", "_watch", "backend", "look", "parts", "service")
+    __slots__ = ("_waiting", "_watch", "backend", "parts", "reader", "service")
 
-    def __init__(self, backend: Backend, service: str | None, look: Look, parts: Parts = lambda: None) -> None:
+    def __init__(
+        self, backend: CatalogBackend, service: str | None, reader: ListReader, parts: Preparation = lambda: None
+    ) -> None:
         self.backend = backend
         self.service = service
-        self.look = look
+        self.reader = reader
         self.parts = parts
-        self._waiting: dict[_ListRead, None] = {}
+        self._waiting: dict[_ListQuery, None] = {}
         self._watch: Watch | None = None
 
-    def read(self, request: Request, see: See | None) -> Pending:
-        """Answer with the JSON that ``look`` makes, and its index. ``see`` chooses what the client may see of it, None if that is everything. Raises Refusal."""
-        return _ListRead(self, request, see).start()
+    def read(self, request: Request, acl_filter: AclFilter | None) -> Pending:
+        """Answer with the JSON that ``reader`` makes, and its index. ``acl_filter`` chooses what the client may see of it, None if that is everything. Raises Refusal."""
+        return _ListQuery(self, request, acl_filter).start()
 
-    def join(self, read: "_ListRead") -> None:
-        """Called just after a look, as ``CatalogueRead.watch``."""
+    def join(self, read: "_ListQuery") -> None:
+        """Called just after a look, as ``CatalogQuery.watch``."""
         self._waiting[read] = None
         if self._watch is None:
-            catalogue = self.backend.catalogue
-            index = catalogue.index if self.service is None else catalogue.index_of(self.service)
-            self._watch = catalogue.watch(self.service, index, self._changed)
+            catalog = self.backend.catalog
+            index = catalog.index if self.service is None else catalog.index_of(self.service)
+            self._watch = catalog.watch(self.service, index, self._changed)
 
-    def leave(self, read: "_ListRead") -> None:
+    def leave(self, read: "_ListQuery") -> None:
         self._waiting.pop(read, None)
         if self._watch is not None and not self._waiting:
             self._watch.cancel()
@@ -103,22 +105,22 @@ class Listing:
 
     def _changed(self) -> None:
         waiting, self._waiting, self._watch = self._waiting, {}, None
-        self.backend.backlog.run_parts(self._answers(list(waiting)))
+        self.backend.backlog.run_parts(self._respond_in_batches(list(waiting)))
 
-    def _answers(self, reads: Sequence["_ListRead"]) -> Iterator[None]:
-        for start in range(0, len(reads), _AT_ONCE):
+    def _respond_in_batches(self, reads: Sequence["_ListQuery"]) -> Iterator[None]:
+        for start in range(0, len(reads), _BATCH_SIZE):
             while (parts := self.parts()) is not None:
                 yield from parts
-            self._answer([read for read in reads[start : start + _AT_ONCE] if not read.over])
+            self._respond([read for read in reads[start : start + _BATCH_SIZE] if not read.over])
             yield
 
-    def _answer(self, reads: Sequence["_ListRead"]) -> None:
+    def _respond(self, reads: Sequence["_ListQuery"]) -> None:
         """A bug of ours ends these requests, and nothing else."""
         try:
-            index, make = self.look()
+            index, make = self.reader()
             body = None
             for read in reads:
-                if read.answered_by(index):
+                if read.is_satisfied_by(index):
                     body = make() if body is None else body
                     read.respond(read.response(index, body))
                 else:
@@ -130,46 +132,48 @@ class Listing:
                     read.respond(error_response(500))
 
 
-def read_list(backend: Backend, request: Request, service: str | None, look: Look, see: See | None) -> Pending:
-    """Serve a blocking query that no other client shares. The arguments are those of ``Listing``."""
-    return Listing(backend, service, look).read(request, see)
+def read_list(
+    backend: CatalogBackend, request: Request, service: str | None, reader: ListReader, acl_filter: AclFilter | None
+) -> Pending:
+    """Serve a blocking query that no other client shares. The arguments are those of ``SharedQuery``."""
+    return SharedQuery(backend, service, reader).read(request, acl_filter)
 
 
-class _ListRead(CatalogueRead):
-    __slots__ = ("_extra", "_listing", "_rights", "_see")
+class _ListQuery(CatalogQuery):
+    __slots__ = ("_acl_filter", "_authorizer", "_extra", "_shared")
 
-    def __init__(self, listing: Listing, request: Request, see: See | None) -> None:
+    def __init__(self, shared: SharedQuery, request: Request, acl_filter: AclFilter | None) -> None:
         """Raises Refusal."""
-        backend = listing.backend
+        backend = shared.backend
         super().__init__(backend, request, _nothing)
-        mode = "stale" if self._staleness else "consistent" if self._certain else "leader"
+        mode = "stale" if self._staleness else "consistent" if self._consistent else "leader"
         self._extra = _EXTRA[mode, has(request, "cached")]
-        self._listing = listing
-        self._rights: Rights = request.rights
-        self._see = see
+        self._shared = shared
+        self._authorizer: Authorizer = request.authorizer
+        self._acl_filter = acl_filter
 
     def read(self) -> None:
-        listing = self._listing
-        index, body = listing.look()
-        parts = listing.parts() if self.answered_by(index) else None
+        shared = self._shared
+        index, body = shared.reader()
+        parts = shared.parts() if self.is_satisfied_by(index) else None
         if parts is None:
             self.found(index, lambda: self.response(index, body()))
         else:
             self._backend.backlog.run_parts(parts, lambda: self._guarded(self.read))
 
     def response(self, index: int, body: bytes) -> Response:
-        if self._see is not None and self._rights.limited:
-            body = self._backend.visible.part(self._rights, self._see, body)
+        if self._acl_filter is not None and self._authorizer.restricted:
+            body = self._backend.acl_filter_cache.part(self._authorizer, self._acl_filter, body)
         return self._backend.response(index, body, self._extra)
 
     def watch(self) -> None:
-        self._listing.join(self)
+        self._shared.join(self)
 
     def unwatch(self) -> None:
-        self._listing.leave(self)
+        self._shared.leave(self)
 
 
-def _nothing() -> Answer:
+def _nothing() -> QueryResult:
     raise NotImplementedError("``read`` looks itself")
 
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from ipaddress import ip_address
 from typing import Any, Final
 
-from quorate.consul.errors import DECODE_FAILED, Refusal
+from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
 from quorate.registry.catalog.records import (
     CRITICAL,
@@ -34,7 +34,7 @@ TIMEOUT_MS: Final = 10_000
 _TIMEOUTS_MS: Final = {SCRIPT: 30_000}
 META_MAX, META_KEY_MAX, META_VALUE_MAX = 64, 128, 512
 _META_KEY = re.compile(r"[A-Za-z0-9_-]*")
-_SPELT = {
+_ALIASES = {
     "enable_tag_override": "EnableTagOverride",
     "tagged_addresses": "TaggedAddresses",
     "deregister_critical_service_after": "DeregisterCriticalServiceAfter",
@@ -44,7 +44,7 @@ _SPELT = {
     "script_args": "ScriptArgs",
 }
 """Second spellings that Consul takes."""
-KEPT: Final[dict[str, type]] = {
+PASSTHROUGH_FIELDS: Final[dict[str, type]] = {
     "Kind": str,
     "Proxy": dict,
     "Connect": dict,
@@ -72,7 +72,7 @@ _SERVICE = frozenset(
         "partition",
         "datacenter",
     ]
-) | {name.lower() for name in KEPT}
+) | {name.lower() for name in PASSTHROUGH_FIELDS}
 _CHECK = frozenset(
     [
         "name",
@@ -117,26 +117,28 @@ _SERVICE_CHECK = _CHECK | {"checkid"}
 _SCRIPTS = "Scripts are disabled on this agent from remote calls; to enable, configure 'enable_script_checks' to true"
 
 
-def only_with_scripts(checks: Iterable[Check], allowed: bool) -> None:
+def check_scripts_allowed(checks: Iterable[Check], allowed: bool) -> None:
     """Refuse checks that run programs, unless that is allowed. Raises Refusal."""
     if not allowed and any(check.kind == SCRIPT for check in checks):
-        raise Refusal(500, _SCRIPTS)
+        raise HttpError(500, _SCRIPTS)
 
 
-def fields(body: bytes) -> Fields:
+def decode_definition(body: bytes) -> Fields:
     """Of a definition. Raises Refusal."""
-    return _respelt(decode(body, DECODE_FAILED, dict))
+    return _resolve_aliases(decode(body, DECODE_FAILED, dict))
 
 
-def _respelt(values: dict[str, Any]) -> Fields:
-    found = {_SPELT.get(name.lower(), name): value for name, value in values.items()}
+def _resolve_aliases(values: dict[str, Any]) -> Fields:
+    found = {_ALIASES.get(name.lower(), name): value for name, value in values.items()}
     for name in ("Check", "Checks"):
         given = next((key for key in found if key.lower() == name.lower()), None)
         if given is not None:
             inner = found[given]
             items = inner if isinstance(inner, list) else [inner]
             renamed = [
-                {_SPELT.get(key.lower(), key): value for key, value in item.items()} if isinstance(item, dict) else item
+                {_ALIASES.get(key.lower(), key): value for key, value in item.items()}
+                if isinstance(item, dict)
+                else item
                 for item in items
             ]
             found[given] = renamed if isinstance(inner, list) else renamed[0]
@@ -146,16 +148,16 @@ def _respelt(values: dict[str, Any]) -> Fields:
 # ---- services
 
 
-def instance(given: Fields, host: str) -> Instance:
+def parse_service(given: Fields, host: str) -> Instance:
     """``host``: where the client is, for a service without an address. Raises Refusal."""
     given.only(_SERVICE)
     name = given.text("Name")
     if not name:
-        raise Refusal(400, "Missing service name")
+        raise HttpError(400, "Missing service name")
     id_ = given.text("ID") or name
     address = given.text("Address")
-    if _is_any(address):
-        raise Refusal(400, "Invalid service address")
+    if _is_unspecified(address):
+        raise HttpError(400, "Invalid service address")
     meta = given.mapping("Meta", str)
     _check_meta(meta)
     checks = _checks(given, name, id_)
@@ -167,7 +169,7 @@ def instance(given: Fields, host: str) -> Instance:
         consul["TaggedAddresses"] = tagged
     if not address:
         consul["Address"] = ""
-    consul |= kept(given)
+    consul |= passthrough_fields(given)
     _check_proxy(given)
     return Instance(
         name,
@@ -183,12 +185,12 @@ def instance(given: Fields, host: str) -> Instance:
     )
 
 
-def kept(given: Fields) -> dict[str, Any]:
+def passthrough_fields(given: Fields) -> dict[str, Any]:
     """Raises Refusal."""
-    found = {name: value for name in KEPT if (value := given.value(name))}
+    found = {name: value for name in PASSTHROUGH_FIELDS if (value := given.value(name))}
     for name, value in found.items():
-        if not isinstance(value, KEPT[name]):
-            raise given.mistyped(name, KEPT[name].__name__)
+        if not isinstance(value, PASSTHROUGH_FIELDS[name]):
+            raise given.mistyped(name, PASSTHROUGH_FIELDS[name].__name__)
     return found
 
 
@@ -199,13 +201,13 @@ def weights(given: Fields) -> tuple[int, int]:
         return 1, 1
     passing, warning = found.integer("Passing"), found.integer("Warning")
     if passing < 1:
-        raise Refusal(400, "Invalid Weights: Passing must be greater than 0")
+        raise HttpError(400, "Invalid Weights: Passing must be greater than 0")
     if warning < 0:
-        raise Refusal(400, "Invalid Weights: Warning must be greater or equal than 0")
+        raise HttpError(400, "Invalid Weights: Warning must be greater or equal than 0")
     return passing, warning
 
 
-def _is_any(address: str) -> bool:
+def _is_unspecified(address: str) -> bool:
     """0.0.0.0 and ::, where nobody can connect to."""
     try:
         return ip_address(address).is_unspecified
@@ -223,35 +225,35 @@ def tagged_addresses(given: Fields) -> dict[str, dict[str, Any]]:
 
 
 def _check_meta(meta: dict[str, str]) -> None:
-    wrong = "Invalid Service Meta: "
+    error_text = "Invalid Service Meta: "
     if len(meta) > META_MAX:
-        raise Refusal(400, f"{wrong}Node metadata cannot contain more than {META_MAX} key/value pairs")
+        raise HttpError(400, f"{error_text}Node metadata cannot contain more than {META_MAX} key/value pairs")
     for key, value in meta.items():
-        pair = f"{wrong}Couldn't load metadata pair ('{key}', '{value}'): "
+        pair = f"{error_text}Couldn't load metadata pair ('{key}', '{value}'): "
         if not key:
-            raise Refusal(400, f"{pair}Key cannot be blank")
+            raise HttpError(400, f"{pair}Key cannot be blank")
         if not _META_KEY.fullmatch(key):
-            raise Refusal(400, f"{pair}Key contains invalid characters")
+            raise HttpError(400, f"{pair}Key contains invalid characters")
         if len(key) > META_KEY_MAX:
-            raise Refusal(400, f"{pair}Key is too long (limit: {META_KEY_MAX} characters)")
+            raise HttpError(400, f"{pair}Key is too long (limit: {META_KEY_MAX} characters)")
         if key.startswith("consul-"):
-            raise Refusal(400, f"{pair}Key prefix 'consul-' is reserved for internal use")
+            raise HttpError(400, f"{pair}Key prefix 'consul-' is reserved for internal use")
         if len(value) > META_VALUE_MAX:
-            raise Refusal(400, f"{pair}Value is too long (limit: {META_VALUE_MAX} characters)")
+            raise HttpError(400, f"{pair}Value is too long (limit: {META_VALUE_MAX} characters)")
 
 
 def _check_proxy(given: Fields) -> None:
     if given.text("Kind") != "connect-proxy":
         return
     proxy = given.object("Proxy")
-    wrong = []
+    error_text = []
     if proxy is None or not proxy.text("DestinationServiceName"):
-        wrong.append("Proxy.DestinationServiceName must be non-empty for Connect proxy services")
+        error_text.append("Proxy.DestinationServiceName must be non-empty for Connect proxy services")
     if not given.integer("Port"):
-        wrong.append("Port must be set for a Connect proxy")
-    if wrong:
-        errors = f"{len(wrong)} error{'s' if len(wrong) > 1 else ''} occurred:"
-        raise Refusal(400, "\n\t* ".join([errors, *wrong]) + "\n\n")
+        error_text.append("Port must be set for a Connect proxy")
+    if error_text:
+        errors = f"{len(error_text)} error{'s' if len(error_text) > 1 else ''} occurred:"
+        raise HttpError(400, "\n\t* ".join([errors, *error_text]) + "\n\n")
 
 
 def _checks(given: Fields, service: str, id_: str) -> tuple[Check, ...]:
@@ -273,12 +275,12 @@ def _checks(given: Fields, service: str, id_: str) -> tuple[Check, ...]:
 # ---- checks
 
 
-def agent_check(given: Fields) -> tuple[Check, str]:
+def parse_agent_check(given: Fields) -> tuple[Check, str]:
     """The check, and the id of its service, "" for one of the whole host. Raises Refusal."""
     given.only(_CHECK | {"id", "token"})
     name = given.text("Name")
     if not name:
-        raise Refusal(400, "Missing check name")
+        raise HttpError(400, "Missing check name")
     return check(given, given.text("ID") or name, name, "Bad check status"), given.text("ServiceID")
 
 
@@ -290,19 +292,19 @@ def check(given: Fields, id_: str, name: str, bad_status: str) -> Check:
     ttl, interval, timeout = given.duration("TTL"), given.duration("Interval"), given.duration("Timeout")
     status = given.text("Status") or CRITICAL
     if status not in STATUSES:
-        raise Refusal(400, bad_status)
+        raise HttpError(400, bad_status)
     args = given.texts("Args") or given.texts("ScriptArgs")
     targets = {SCRIPT: " ".join(args), **{kind: given.text(kind) for kind in (GRPC, HTTP, TCP)}}
     kind = next((kind for kind, target in targets.items() if target), TTL)
     if kind != TTL and interval <= 0:
-        raise Refusal(400, "Invalid check: Interval must be > 0 for Script, HTTP, or TCP checks")
+        raise HttpError(400, "Invalid check: Interval must be > 0 for Script, HTTP, or TCP checks")
     if interval > 0 and ttl > 0:
-        raise Refusal(400, "Invalid check: Interval and TTL cannot both be specified")
+        raise HttpError(400, "Invalid check: Interval and TTL cannot both be specified")
     for other in ("DockerContainerID", "AliasNode", "AliasService", "H2PING", "UDP", "OSService"):
         if given.text(other):
-            raise Refusal(400, f"Invalid check: {other} is not supported, expected TTL, HTTP, TCP, GRPC or Args")
+            raise HttpError(400, f"Invalid check: {other} is not supported, expected TTL, HTTP, TCP, GRPC or Args")
     if kind == TTL and ttl <= 0:
-        raise Refusal(400, "Invalid check: TTL must be > 0 for TTL checks")
+        raise HttpError(400, "Invalid check: TTL must be > 0 for TTL checks")
     remove_after = given.duration("DeregisterCriticalServiceAfter") // 1_000_000
     return Check(
         id_,
@@ -319,15 +321,15 @@ def check(given: Fields, id_: str, name: str, bad_status: str) -> Check:
         remove_after_ms=max(remove_after, REMOVE_AFTER_MIN_MS) if remove_after > 0 else NEVER,
         passing_after=max(given.integer("SuccessBeforePassing"), 0),
         critical_after=max(given.integer("FailuresBeforeCritical"), 0),
-        definition=_how(given, kind, args),
+        definition=_run_settings(given, kind, args),
     )
 
 
-def _how(given: Fields, kind: str, args: list[str]) -> dict[str, Any]:
+def _run_settings(given: Fields, kind: str, args: list[str]) -> dict[str, Any]:
     """Raises Refusal."""
     if kind == SCRIPT:
-        most = given.integer("OutputMaxSize")
-        return {"args": args, **({"output_max": min(most, OUTPUT_MAX)} if most > 0 else {})}
+        limit = given.integer("OutputMaxSize")
+        return {"args": args, **({"output_max": min(limit, OUTPUT_MAX)} if limit > 0 else {})}
     if kind not in (HTTP, GRPC):
         return {}
     header = given.mapping("Header", list)

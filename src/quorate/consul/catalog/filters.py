@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from quorate.common.regex import Regex, RegexError
-from quorate.consul.errors import Refusal
+from quorate.consul.errors import HttpError
 from quorate.consul.http.parameters import BOOLEANS
 
 TEXT, NUMBER, FLAG = "text", "number", "flag"
@@ -32,12 +32,12 @@ class MapOf(NamedTuple):
 
 Kind = str | ListOf | MapOf | Mapping[str, Any]
 """Of a field. An object is a mapping from its fields' names to their kinds."""
-Test = Callable[[Any], bool]
+Predicate = Callable[[Any], bool]
 
 DEPTH_MAX = 50
 """Expressions inside one another."""
 LENGTH_MAX = 8 << 10
-_WRONG = "Failed to create boolean expression evaluator"
+_ERROR_PREFIX = "Failed to create boolean expression evaluator"
 _NAMES = {"==": "Equal", "!=": "Not Equal", "in": "In", "not in": "Not In", "empty": "Is Empty", "not empty": "Is Not Empty", "matches": "Matches", "not matches": "Not Matches"}  # fmt: skip
 _SPACE = re.compile(r"[ \t\r\n]*")
 _SELECTOR = re.compile(r"""[a-zA-Z][a-zA-Z0-9_]*(?:\.[a-zA-Z][a-zA-Z0-9_]*|\["[^"]*"\]|\[`[^`]*`\])*""")
@@ -49,19 +49,19 @@ _OPERATOR = re.compile(
 )
 _IN = re.compile(r"[ \t\r\n]+((?:not[ \t\r\n]+)?in)[ \t\r\n]+")
 _NOT = re.compile(r"not[ \t\r\n]+")
-_JOINT = re.compile(r"[ \t\r\n]+(and|or)[ \t\r\n]+")
+_CONNECTIVE = re.compile(r"[ \t\r\n]+(and|or)[ \t\r\n]+")
 _END = re.compile(r"[ \t\r\n)]|$")
 
 
-def compiled(expression: str, kind: Kind) -> Test:
+def compile_filter(expression: str, kind: Kind) -> Predicate:
     """What tells whether an entry of that kind is wanted. Raises Refusal."""
     if len(expression) > LENGTH_MAX:
-        raise _refusal(f"{len(expression)} characters are too many, expected at most {LENGTH_MAX}")
+        raise _filter_error(f"{len(expression)} characters are too many, expected at most {LENGTH_MAX}")
     return _Parser(expression, kind).whole()
 
 
-def _refusal(text: str) -> Refusal:
-    return Refusal(500, f"{_WRONG}: {text}")
+def _filter_error(text: str) -> HttpError:
+    return HttpError(500, f"{_ERROR_PREFIX}: {text}")
 
 
 class _Parser:
@@ -70,13 +70,13 @@ class _Parser:
         self._kind = kind
         self._at = 0
 
-    def whole(self) -> Test:
+    def whole(self) -> Predicate:
         self._skip()
-        test = self._any(0)
+        predicate = self._any(0)
         self._skip()
         if self._at < len(self._text):
             raise self._expected('"and", "or" or the end')
-        return test
+        return predicate
 
     def _skip(self) -> None:
         self._take(_SPACE)
@@ -87,56 +87,58 @@ class _Parser:
             self._at = found.end()
         return found
 
-    def _expected(self, what: str) -> Refusal:
+    def _expected(self, what: str) -> HttpError:
         line = self._text.count("\n", 0, self._at) + 1
         column = self._at - self._text.rfind("\n", 0, self._at)
-        return _refusal(f"{line}:{column} ({self._at}): no match found, expected: {what}")
+        return _filter_error(f"{line}:{column} ({self._at}): no match found, expected: {what}")
 
     # ---- "or" binds less than "and", and that less than "not"
 
-    def _any(self, depth: int) -> Test:
+    def _any(self, depth: int) -> Predicate:
         if depth > DEPTH_MAX:
-            raise _refusal(f"expected at most {DEPTH_MAX} expressions inside one another")
+            raise _filter_error(f"expected at most {DEPTH_MAX} expressions inside one another")
         choices = [self._all(depth)]
         while self._joint("or"):
             choices.append(self._all(depth))
-        return choices[0] if len(choices) == 1 else lambda entry: any(test(entry) for test in choices)
+        return choices[0] if len(choices) == 1 else lambda entry: any(predicate(entry) for predicate in choices)
 
-    def _all(self, depth: int) -> Test:
-        tests = [self._not(depth)]
+    def _all(self, depth: int) -> Predicate:
+        predicates = [self._not(depth)]
         while self._joint("and"):
-            tests.append(self._not(depth))
-        return tests[0] if len(tests) == 1 else lambda entry: all(test(entry) for test in tests)
+            predicates.append(self._not(depth))
+        return (
+            predicates[0] if len(predicates) == 1 else lambda entry: all(predicate(entry) for predicate in predicates)
+        )
 
     def _joint(self, word: str) -> bool:
-        found = _JOINT.match(self._text, self._at)
+        found = _CONNECTIVE.match(self._text, self._at)
         if found is None or found[1] != word:
             return False
         self._at = found.end()
         return True
 
-    def _not(self, depth: int) -> Test:
+    def _not(self, depth: int) -> Predicate:
         negative = False
         while self._take(_NOT):
             negative = not negative
-        test = self._one(depth)
-        return (lambda entry: not test(entry)) if negative else test
+        predicate = self._one(depth)
+        return (lambda entry: not predicate(entry)) if negative else predicate
 
-    def _one(self, depth: int) -> Test:
+    def _one(self, depth: int) -> Predicate:
         if self._text.startswith("(", self._at):
             self._at += 1
             self._skip()
-            test = self._any(depth + 1)
+            predicate = self._any(depth + 1)
             self._skip()
             if not self._text.startswith(")", self._at):
                 raise self._expected('")", "and" or "or"')
             self._at += 1
-            return test
+            return predicate
         return self._match()
 
     # ---- one comparison
 
-    def _match(self) -> Test:
+    def _match(self) -> Predicate:
         first = _SELECTOR.match(self._text, self._at) or _VALUE.match(self._text, self._at)
         if first is not None and _IN.match(self._text, first.end()):
             value = self._value()
@@ -169,7 +171,7 @@ class _Parser:
             raise self._expected("a space or the end")
         return found[0] if found.re is _SELECTOR else found["quoted"] or found["raw"] or found["number"] or ""
 
-    def _test(self, selector: list[str], operator: str, value: str) -> Test:
+    def _test(self, selector: list[str], operator: str, value: str) -> Predicate:
         name = ".".join(selector)
         kind = self._kind
         steps: list[tuple[str, Kind]] = []
@@ -183,35 +185,37 @@ class _Parser:
                 kind = holder[part]
             else:
                 shown = ".".join(selector[: len(steps) + 1])
-                raise _refusal(f'Selector "{shown}" is not valid')
-        return _along(steps, _last(kind, name, operator, value), operator in ("!=", "not in", "matches", "not matches"))
+                raise _filter_error(f'Selector "{shown}" is not valid')
+        return _along(
+            steps, _comparison(kind, name, operator, value), operator in ("!=", "not in", "matches", "not matches")
+        )
 
 
-def _along(steps: list[tuple[str, Kind]], test: Test, missing: bool) -> Test:
-    """Apply ``test`` to the field that the steps lead to. ``missing``: the result for a key that a map does not have."""
+def _along(steps: list[tuple[str, Kind]], predicate: Predicate, missing: bool) -> Predicate:
+    """Apply ``predicate`` to the field that the steps lead to. ``missing``: the result for a key that a map does not have."""
     for part, holder in reversed(steps):
-        test = _step(part, holder, test, missing)
-    return test
+        predicate = _step(part, holder, predicate, missing)
+    return predicate
 
 
-def _step(part: str, holder: Kind, test: Test, missing: bool) -> Test:
+def _step(part: str, holder: Kind, predicate: Predicate, missing: bool) -> Predicate:
     if isinstance(holder, ListOf):
-        one = _step(part, holder.item, test, missing)
+        one = _step(part, holder.item, predicate, missing)
         return lambda items: any(one(item) for item in items or ())
     if isinstance(holder, MapOf):
-        return lambda found: test(found[part]) if found and part in found else missing
-    return lambda found: test((found or {}).get(part))
+        return lambda found: predicate(found[part]) if found and part in found else missing
+    return lambda found: predicate((found or {}).get(part))
 
 
-def _last(kind: Kind, name: str, operator: str, value: str) -> Test:
+def _comparison(kind: Kind, name: str, operator: str, value: str) -> Predicate:
     """The comparison itself. An absent value is the empty one of its kind."""
-    test = _positive(kind, name, operator.removeprefix("not ").replace("!=", "=="), value)
-    if test is None:
-        raise _refusal(f'Invalid match operator "{_NAMES[operator]}" for selector "{name}"')
-    return (lambda found: not test(found)) if operator.startswith(("not ", "!=")) else test
+    predicate = _positive(kind, name, operator.removeprefix("not ").replace("!=", "=="), value)
+    if predicate is None:
+        raise _filter_error(f'Invalid match operator "{_NAMES[operator]}" for selector "{name}"')
+    return (lambda found: not predicate(found)) if operator.startswith(("not ", "!=")) else predicate
 
 
-def _positive(kind: Kind, name: str, operator: str, value: str) -> Test | None:
+def _positive(kind: Kind, name: str, operator: str, value: str) -> Predicate | None:
     """None if there is no such comparison for that kind."""
     if operator == "empty":
         return (lambda found: not found) if isinstance(kind, (ListOf, MapOf)) else None
@@ -225,7 +229,7 @@ def _positive(kind: Kind, name: str, operator: str, value: str) -> Test | None:
         try:
             regex = Regex(value, max_length=LENGTH_MAX)
         except RegexError as error:
-            raise _refusal(f'Failed to compile regular expression "{value}": {error}') from None
+            raise _filter_error(f'Failed to compile regular expression "{value}": {error}') from None
         return lambda found: regex.search(found or "")
     if operator != "==" or not isinstance(kind, str):
         return None
@@ -244,7 +248,7 @@ def _number(value: str, name: str) -> int:
             if -(1 << 63) <= number < 1 << 63:
                 return number
         why = "value out of range"
-    raise _refusal(
+    raise _filter_error(
         f'Failed to coerce value "{value}" for selector "{name}": strconv.ParseInt: parsing "{value}": {why}'
     )
 
@@ -252,5 +256,5 @@ def _number(value: str, name: str) -> int:
 def _flag(value: str, name: str) -> bool:
     if value not in BOOLEANS:
         why = f'strconv.ParseBool: parsing "{value}": invalid syntax'
-        raise _refusal(f'Failed to coerce value "{value}" for selector "{name}": {why}')
+        raise _filter_error(f'Failed to coerce value "{value}" for selector "{name}": {why}')
     return BOOLEANS[value]

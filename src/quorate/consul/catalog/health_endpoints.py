@@ -3,157 +3,157 @@
 from collections.abc import Callable, Iterator
 
 from quorate.consul.catalog import acl_filter, selectors
-from quorate.consul.catalog.backend import ITSELF, Backend, packed
-from quorate.consul.catalog.blocking_queries import Listing, read_list
-from quorate.consul.catalog.filters import Test
+from quorate.consul.catalog.backend import CONSUL_SERVICE, CatalogBackend, encode_json
+from quorate.consul.catalog.blocking_queries import SharedQuery, read_list
+from quorate.consul.catalog.filters import Predicate
 from quorate.consul.catalog.json import (
-    Shape,
-    health_shape,
-    instance_check_shapes,
+    JsonObject,
+    health_json,
+    instance_checks_json,
     is_passing,
-    node_check_shapes,
+    node_checks_json,
 )
-from quorate.consul.catalog.query_params import filter_of, has_meta, has_tags, named, node_meta, tags
-from quorate.consul.catalog.response_cache import Written
-from quorate.consul.errors import Refusal
+from quorate.consul.catalog.query_params import filter_of, has_meta, has_tags, node_meta, require_name, tags
+from quorate.consul.catalog.response_cache import EntryCache
+from quorate.consul.errors import HttpError
 from quorate.consul.http.parameters import BOOLEANS, has
 from quorate.net.http.message import Pending, Request
 
-_LISTINGS_MAX = 10_000
+_QUERIES_MAX = 10_000
 
 
-class HealthFamily:
+class HealthEndpoints:
     """Its methods are endpoints."""
 
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: CatalogBackend) -> None:
         self._backend = backend
-        self._written = Written(backend.catalogue, health_shape, packed)
-        self._listings: dict[tuple[str, bool], Listing] = {}
+        self._entries = EntryCache(backend.catalog, health_json, encode_json)
+        self._shared_queries: dict[tuple[str, bool], SharedQuery] = {}
 
     def service(self, request: Request, rest: str) -> Pending:
         """Raises Refusal."""
-        name = named(rest, "service name")
+        name = require_name(rest, "service name")
         backend = self._backend
         service, passing = backend.service_name(name), _passing(request)
         wanted_tags, meta = tags(request), node_meta(request)
-        test = filter_of(request, selectors.INSTANCE)
-        if wanted_tags or meta or test is not None or service == ITSELF:
-            return self._chosen(request, service, passing, wanted_tags, meta, test)
-        listing = self._listings.get((service, passing))
-        if listing is None:
-            if len(self._listings) >= _LISTINGS_MAX:
-                self._listings.clear()
-            listing = self._listings[service, passing] = self._whole(service, passing)
-        return listing.read(request, acl_filter.instances)
+        predicate = filter_of(request, selectors.INSTANCE)
+        if wanted_tags or meta or predicate is not None or service == CONSUL_SERVICE:
+            return self._filtered_query(request, service, passing, wanted_tags, meta, predicate)
+        shared = self._shared_queries.get((service, passing))
+        if shared is None:
+            if len(self._shared_queries) >= _QUERIES_MAX:
+                self._shared_queries.clear()
+            shared = self._shared_queries[service, passing] = self._shared_query(service, passing)
+        return shared.read(request, acl_filter.instances)
 
-    def _whole(self, service: str, passing: bool) -> Listing:
+    def _shared_query(self, service: str, passing: bool) -> SharedQuery:
         """For all who ask for the same: thousands may wait for it."""
-        catalogue, key = self._backend.catalogue, ("health", service, str(passing))
+        catalog, key = self._backend.catalog, ("health", service, str(passing))
 
-        def look() -> tuple[int, Callable[[], bytes]]:
-            index, instances = catalogue.index_of(service), catalogue.instances(service)
-            return index, lambda: self._backend.cached(key, index, lambda: self._written.body(instances, passing))
+        def reader() -> tuple[int, Callable[[], bytes]]:
+            index, instances = catalog.index_of(service), catalog.instances(service)
+            return index, lambda: self._backend.cached(key, index, lambda: self._entries.body(instances, passing))
 
         def parts() -> Iterator[None] | None:
-            made = self._backend.is_cached(key, catalogue.index_of(service))
-            return None if made else self._written.parts(catalogue.instances(service))
+            made = self._backend.is_cached(key, catalog.index_of(service))
+            return None if made else self._entries.parts(catalog.instances(service))
 
-        return Listing(self._backend, service, look, parts)
+        return SharedQuery(self._backend, service, reader, parts)
 
-    def _chosen(
+    def _filtered_query(
         self,
         request: Request,
         service: str,
         passing: bool,
         wanted_tags: list[str],
         meta: list[tuple[str, str]],
-        test: Test | None,
+        predicate: Predicate | None,
     ) -> Pending:
         backend = self._backend
 
-        def shapes() -> list[Shape]:
+        def entries() -> list[JsonObject]:
             found = [
-                health_shape(instance, node)
+                health_json(instance, node)
                 for instance in backend.instances(service)
                 if has_tags(instance, wanted_tags) and has_meta(node := backend.node_of(instance), meta)
             ]
             if passing:
-                found = [shape for shape in found if is_passing(shape["Checks"])]
-            return found if test is None else [shape for shape in found if test(shape)]
+                found = [entry for entry in found if is_passing(entry["Checks"])]
+            return found if predicate is None else [entry for entry in found if predicate(entry)]
 
-        def look() -> tuple[int, Callable[[], bytes]]:
-            return backend.catalogue.index_of(service), lambda: packed(shapes())
+        def reader() -> tuple[int, Callable[[], bytes]]:
+            return backend.catalog.index_of(service), lambda: encode_json(entries())
 
-        return read_list(backend, request, service, look, acl_filter.instances)
+        return read_list(backend, request, service, reader, acl_filter.instances)
 
-    def none(self, request: Request, rest: str) -> Pending:
+    def proxies(self, request: Request, rest: str) -> Pending:
         """Of Consul's own proxies, which this registry does not run."""
-        named(rest, "service name")
-        return read_list(self._backend, request, None, lambda: (self._backend.catalogue.index, lambda: b"[]"), None)
+        require_name(rest, "service name")
+        return read_list(self._backend, request, None, lambda: (self._backend.catalog.index, lambda: b"[]"), None)
 
     def checks(self, request: Request, rest: str) -> Pending:
         """Raises Refusal."""
-        service = self._backend.service_name(named(rest, "service name"))
+        service = self._backend.service_name(require_name(rest, "service name"))
 
-        def shapes() -> list[Shape]:
-            found: list[Shape] = []
+        def entries() -> list[JsonObject]:
+            found: list[JsonObject] = []
             for instance in self._backend.instances(service):
-                found += instance_check_shapes(instance)
+                found += instance_checks_json(instance)
             return sorted(found, key=_by_id)
 
-        return self._list(request, service, shapes)
+        return self._list(request, service, entries)
 
     def node(self, request: Request, rest: str) -> Pending:
         """Raises Refusal."""
-        name = named(rest, "node name")
+        name = require_name(rest, "node name")
         backend = self._backend
 
-        def shapes() -> list[Shape]:
+        def entries() -> list[JsonObject]:
             node = backend.node(name)
             if node is None:
                 return []
-            found = node_check_shapes(node)
+            found = node_checks_json(node)
             for instance in backend.on_node(node.name):
-                found += instance_check_shapes(instance)
+                found += instance_checks_json(instance)
             return sorted(found, key=_by_id)
 
-        return self._list(request, None, shapes)
+        return self._list(request, None, entries)
 
     def state(self, request: Request, rest: str) -> Pending:
         """Raises Refusal."""
-        state = named(rest, "check state")
+        state = require_name(rest, "check state")
         backend = self._backend
 
-        def shapes() -> list[Shape]:
-            found: list[Shape] = []
-            for node in backend.catalogue.nodes().values():
-                found += node_check_shapes(node)
-            for service in backend.catalogue.services().values():
+        def entries() -> list[JsonObject]:
+            found: list[JsonObject] = []
+            for node in backend.catalog.nodes().values():
+                found += node_checks_json(node)
+            for service in backend.catalog.services().values():
                 for instance in service.instances:
-                    found += instance_check_shapes(instance)
-            return sorted([shape for shape in found if state in ("any", shape["Status"])], key=_by_id)
+                    found += instance_checks_json(instance)
+            return sorted([entry for entry in found if state in ("any", entry["Status"])], key=_by_id)
 
-        return self._list(request, None, shapes)
+        return self._list(request, None, entries)
 
-    def _list(self, request: Request, service: str | None, shapes: Callable[[], list[Shape]]) -> Pending:
+    def _list(self, request: Request, service: str | None, entries: Callable[[], list[JsonObject]]) -> Pending:
         """Checks that the filter and the nodes' metadata let through."""
         backend, meta = self._backend, node_meta(request)
-        test = filter_of(request, selectors.CHECK)
+        predicate = filter_of(request, selectors.CHECK)
 
         def body() -> bytes:
-            nodes = backend.catalogue.nodes()
-            found = [shape for shape in shapes() if not meta or has_meta(nodes.get(shape["Node"]), meta)]
-            return packed(found if test is None else [shape for shape in found if test(shape)])
+            nodes = backend.catalog.nodes()
+            found = [entry for entry in entries() if not meta or has_meta(nodes.get(entry["Node"]), meta)]
+            return encode_json(found if predicate is None else [entry for entry in found if predicate(entry)])
 
-        def look() -> tuple[int, Callable[[], bytes]]:
-            catalogue = backend.catalogue
-            return (catalogue.index if service is None else catalogue.index_of(service)), body
+        def reader() -> tuple[int, Callable[[], bytes]]:
+            catalog = backend.catalog
+            return (catalog.index if service is None else catalog.index_of(service)), body
 
-        return read_list(backend, request, service, look, acl_filter.checks)
+        return read_list(backend, request, service, reader, acl_filter.checks)
 
 
-def _by_id(shape: Shape) -> tuple[str, str]:
-    return shape["Node"], shape["CheckID"]
+def _by_id(entry: JsonObject) -> tuple[str, str]:
+    return entry["Node"], entry["CheckID"]
 
 
 def _passing(request: Request) -> bool:
@@ -161,5 +161,5 @@ def _passing(request: Request) -> bool:
         return False
     value = request.argument("passing") or "true"
     if value not in BOOLEANS:
-        raise Refusal(400, "Invalid value for ?passing")
+        raise HttpError(400, "Invalid value for ?passing")
     return BOOLEANS[value]

@@ -8,11 +8,11 @@ from collections.abc import Iterable
 from ipaddress import ip_address
 from typing import Any, Final
 
-from quorate.consul.catalog.definitions import KEPT, SOURCE
+from quorate.consul.catalog.definitions import PASSTHROUGH_FIELDS, SOURCE
 from quorate.consul.http.responses import DATACENTER
 from quorate.registry.catalog.records import CRITICAL, OWN_NODE, PASSING, UP, Check, Instance, Node
 
-Shape = dict[str, Any]
+JsonObject = dict[str, Any]
 NODE_ID: Final = "71756f72-6174-4500-8000-000000000000"
 """Of OWN_NODE; the same on all members."""
 NODE_MAINTENANCE: Final = "_node_maintenance"
@@ -21,22 +21,22 @@ _NO_REASON: Final = "Maintenance mode is enabled for this {}, but no reason was 
 NODE_NO_REASON, SERVICE_NO_REASON = _NO_REASON.format("node"), _NO_REASON.format("service")
 SERF: Final = Check("serfHealth", "Serf Health Status", PASSING, "Agent alive and reachable")
 """Every agent has that check. Ours passes while anybody can ask."""
-_PROXY: Final[Shape] = {"MeshGateway": {}, "Expose": {}}
+_PROXY: Final[JsonObject] = {"MeshGateway": {}, "Expose": {}}
 _EXTRA: Final[dict[str, type]] = {
-    **KEPT,
+    **PASSTHROUGH_FIELDS,
     "ID": str,
     "Address": str,
     "host": str,
     "EnableTagOverride": bool,
     "TaggedAddresses": dict,
 }
-_KEPT_LATER: Final = tuple(name for name in KEPT if name not in ("Kind", "Proxy", "Connect"))
+_TRAILING_FIELDS: Final = tuple(name for name in PASSTHROUGH_FIELDS if name not in ("Kind", "Proxy", "Connect"))
 
 
 # ---- nodes
 
 
-def node_shape(node: Node, host: str) -> Shape:
+def node_json(node: Node, host: str) -> JsonObject:
     """``host``: the address of OWN_NODE here."""
     own = node.name == OWN_NODE
     address = (host or node.address) if own else node.address
@@ -86,7 +86,7 @@ def host_of(instance: Instance) -> str:
     return _extra(instance).get("host") or instance.address
 
 
-def _extra(instance: Instance) -> Shape:
+def _extra(instance: Instance) -> JsonObject:
     """Without what is of another type than it should be: others may have written to the ensemble."""
     found = instance.extra.get(SOURCE)
     if not isinstance(found, dict):
@@ -94,9 +94,9 @@ def _extra(instance: Instance) -> Shape:
     return {name: value for name, value in found.items() if isinstance(value, _EXTRA.get(name, object))}
 
 
-def _tagged(instance: Instance) -> Shape:
+def _tagged(instance: Instance) -> JsonObject:
     """With those that an agent adds."""
-    found: Shape = dict(_extra(instance).get("TaggedAddresses") or {})
+    found: JsonObject = dict(_extra(instance).get("TaggedAddresses") or {})
     address = given_address(instance)
     family = _family(address) if instance.node == OWN_NODE else ""
     if family:
@@ -105,20 +105,20 @@ def _tagged(instance: Instance) -> Shape:
     return dict(sorted(found.items()))
 
 
-def _weights(instance: Instance) -> Shape:
+def _weights(instance: Instance) -> JsonObject:
     return {"Passing": instance.weights[0], "Warning": instance.weights[1]}
 
 
-def _proxy(extra: Shape) -> Shape:
-    given: Shape = extra.get("Proxy") or {}
+def _proxy(extra: JsonObject) -> JsonObject:
+    given: JsonObject = extra.get("Proxy") or {}
     return given | {name: value for name, value in _PROXY.items() if name not in given}
 
 
-def agent_service_shape(instance: Instance) -> Shape:
+def agent_service_json(instance: Instance) -> JsonObject:
     """As ``agent/services`` has it."""
     extra, tagged = _extra(instance), _tagged(instance)
-    shape: Shape = {"Kind": extra["Kind"]} if extra.get("Kind") else {}
-    shape |= {
+    entry: JsonObject = {"Kind": extra["Kind"]} if extra.get("Kind") else {}
+    entry |= {
         "ID": given_id(instance),
         "Service": instance.service,
         "Tags": list(instance.tags),
@@ -127,44 +127,44 @@ def agent_service_shape(instance: Instance) -> Shape:
         "Address": given_address(instance),
     }
     if tagged:
-        shape["TaggedAddresses"] = tagged
-    shape |= {"Weights": _weights(instance), "EnableTagOverride": bool(extra.get("EnableTagOverride"))}
+        entry["TaggedAddresses"] = tagged
+    entry |= {"Weights": _weights(instance), "EnableTagOverride": bool(extra.get("EnableTagOverride"))}
     if extra.get("Proxy"):
-        shape["Proxy"] = _proxy(extra)
+        entry["Proxy"] = _proxy(extra)
     if extra.get("Connect"):
-        shape["Connect"] = extra["Connect"]
-    return shape | {name: extra[name] for name in _KEPT_LATER if name in extra}
+        entry["Connect"] = extra["Connect"]
+    return entry | {name: extra[name] for name in _TRAILING_FIELDS if name in extra}
 
 
-def service_shape(instance: Instance) -> Shape:
+def service_json(instance: Instance) -> JsonObject:
     """As ``health/service`` has it."""
     extra, tagged = _extra(instance), _tagged(instance)
-    shape: Shape = {"Kind": extra["Kind"]} if extra.get("Kind") else {}
-    shape |= {
+    entry: JsonObject = {"Kind": extra["Kind"]} if extra.get("Kind") else {}
+    entry |= {
         "ID": given_id(instance),
         "Service": instance.service,
         "Tags": list(instance.tags),
         "Address": given_address(instance),
     }
     if tagged:
-        shape["TaggedAddresses"] = tagged
-    return shape | {
+        entry["TaggedAddresses"] = tagged
+    return entry | {
         "Meta": dict(instance.meta) or None,
         "Port": instance.port,
         "Weights": _weights(instance),
         "EnableTagOverride": bool(extra.get("EnableTagOverride")),
         "Proxy": _proxy(extra),
         "Connect": extra.get("Connect") or {},
-        **{name: extra[name] for name in _KEPT_LATER if name in extra},
+        **{name: extra[name] for name in _TRAILING_FIELDS if name in extra},
         "CreateIndex": max(instance.created, 1),
         "ModifyIndex": max(instance.modified, 1),
     }
 
 
-def catalog_service_shape(instance: Instance, node: Node) -> Shape:
+def catalog_service_json(instance: Instance, node: Node) -> JsonObject:
     """As ``catalog/service`` has it: the node's fields and the service's in one."""
-    of_node, of_service = node_shape(node, host_of(instance)), service_shape(instance)
-    shape = {
+    of_node, of_service = node_json(node, host_of(instance)), service_json(instance)
+    entry = {
         "ID": of_node["ID"],
         "Node": of_node["Node"],
         "Address": of_node["Address"],
@@ -178,8 +178,8 @@ def catalog_service_shape(instance: Instance, node: Node) -> Shape:
         "ServiceAddress": of_service["Address"],
     }
     if "TaggedAddresses" in of_service:
-        shape["ServiceTaggedAddresses"] = of_service["TaggedAddresses"]
-    shape |= {
+        entry["ServiceTaggedAddresses"] = of_service["TaggedAddresses"]
+    entry |= {
         "ServiceWeights": of_service["Weights"],
         "ServiceMeta": dict(instance.meta),
         "ServicePort": of_service["Port"],
@@ -188,8 +188,8 @@ def catalog_service_shape(instance: Instance, node: Node) -> Shape:
         "ServiceConnect": of_service["Connect"],
     }
     if "Ports" in of_service:
-        shape["ServicePorts"] = of_service["Ports"]
-    return shape | {"CreateIndex": of_service["CreateIndex"], "ModifyIndex": of_service["ModifyIndex"]}
+        entry["ServicePorts"] = of_service["Ports"]
+    return entry | {"CreateIndex": of_service["CreateIndex"], "ModifyIndex": of_service["ModifyIndex"]}
 
 
 # ---- checks
@@ -212,7 +212,7 @@ def node_checks(node: Node, instance: Instance | None = None) -> list[Check]:
         if instance is not None:
             host = host_of(instance)
             found = [check for check in found if check.definition.get("host") == host]
-        found = [SERF, *[check._replace(id=shown_node_id(check)) for check in found]]
+        found = [SERF, *[check._replace(id=node_check_id(check)) for check in found]]
     return sorted(found, key=lambda check: check.id)
 
 
@@ -221,12 +221,12 @@ def id_on_host(id_: str, host: str) -> str:
     return f"{id_}@{host}"
 
 
-def shown_node_id(check: Check) -> str:
+def node_check_id(check: Check) -> str:
     found = check.definition.get("id")
     return found if isinstance(found, str) else check.id
 
 
-def check_shape(check: Check, node: str, instance: Instance | None, created: int, modified: int) -> Shape:
+def check_json(check: Check, node: str, instance: Instance | None, created: int, modified: int) -> JsonObject:
     """As all but ``agent/checks`` have it."""
     shown = check.definition.get("shown")
     return {
@@ -246,24 +246,24 @@ def check_shape(check: Check, node: str, instance: Instance | None, created: int
     }
 
 
-def instance_check_shapes(instance: Instance) -> list[Shape]:
+def instance_checks_json(instance: Instance) -> list[JsonObject]:
     created, modified = max(instance.created, 1), max(instance.modified, 1)
-    return [check_shape(check, instance.node, instance, created, modified) for check in checks_of(instance)]
+    return [check_json(check, instance.node, instance, created, modified) for check in checks_of(instance)]
 
 
-def node_check_shapes(node: Node, instance: Instance | None = None) -> list[Shape]:
+def node_checks_json(node: Node, instance: Instance | None = None) -> list[JsonObject]:
     created, modified = max(node.created, 1), max(node.modified, 1)
-    return [check_shape(check, node.name, None, created, modified) for check in node_checks(node, instance)]
+    return [check_json(check, node.name, None, created, modified) for check in node_checks(node, instance)]
 
 
-def health_shape(instance: Instance, node: Node) -> Shape:
+def health_json(instance: Instance, node: Node) -> JsonObject:
     """An entry of ``health/service``."""
     return {
-        "Node": node_shape(node, host_of(instance)),
-        "Service": service_shape(instance),
-        "Checks": [*node_check_shapes(node, instance), *instance_check_shapes(instance)],
+        "Node": node_json(node, host_of(instance)),
+        "Service": service_json(instance),
+        "Checks": [*node_checks_json(node, instance), *instance_checks_json(instance)],
     }
 
 
-def is_passing(checks: Iterable[Shape]) -> bool:
+def is_passing(checks: Iterable[JsonObject]) -> bool:
     return all(check["Status"] == PASSING for check in checks)

@@ -2,8 +2,8 @@
 
 from collections.abc import Iterable, Sequence
 
-from quorate.consul.catalog.filters import Kind, Test, compiled
-from quorate.consul.errors import Refusal
+from quorate.consul.catalog.filters import Kind, Predicate, compile_filter
+from quorate.consul.errors import HttpError
 from quorate.net.http.message import Request
 from quorate.registry.catalog.records import Instance, Node
 
@@ -29,14 +29,14 @@ def has_meta(node: Node | None, wanted: Iterable[tuple[str, str]]) -> bool:
     return all(node is not None and node.meta.get(key) == value for key, value in wanted)
 
 
-def filter_of(request: Request, kind: Kind) -> Test | None:
+def filter_of(request: Request, kind: Kind) -> Predicate | None:
     """None if there is none. Raises Refusal."""
     expression = request.argument("filter")
-    return compiled(expression, kind) if expression else None
+    return compile_filter(expression, kind) if expression else None
 
 
-def named(rest: str, what: str) -> str:
+def require_name(rest: str, what: str) -> str:
     """The end of a path, which must not be missing. Raises Refusal."""
     if not rest:
-        raise Refusal(400, f"Missing {what}")
+        raise HttpError(400, f"Missing {what}")
     return rest

@@ -4,8 +4,8 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from quorate.consul.catalog.definitions import KEPT, SOURCE, kept, tagged_addresses, weights
-from quorate.consul.errors import DECODE_FAILED, Refusal
+from quorate.consul.catalog.definitions import PASSTHROUGH_FIELDS, SOURCE, passthrough_fields, tagged_addresses, weights
+from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.responses import DATACENTER
 from quorate.registry.catalog.records import CRITICAL, OWN_NODE, Check, Instance, Key, Node
@@ -46,7 +46,7 @@ _SERVICE = frozenset(
         "partition",
         "datacenter",
     ]
-) | {name.lower() for name in KEPT}
+) | {name.lower() for name in PASSTHROUGH_FIELDS}
 _CHECK = frozenset(
     [
         "node",
@@ -71,7 +71,7 @@ _CHECK = frozenset(
 _TYPES = {"http": "http", "tcp": "tcp", "grpc": "grpc"}
 
 
-class ServiceEntry(NamedTuple):
+class RegisterRequest(NamedTuple):
     node: Node
     skip_node: bool
     """The node stays as it is, if there is one."""
@@ -108,16 +108,16 @@ class ServiceEntry(NamedTuple):
         return after if before is None or after != before else before
 
 
-def entry(body: bytes) -> ServiceEntry:
+def parse_register(body: bytes) -> RegisterRequest:
     """Raises Refusal."""
     given = Fields(decode(body, DECODE_FAILED, dict), DECODE_FAILED)
     given.only(_BODY)
     _check_datacenter(given)
     name, address, skip = given.text("Node"), given.text("Address"), given.flag("SkipNodeUpdate")
     if not name:
-        raise Refusal(500, "Must provide node")
+        raise HttpError(500, "Must provide node")
     if not address and not skip:
-        raise Refusal(500, "Must provide address if SkipNodeUpdate is not set")
+        raise HttpError(500, "Must provide address if SkipNodeUpdate is not set")
     node = Node(
         name,
         _node_id(given.text("ID")),
@@ -137,32 +137,32 @@ def entry(body: bytes) -> ServiceEntry:
             service_checks[of_service] = (*service_checks.get(of_service, ()), check)
         else:
             node_checks.append(check)
-    return ServiceEntry(node, skip, instance, tuple(node_checks), service_checks)
+    return RegisterRequest(node, skip, instance, tuple(node_checks), service_checks)
 
 
 def _check_datacenter(given: Fields) -> None:
     if given.text("Datacenter") not in ("", DATACENTER):
-        raise Refusal(500, "No path to datacenter")
+        raise HttpError(500, "No path to datacenter")
 
 
 def _node_id(text: str) -> str:
     if not text:
         return ""
     if len(text) != 36:
-        raise Refusal(500, "Bad node ID: uuid string is wrong length")
+        raise HttpError(500, "Bad node ID: uuid string is wrong length")
     try:
         return str(UUID(text))
     except ValueError:
-        raise Refusal(500, "Bad node ID: uuid is improperly formatted") from None
+        raise HttpError(500, "Bad node ID: uuid is improperly formatted") from None
 
 
 def _instance(given: Fields, node: Node) -> Instance:
     given.only(_SERVICE)
     name, id_ = given.text("Service"), given.text("ID")
     if not name:
-        raise Refusal(500, "Must provide service name with ID" if id_ else "Must provide service name")
+        raise HttpError(500, "Must provide service name with ID" if id_ else "Must provide service name")
     address = given.text("Address")
-    extra = kept(given)
+    extra = passthrough_fields(given)
     if given.flag("EnableTagOverride"):
         extra["EnableTagOverride"] = True
     if tagged := tagged_addresses(given):
@@ -188,7 +188,7 @@ def _check(given: Fields) -> tuple[Check, str]:
     name = given.text("Name")
     id_ = given.text("CheckID") or name
     if not id_:
-        raise Refusal(500, "failed inserting check: Must provide a name or an ID of the check")
+        raise HttpError(500, "failed inserting check: Must provide a name or an ID of the check")
     definition = given.mapping("Definition", object)
     stored: dict[str, Any] = {"shown": definition} if definition else {}
     kind = given.text("Type") or next((_TYPES[key.lower()] for key in definition if key.lower() in _TYPES), "")
@@ -205,11 +205,11 @@ def _check(given: Fields) -> tuple[Check, str]:
     return check, given.text("ServiceID")
 
 
-def deregistration(body: bytes) -> tuple[str, str, str]:
+def parse_deregister(body: bytes) -> tuple[str, str, str]:
     """(node, service, check). Raises Refusal."""
     given = Fields(decode(body, DECODE_FAILED, dict), DECODE_FAILED)
     given.only(("node", "serviceid", "checkid", "datacenter", "address", "namespace", "partition", "token"))
     _check_datacenter(given)
     if not given.text("Node"):
-        raise Refusal(500, "Must provide node")
+        raise HttpError(500, "Must provide node")
     return given.text("Node"), given.text("ServiceID"), given.text("CheckID")

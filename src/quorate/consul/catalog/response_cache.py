@@ -4,11 +4,11 @@ thousands costs no more than that one, however many clients wait for it."""
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from quorate.consul.catalog.json import Shape, is_passing
-from quorate.registry.catalog.catalog import Catalogue
+from quorate.consul.catalog.json import JsonObject, is_passing
+from quorate.registry.catalog.catalog import Catalog
 from quorate.registry.catalog.records import Instance, Key, Node
 
-_AT_ONCE: Final = 50
+_BATCH_SIZE: Final = 50
 """A part of the work that keeps nobody waiting."""
 
 
@@ -19,17 +19,17 @@ class _Entry(NamedTuple):
     passing: bool
 
 
-class Written:
-    """``shape`` gives an entry, and ``packed`` its JSON."""
+class EntryCache:
+    """``entry`` gives an entry, and ``packed`` its JSON."""
 
     def __init__(
-        self, catalogue: Catalogue, shape: Callable[[Instance, Node], Shape], packed: Callable[[object], bytes]
+        self, catalog: Catalog, entry: Callable[[Instance, Node], JsonObject], packed: Callable[[object], bytes]
     ) -> None:
-        self._catalogue = catalogue
-        self._shape = shape
+        self._catalog = catalog
+        self._shape = entry
         self._packed = packed
         self._entries: dict[Key, _Entry] = {}
-        catalogue.listeners.append(self._changed)
+        catalog.listeners.append(self._changed)
 
     def _changed(self, key: Key, before: Instance | None, after: Instance | None) -> None:
         self._entries.pop(key, None)
@@ -41,20 +41,20 @@ class Written:
 
     def parts(self, instances: Sequence[Instance]) -> Iterator[None] | None:
         """Work to be done before ``body``, if it is much."""
-        if len(instances) <= _AT_ONCE:
+        if len(instances) <= _BATCH_SIZE:
             return None
         missing = [instance for instance in instances if not self._known(instance)]
-        return self._write(missing) if len(missing) > _AT_ONCE else None
+        return self._write(missing) if len(missing) > _BATCH_SIZE else None
 
     def _write(self, instances: Sequence[Instance]) -> Iterator[None]:
-        for start in range(0, len(instances), _AT_ONCE):
-            for instance in instances[start : start + _AT_ONCE]:
-                if self._catalogue.instance(instance.key) is instance:
+        for start in range(0, len(instances), _BATCH_SIZE):
+            for instance in instances[start : start + _BATCH_SIZE]:
+                if self._catalog.instance(instance.key) is instance:
                     self._entry(instance)
             yield
 
     def _node(self, instance: Instance) -> Node:
-        return self._catalogue.nodes().get(instance.node) or Node(instance.node)
+        return self._catalog.nodes().get(instance.node) or Node(instance.node)
 
     def _known(self, instance: Instance) -> _Entry | None:
         found = self._entries.get(instance.key)
@@ -66,7 +66,7 @@ class Written:
         found = self._known(instance)
         if found is None:
             node = self._node(instance)
-            shape = self._shape(instance, node)
-            found = _Entry(instance, node, self._packed(shape), is_passing(shape.get("Checks", ())))
+            entry = self._shape(instance, node)
+            found = _Entry(instance, node, self._packed(entry), is_passing(entry.get("Checks", ())))
             self._entries[instance.key] = found
         return found

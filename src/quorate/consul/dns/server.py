@@ -23,8 +23,8 @@ import dns.rdataclass
 import dns.rdatatype
 import dns.rrset
 
-from quorate.consul.acl.resolver import EVERYTHING, Rights
-from quorate.consul.catalog.backend import Backend
+from quorate.consul.acl.resolver import ALLOW_ALL, Authorizer
+from quorate.consul.catalog.backend import CatalogBackend
 from quorate.consul.catalog.json import given_address, host_of, node_checks
 from quorate.consul.dns.names import (
     DOMAIN,
@@ -36,9 +36,9 @@ from quorate.consul.dns.names import (
     named_address,
     question,
 )
-from quorate.consul.errors import Refusal
+from quorate.consul.errors import HttpError
 from quorate.consul.http.responses import DATACENTER
-from quorate.consul.query.prepared_queries import QueryFamily
+from quorate.consul.query.prepared_queries import QueryEndpoints
 from quorate.registry.catalog.records import CRITICAL, OWN_NODE, WARNING, Instance, Node
 
 SHORT: Final = 512
@@ -53,31 +53,31 @@ Address = IPv4Address | IPv6Address
 Record = tuple[dns.name.Name, dns.rdatatype.RdataType, str]
 
 
-class NameServer:
-    """``rights``: those of a client without a token, as a question has none."""
+class DnsServer:
+    """``authorizer``: those of a client without a token, as a question has none."""
 
-    def __init__(self, backend: Backend, queries: QueryFamily, rights: Rights = EVERYTHING) -> None:
+    def __init__(self, backend: CatalogBackend, queries: QueryEndpoints, authorizer: Authorizer = ALLOW_ALL) -> None:
         self._backend = backend
         self._queries = queries
-        self._rights = rights
+        self._authorizer = authorizer
 
     def datagram(self, query: bytes, client: str) -> bytes | None:
         """None for what is no question."""
-        return self.answer(query, client, 0)
+        return self.handle(query, client, 0)
 
-    def answer(self, query: bytes, client: str, size: int = LONG) -> bytes | None:
+    def handle(self, query: bytes, client: str, size: int = LONG) -> bytes | None:
         """``size``: the most bytes; 0 for as many as the question allows."""
         try:
-            asked = dns.message.from_wire(query)
+            message = dns.message.from_wire(query)
         except dns.exception.DNSException:
             return None
-        if asked.flags & dns.flags.QR:
+        if message.flags & dns.flags.QR:
             return None
-        response = dns.message.make_response(asked)
-        limit = size or max(SHORT, asked.payload if asked.edns >= 0 else SHORT)
-        if asked.opcode() != dns.opcode.QUERY:
+        response = dns.message.make_response(message)
+        limit = size or max(SHORT, message.payload if message.edns >= 0 else SHORT)
+        if message.opcode() != dns.opcode.QUERY:
             response.set_rcode(dns.rcode.NOTIMP)
-        elif len(asked.question) != 1:
+        elif len(message.question) != 1:
             response.set_rcode(dns.rcode.FORMERR)
         elif not self._backend.registry.loaded:
             response.set_rcode(dns.rcode.SERVFAIL)
@@ -95,47 +95,49 @@ class NameServer:
         if kind in (dns.rdatatype.SOA, dns.rdatatype.NS):
             self._authority(response, kind)
             return response.to_wire()
-        asked = question(labels[:-1])
-        found = None if asked is None else self._records(asked, name, kind, client)
+        message = question(labels[:-1])
+        found = None if message is None else self._records(message, name, kind, client)
         if found is None:
             response.set_rcode(dns.rcode.NXDOMAIN)
         if not found:
             _add(response.authority, [self._soa()])
             return response.to_wire()
-        return _fitted(response, found, limit)
+        return _truncate_to_fit(response, found, limit)
 
     # ---- what there is
 
     def _records(
-        self, asked: Question, name: dns.name.Name, kind: dns.rdatatype.RdataType, client: str
+        self, message: Question, name: dns.name.Name, kind: dns.rdatatype.RdataType, client: str
     ) -> "list[_Entry] | None":
         """Nothing for a name that has no such records; None for one that does not exist."""
-        if asked.kind == SERVICE:
-            return self._service(asked, name, kind, client)
-        if asked.kind == QUERY:
+        if message.kind == SERVICE:
+            return self._service(message, name, kind, client)
+        if message.kind == QUERY:
             try:
-                instances, ttl = self._queries.find(asked.name, self._rights)
-            except Refusal:
+                instances, ttl = self._queries.find(message.name, self._authorizer)
+            except HttpError:
                 return None
             return self._of(instances, name, kind, client, ttl)
-        if asked.kind == NODE:
-            node = self._backend.node(asked.name)
-            return None if node is None or not self._rights.may("node", node.name) else self._node(node, name, kind)
-        address = named_address(asked.name)
+        if message.kind == NODE:
+            node = self._backend.node(message.name)
+            return (
+                None if node is None or not self._authorizer.allows("node", node.name) else self._node(node, name, kind)
+            )
+        address = named_address(message.name)
         return None if address is None else _addresses(name, kind, str(address))
 
     def _service(
-        self, asked: Question, name: dns.name.Name, kind: dns.rdatatype.RdataType, client: str
+        self, message: Question, name: dns.name.Name, kind: dns.rdatatype.RdataType, client: str
     ) -> "list[_Entry] | None":
         backend = self._backend
-        service = backend.service_name(asked.name)
-        if not self._rights.may("service", service):
+        service = backend.service_name(message.name)
+        if not self._authorizer.allows("service", service):
             return None
         instances = [
             instance
             for instance in backend.instances(service)
-            if self._rights.may("node", instance.node)
-            and (not asked.tag or asked.tag in (tag.lower() for tag in instance.tags))
+            if self._authorizer.allows("node", instance.node)
+            and (not message.tag or message.tag in (tag.lower() for tag in instance.tags))
             and self._status(instance)
         ]
         return self._of(instances, name, kind, client)
@@ -285,11 +287,12 @@ def _add(section: list[dns.rrset.RRset], records: Iterable[Record], ttl: int = _
             known.add(data, ttl)
 
 
-def _fitted(response: dns.message.Message, found: Sequence[_Entry], limit: int) -> bytes:
+def _truncate_to_fit(response: dns.message.Message, found: Sequence[_Entry], limit: int) -> bytes:
     """As many as there is room for; of the first, so that a client's choice is steady."""
     count = min(len(found), SHORT_COUNT) if limit <= SHORT else len(found)
     while True:
-        response.answer, response.additional = [], []
+        response.answer.clear()
+        response.additional.clear()
         shown = found[:count]
         if any(kind == dns.rdatatype.CNAME for entry in shown for _, kind, _ in entry.records):
             # a name that is another's has nothing else

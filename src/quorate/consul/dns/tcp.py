@@ -16,29 +16,29 @@ TURN: Final = 100
 """So many questions of a client are answered before it is the others' turn."""
 
 
-class NameConnections:
-    """``answer`` gets a question and the client's address; None for what is no question."""
+class DnsTcpServer:
+    """``response`` gets a question and the client's address; None for what is no question."""
 
-    def __init__(self, env: Environment, answer: Callable[[bytes, str], bytes | None]) -> None:
+    def __init__(self, env: Environment, handler: Callable[[bytes, str], bytes | None]) -> None:
         self.env = env
-        self.answer = answer
+        self.handler = handler
         self.count = 0
         self.shares = AddressLimiter()
 
-    def accept(self) -> "_NameConnection":
-        return _NameConnection(self)
+    def accept(self) -> "_DnsConnection":
+        return _DnsConnection(self)
 
 
-class _NameConnection:
+class _DnsConnection:
     """An ``environment.Handler``."""
 
-    __slots__ = ("_connection", "_data", "_heard", "_host", "_paused", "_scheduled", "_server", "_timer")
+    __slots__ = ("_connection", "_data", "_host", "_last_query", "_paused", "_scheduled", "_server", "_timer")
 
-    def __init__(self, server: NameConnections) -> None:
+    def __init__(self, server: DnsTcpServer) -> None:
         self._server = server
         self._connection: Connection | None = None
         self._data = b""
-        self._heard = 0
+        self._last_query = 0
         self._host = ""
         self._paused = False
         """The client does not take its answers."""
@@ -54,24 +54,24 @@ class _NameConnection:
         server.count += 1
         self._connection = connection
         self._host = connection.peer[0]
-        self._heard = server.env.now()
-        self._look()
+        self._last_query = server.env.now()
+        self._check_idle()
 
-    def _look(self) -> None:
+    def _check_idle(self) -> None:
         now = self._server.env.now()
         if self._connection is None:
             return
-        if now - self._heard >= IDLE:
+        if now - self._last_query >= IDLE:
             self._connection.abort()
         else:
-            self._timer = self._server.env.call_at(self._heard + IDLE, self._look)
+            self._timer = self._server.env.call_at(self._last_query + IDLE, self._check_idle)
 
     def received(self, data: bytes) -> None:
         self._data += data
         if not self._scheduled:
-            self._go_on()
+            self._process()
 
-    def _go_on(self) -> None:
+    def _process(self) -> None:
         """Answer what was asked, as far as the client takes it."""
         self._scheduled = False
         connection, data, at = self._connection, self._data, 0
@@ -80,23 +80,23 @@ class _NameConnection:
             if connection is None or self._paused or len(data) < max(end, at + 2):
                 break
             try:
-                answer = self._server.answer(data[at + 2 : end], connection.peer[0])
+                response = self._server.handler(data[at + 2 : end], connection.peer[0])
             except Exception:
                 log.exception("a question could not be answered")
-                answer = None
-            if answer is None:
+                response = None
+            if response is None:
                 connection.abort()
                 return
             at = end
-            self._heard = self._server.env.now()
-            connection.write(len(answer).to_bytes(2, "big") + answer)
+            self._last_query = self._server.env.now()
+            connection.write(len(response).to_bytes(2, "big") + response)
         else:
             self._scheduled = True
-            self._server.env.call_soon(self._go_on)
+            self._server.env.call_soon(self._process)
         self._data = data[at:]
-        self._pace()
+        self._update_reading()
 
-    def _pace(self) -> None:
+    def _update_reading(self) -> None:
         if self._connection is not None:
             if self._paused or self._scheduled:
                 self._connection.pause_reading()
@@ -105,13 +105,13 @@ class _NameConnection:
 
     def writing_paused(self) -> None:
         self._paused = True
-        self._pace()
+        self._update_reading()
 
     def writing_resumed(self) -> None:
         self._paused = False
         if not self._scheduled:
             self._scheduled = True
-            self._server.env.call_soon(self._go_on)
+            self._server.env.call_soon(self._process)
 
     def closed(self, reason: str) -> None:
         if self._connection is not None:

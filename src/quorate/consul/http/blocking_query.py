@@ -4,7 +4,7 @@ import logging
 from collections.abc import Callable
 
 from quorate.common.environment import MILLISECOND, Environment, Timer
-from quorate.consul.errors import NO_LEADER, Refusal
+from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.http.parameters import STALE, blocking, staleness
 from quorate.net.backlog import Backlog
 from quorate.net.http.message import Pending, Request, Response, error_response
@@ -15,14 +15,14 @@ HOLD = 7_000 * MILLISECOND
 """For so long a request waits for a leader, as in Consul (``rpc_hold_timeout``): a change of leaders is a delay for clients, no error."""
 PAUSE = 50 * MILLISECOND
 """Between two tries of a request that is held."""
-Answer = tuple[int, Callable[[], Response]]
+QueryResult = tuple[int, Callable[[], Response]]
 """(index, what makes the response): a blocking query often needs the index alone."""
 
 
-class BlockingRead:
-    """One request, answered with what ``look`` finds in this member's data.
+class BlockingQuery:
+    """One request, answered with what ``reader`` finds in this member's data.
 
-    A service derives a class that knows its data: ``freshen``, ``watch`` and ``unwatch``.
+    A service derives a class that knows its data: ``sync_read``, ``watch`` and ``unwatch``.
     """
 
     __slots__ = (
@@ -34,18 +34,18 @@ class BlockingRead:
         "_staleness",
         "_timer",
         "_watching",
-        "look",
         "over",
+        "reader",
     )
 
     def __init__(
-        self, env: Environment, request: Request, look: Callable[[], Answer], backlog: Backlog | None = None
+        self, env: Environment, request: Request, reader: Callable[[], QueryResult], backlog: Backlog | None = None
     ) -> None:
         """``backlog``: for an answer that may be large. Raises Refusal."""
         self._index, wait = blocking(request)
         """0 once any answer will do."""
         self._staleness = staleness(request)
-        self.look = look
+        self.reader = reader
         self.over = False
         self._env = env
         self._backlog = backlog
@@ -55,20 +55,20 @@ class BlockingRead:
         self._pending = Pending(self._end)
         self._timer: Timer | None = None
         if self._index:
-            self._timer = env.call_at(env.now() + wait + env.random.randrange(wait // 16 + 1), self._late)
+            self._timer = env.call_at(env.now() + wait + env.random.randrange(wait // 16 + 1), self._on_timeout)
 
     def start(self) -> Pending:
         if self._staleness == STALE:
             # any member may answer that, also without a leader
             self._ready(True)
         else:
-            self.freshen(self._ready, self._staleness)
+            self.sync_read(self._ready, self._staleness)
         return self._pending
 
     # ---- what a service knows
 
-    def freshen(self, told: Callable[[bool], None], staleness: int = 0) -> None:
-        """Call ``told`` once the data is at most ``staleness`` nanoseconds old; with False if there is no leader."""
+    def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
+        """Call ``callback`` once the data is at most ``staleness`` nanoseconds old; with False if there is no leader."""
         raise NotImplementedError
 
     def watch(self) -> None:
@@ -86,17 +86,17 @@ class BlockingRead:
     # ---- the way to an answer
 
     def read(self) -> None:
-        self.found(*self.look())
+        self.found(*self.reader())
 
     def found(self, index: int, response: Callable[[], Response]) -> None:
         """Answer, or wait for a change."""
-        if self.answered_by(index):
+        if self.is_satisfied_by(index):
             self.respond(response())
         else:
             self._watching = True
             self.watch()
 
-    def answered_by(self, index: int) -> bool:
+    def is_satisfied_by(self, index: int) -> bool:
         """Whether data of that index are what the client waits for."""
         return not self._index or index > self._index
 
@@ -104,9 +104,9 @@ class BlockingRead:
         """Look again soon: once for all changes of a batch."""
         if self._watching:
             self._watching = False
-            self._soon(self._look_again)
+            self._soon(self._requery)
 
-    def _look_again(self) -> None:
+    def _requery(self) -> None:
         self.unwatch()
         self._held_until = 0
         self.read_again()
@@ -117,7 +117,7 @@ class BlockingRead:
 
     def refresh(self) -> None:
         if not self.over:
-            self.freshen(self._ready)
+            self.sync_read(self._ready)
 
     def _ready(self, fresh: bool) -> None:
         if fresh and self._backlog is None:
@@ -131,7 +131,7 @@ class BlockingRead:
         if now < self._held_until:
             self.hold(self._held_until)
         elif not self.over:
-            self.respond(Refusal(500, NO_LEADER).response())
+            self.respond(HttpError(500, NO_LEADER).response())
 
     def _soon(self, work: Callable[[], None]) -> None:
         """A large answer is made in turn with those for other clients."""
@@ -147,7 +147,7 @@ class BlockingRead:
             log.exception("a request failed")
             self.respond(error_response(500))
 
-    def _late(self) -> None:
+    def _on_timeout(self) -> None:
         """Without a watch, a read is under way. It answers: what this member has may be too old before."""
         self._index = 0
         self.changed()

@@ -3,8 +3,8 @@
 from collections.abc import Collection
 from typing import Any, TypeVar
 
-from quorate.common.go_duration import duration
-from quorate.consul.errors import Refusal
+from quorate.common.go_duration import parse_duration
+from quorate.consul.errors import HttpError
 from quorate.net.http import json_body
 
 Value = TypeVar("Value")
@@ -12,21 +12,21 @@ _KINDS = {str: "string", bool: "bool", int: "number", float: "number", list: "ar
 
 
 class Fields:
-    """An object of a body. ``wrong`` begins each refusal; ``type_name`` is what Go calls the object in it."""
+    """An object of a body. ``error_text`` begins each refusal; ``type_name`` is what Go calls the object in it."""
 
-    __slots__ = ("_given", "_type_name", "_values", "_wrong")
+    __slots__ = ("_error_prefix", "_given", "_type_name", "_values")
 
-    def __init__(self, values: dict[str, Any], wrong: str, type_name: str = "") -> None:
+    def __init__(self, values: dict[str, Any], error_text: str, type_name: str = "") -> None:
         self._given = values
         self._values = {name.lower(): value for name, value in values.items()}
-        self._wrong = wrong
+        self._error_prefix = error_text
         self._type_name = type_name
 
     def only(self, names: Collection[str]) -> None:
         """Refuse fields of other names. ``names``: in lower case. Raises Refusal."""
         unknown = next((name for name in self._given if name.lower() not in names), None)
         if unknown is not None:
-            raise Refusal(400, f'{self._wrong}: json: unknown field "{unknown}"')
+            raise HttpError(400, f'{self._error_prefix}: json: unknown field "{unknown}"')
 
     def has(self, name: str) -> bool:
         return name.lower() in self._values
@@ -76,21 +76,21 @@ class Fields:
         if not isinstance(value, str):
             return self.integer(name)
         try:
-            return duration(value)
+            return parse_duration(value)
         except ValueError as error:
-            raise Refusal(400, f"{self._wrong}: {error}") from None
+            raise HttpError(400, f"{self._error_prefix}: {error}") from None
 
     def objects(self, name: str) -> "list[Fields]":
         """Raises Refusal."""
         value = self.value(name)
         if value is not None and not isinstance(value, list):
             raise self.mistyped(name, "[]object")
-        return [Fields(of_kind(item, self._wrong, dict), self._wrong) for item in value or []]
+        return [Fields(of_kind(item, self._error_prefix, dict), self._error_prefix) for item in value or []]
 
     def object(self, name: str) -> "Fields | None":
         """None if it is missing. Raises Refusal."""
         value = self.value(name)
-        return None if value is None else Fields(of_kind(value, self._wrong, dict), self._wrong)
+        return None if value is None else Fields(of_kind(value, self._error_prefix, dict), self._error_prefix)
 
     def mapping(self, name: str, kind: type[Value]) -> dict[str, Value]:
         """An object whose keys are free. Raises Refusal."""
@@ -99,7 +99,7 @@ class Fields:
             return {}
         if not isinstance(value, dict):
             raise self.mistyped(name, "map")
-        return {key: of_kind(item, f"{self._wrong}: {name}", kind) for key, item in value.items()}
+        return {key: of_kind(item, f"{self._error_prefix}: {name}", kind) for key, item in value.items()}
 
     def texts(self, name: str) -> list[str]:
         """Raises Refusal."""
@@ -110,30 +110,30 @@ class Fields:
             raise self.mistyped(name, "[]string")
         return value
 
-    def mistyped(self, name: str, wanted: str) -> Refusal:
+    def mistyped(self, name: str, wanted: str) -> HttpError:
         found = self.value(name)
         kind = _KINDS.get(type(found), "value")
         shown = f"{kind} {found}" if kind == "number" and wanted == "uint64" else kind
         field = f"{self._type_name}.{name}"
-        return Refusal(
-            400, f"{self._wrong}: json: cannot unmarshal {shown} into Go struct field {field} of type {wanted}"
+        return HttpError(
+            400, f"{self._error_prefix}: json: cannot unmarshal {shown} into Go struct field {field} of type {wanted}"
         )
 
 
-def decode(body: bytes, wrong: str, kind: type[Value]) -> Value:
+def decode(body: bytes, error_text: str, kind: type[Value]) -> Value:
     """The value of a JSON text; an empty one for null. Raises Refusal."""
     if not body.strip():
-        raise Refusal(400, f"{wrong}: EOF")
+        raise HttpError(400, f"{error_text}: EOF")
     try:
         value = json_body.loads(body)
     except (ValueError, RecursionError) as error:
-        raise Refusal(400, f"{wrong}: {error}") from None
-    return kind() if value is None else of_kind(value, wrong, kind)
+        raise HttpError(400, f"{error_text}: {error}") from None
+    return kind() if value is None else of_kind(value, error_text, kind)
 
 
-def of_kind(value: object, wrong: str, kind: type[Value]) -> Value:
+def of_kind(value: object, error_text: str, kind: type[Value]) -> Value:
     """Raises Refusal for a value of another kind."""
     if not isinstance(value, kind):
         found = _KINDS.get(type(value), "null")
-        raise Refusal(400, f"{wrong}: json: cannot unmarshal {found}, expected {_KINDS[kind]}")
+        raise HttpError(400, f"{error_text}: json: cannot unmarshal {found}, expected {_KINDS[kind]}")
     return value

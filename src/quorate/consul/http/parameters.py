@@ -1,7 +1,7 @@
 """Parameters of a request: durations, indices, consistency, waits."""
 
-from quorate.common.go_duration import duration
-from quorate.consul.errors import Refusal
+from quorate.common.go_duration import parse_duration
+from quorate.consul.errors import HttpError
 from quorate.consul.http.responses import DATACENTER
 from quorate.net.http.message import Request
 
@@ -31,41 +31,41 @@ def number(request: Request, name: str) -> int | None:
     if digits and len(short) <= 20 and int(short) < 1 << 64:
         return int(short)
     why = "value out of range" if digits else "invalid syntax"
-    raise Refusal(500, f'strconv.ParseUint: parsing "{text}": {why}')
+    raise HttpError(500, f'strconv.ParseUint: parsing "{text}": {why}')
 
 
-def _nanoseconds(request: Request, name: str, wrong: str) -> int:
+def _nanoseconds(request: Request, name: str, error_text: str) -> int:
     """A duration; 0 if it is missing. Raises Refusal."""
     try:
-        return duration(request.argument(name) or "0")
+        return parse_duration(request.argument(name) or "0")
     except ValueError:
-        raise Refusal(400, wrong) from None
+        raise HttpError(400, error_text) from None
 
 
 def staleness(request: Request) -> int:
     """Nanoseconds by which an answer may be old. Raises Refusal."""
     if has(request, "stale") and has(request, "consistent"):
-        raise Refusal(400, "Cannot specify ?stale with ?consistent, conflicting semantics.")
-    most = _nanoseconds(request, "max_stale", f'Invalid max_stale value "{request.argument("max_stale")}"')
-    return most if most > 0 else STALE if has(request, "stale") else 0
+        raise HttpError(400, "Cannot specify ?stale with ?consistent, conflicting semantics.")
+    limit = _nanoseconds(request, "max_stale", f'Invalid max_stale value "{request.argument("max_stale")}"')
+    return limit if limit > 0 else STALE if has(request, "stale") else 0
 
 
-def only_here(request: Request) -> None:
+def check_scope(request: Request) -> None:
     """Refuse another datacenter, and any namespace or partition: the data of all would be one. Raises Refusal."""
     if request.argument("dc") not in (None, "", DATACENTER):
-        raise Refusal(500, "No path to datacenter")
+        raise HttpError(500, "No path to datacenter")
     for parameter, header, what in _ENTERPRISE:
         where = f'header: "{header}"' if request.headers.get(header.lower()) else ""
         where = where or (f'query parameter: "{parameter}"' if request.argument(parameter) else "")
         if where:
-            raise Refusal(400, f"Bad request: Invalid {where} - {what} are a Consul Enterprise feature")
+            raise HttpError(400, f"Bad request: Invalid {where} - {what} are a Consul Enterprise feature")
 
 
 def blocking(request: Request) -> tuple[int, int]:
     """(index to be passed, 0 for no waiting; nanoseconds to wait at most). Raises Refusal."""
     try:
         index = (number(request, "index") or 0) if request.argument("index") else 0
-    except Refusal:
-        raise Refusal(400, "Invalid index") from None
+    except HttpError:
+        raise HttpError(400, "Invalid index") from None
     wait = _nanoseconds(request, "wait", "Invalid wait time")
     return index, min(wait if wait > 0 else WAIT_DEFAULT, WAIT_MAX)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from quorate import __version__
-from quorate.consul.errors import Refusal
+from quorate.consul.errors import HttpError
 from quorate.net.http.message import Pending, Response, error_response
 
 log = logging.getLogger(__name__)
@@ -18,7 +18,7 @@ VERSION = f"1.8.7+quorate{__version__}"
 Value = TypeVar("Value")
 
 
-def answer(value: object, index: int = 0, leaderless_ms: int = 0, status: int = 200) -> Response:
+def json_response(value: object, index: int = 0, leaderless_ms: int = 0, status: int = 200) -> Response:
     """``index``, ``leaderless_ms``: as ``headers`` takes them."""
     body = json.dumps(value, separators=(",", ":")).encode()
     return Response(status, body, JSON, headers(index, leaderless_ms))
@@ -35,20 +35,22 @@ def headers(index: int, leaderless_ms: int = 0) -> tuple[tuple[str, str], ...]:
     )
 
 
-def later(ask: Callable[[Callable[[Value | Refusal], None]], None], respond: Callable[[Value], Response]) -> Pending:
-    """Answer with ``respond`` of what ``ask`` tells, or with the refusal that either of them gives."""
+def respond_later(
+    start: Callable[[Callable[[Value | HttpError], None]], None], respond: Callable[[Value], Response]
+) -> Pending:
+    """Answer with ``respond`` of what ``start`` tells, or with the refusal that either of them gives."""
     pending = Pending()
 
-    def told(value: Value | Refusal) -> None:
+    def callback(value: Value | HttpError) -> None:
         try:
-            response = value.response() if isinstance(value, Refusal) else respond(value)
-        except Refusal as refusal:
-            response = refusal.response()
+            response = value.response() if isinstance(value, HttpError) else respond(value)
+        except HttpError as error:
+            response = error.response()
         except Exception:
             # a bug of ours ends this request, and nothing else
             log.exception("a request failed")
             response = error_response(500)
         pending.respond(response)
 
-    ask(told)
+    start(callback)
     return pending

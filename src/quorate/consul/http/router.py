@@ -6,9 +6,9 @@ from html import escape
 from typing import NamedTuple
 from urllib.parse import quote, urlencode
 
-from quorate.consul.acl.resolver import OPEN, Access
-from quorate.consul.errors import Refusal
-from quorate.consul.http.parameters import has, only_here
+from quorate.consul.acl.resolver import ACLS_DISABLED, AclResolver
+from quorate.consul.errors import HttpError
+from quorate.consul.http.parameters import check_scope, has
 from quorate.consul.http.responses import JSON
 from quorate.net.http.message import Pending, Request, Response
 
@@ -17,16 +17,16 @@ _FOUND_MAX = 4096
 
 
 class Endpoint(NamedTuple):
-    """``answer`` gets the request and the rest of its path. It may raise Refusal."""
+    """``response`` gets the request and the rest of its path. It may raise Refusal."""
 
     methods: str
     """With commas, as the header Allow has them."""
-    answer: Callable[[Request, str], Response | Pending]
+    handler: Callable[[Request, str], Response | Pending]
     body_max: int = _BODY_MAX
     setting: str = ""
     """Where Consul's documentation explains ``body_max``."""
     public: bool = False
-    """Answered whatever token a client has. All others find its ``rights`` in the request, and look at them."""
+    """Answered whatever token a client has. All others find its ``authorizer`` in the request, and look at them."""
 
 
 def _cleaned(path: str) -> str:
@@ -58,7 +58,7 @@ def _indented(response: Response) -> Response:
 class Router:
     """``endpoints``: by path. A path that ends in a slash stands for all that begin with it; the longest that fits is taken."""
 
-    def __init__(self, endpoints: Mapping[str, Endpoint], access: Access = OPEN) -> None:
+    def __init__(self, endpoints: Mapping[str, Endpoint], access: AclResolver = ACLS_DISABLED) -> None:
         self._access = access
         self._endpoints = dict(sorted(endpoints.items(), key=lambda item: -len(item[0])))
         self._found: dict[str, tuple[Endpoint, str]] = {}
@@ -75,16 +75,16 @@ class Router:
     def larger(self, request: Request, size: int) -> Response | None:
         """Refuse a body in the words that Consul's clients look for ("too large")."""
         endpoint = self._endpoints.get(self._find(request.path))
-        most, setting = (_BODY_MAX, "") if endpoint is None else (endpoint.body_max, endpoint.setting)
-        if size <= most:
+        limit, setting = (_BODY_MAX, "") if endpoint is None else (endpoint.body_max, endpoint.setting)
+        if size <= limit:
             return None
-        see = f" See {setting}." if setting else ""
-        return Refusal(413, f"Request body({size} bytes) too large, max size: {most} bytes.{see}").response()
+        acl_filter = f" See {setting}." if setting else ""
+        return HttpError(413, f"Request body({size} bytes) too large, max size: {limit} bytes.{acl_filter}").response()
 
     def __call__(self, request: Request) -> Response | Pending:
         try:
             found = self._route(request)
-        except Refusal as error:
+        except HttpError as error:
             return error.response()
         if not has(request, "pretty"):
             return found
@@ -98,7 +98,7 @@ class Router:
         path = request.path
         known = self._found.get(path)
         if known is not None and request.method == known[0].methods:
-            return self._answer(request, *known)
+            return self._respond(request, *known)
         if not path.isprintable():
             return Response(400)
         cleaned = _cleaned(path)
@@ -117,10 +117,10 @@ class Router:
             self._found.clear()
         rest = path[len(name) :]
         self._found[path] = endpoint, rest
-        return self._answer(request, endpoint, rest)
+        return self._respond(request, endpoint, rest)
 
-    def _answer(self, request: Request, endpoint: Endpoint, rest: str) -> Response | Pending:
-        only_here(request)
+    def _respond(self, request: Request, endpoint: Endpoint, rest: str) -> Response | Pending:
+        check_scope(request)
         if not endpoint.public:
-            request.rights = self._access.rights(request)
-        return endpoint.answer(request, rest)
+            request.authorizer = self._access.resolve_request(request)
+        return endpoint.handler(request, rest)

@@ -5,10 +5,10 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from quorate.common.environment import Environment
-from quorate.consul.errors import NO_LEADER, Refusal
-from quorate.consul.http.blocking_query import HOLD, PAUSE, Answer, BlockingRead
+from quorate.consul.errors import NO_LEADER, HttpError
+from quorate.consul.http.blocking_query import HOLD, PAUSE, BlockingQuery, QueryResult
 from quorate.consul.kv.forwarder import Forwarder
-from quorate.consul.kv.intent_resolver import Attempt, Settler, Told, locked, result_of
+from quorate.consul.kv.intent_resolver import Attempt, Callback, IntentResolver, locked, result_of
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands, validation, wire
 from quorate.kv.protocol.commands import LOCKED
@@ -26,7 +26,7 @@ _ROUNDS = 50
 """A read looks at most so many times again because a transaction was decided meanwhile."""
 
 
-class Backend:
+class KvBackend:
     """``node``: this member's name. ``agent``: that of the node whose agent the members are together, where a registry runs beside the store."""
 
     def __init__(self, env: Environment, front: KvServer, forwarder: Forwarder, node: str, agent: str = "") -> None:
@@ -37,8 +37,8 @@ class Backend:
         self.check_status: Callable[[str], str] = lambda check: ""
         """Of a service's check, by its id; empty if there is none. The registry knows them, where one runs beside the store."""
         self._forwarder = forwarder
-        self.settler = Settler(env, front, forwarder, node)
-        front.settle = self.settler.settle
+        self.resolver = IntentResolver(env, front, forwarder, node)
+        front.settle = self.resolver.settle
 
     def members(self) -> dict[str, dict[str, str]]:
         """Their addresses by their names, as a catalogue of nodes has them."""
@@ -54,112 +54,116 @@ class Backend:
 
     # ---- commands
 
-    def command(self, service: KvService, kind: int, body: bytes, told: Callable[[Result | Refusal], None]) -> None:
+    def command(
+        self, service: KvService, kind: int, body: bytes, callback: Callable[[Result | HttpError], None]
+    ) -> None:
         """Send a command to the shard's leader. An invalid one is refused here."""
 
-        def attempt(one: Told[Result]) -> None:
+        def attempt(one: Callback[Result]) -> None:
             command = commands.pack_command(kind, body)
-            self._forwarder.submit(service, command, lambda status, answer: one(result_of(status, answer)))
+            self._forwarder.submit(service, command, lambda status, response: one(result_of(status, response)))
 
-        self._carry_out(service, kind, body, attempt, told)
+        self._execute(service, kind, body, attempt, callback)
 
-    def read_sequence(self, service: KvService, body: bytes, told: Told[Result]) -> None:
+    def read_sequence(self, service: KvService, body: bytes, callback: Callback[Result]) -> None:
         """Answer a SEQUENCE without writes from this member's data, as a linearizable read."""
-        self._carry_out(service, commands.SEQUENCE, body, lambda one: self._read(service, body, one), told)
+        self._execute(service, commands.SEQUENCE, body, lambda one: self._read(service, body, one), callback)
 
-    def _read(self, service: KvService, body: bytes, told: Told[Result], held_until: int = 0) -> None:
-        def look() -> None:
-            result: Result | Refusal
+    def _read(self, service: KvService, body: bytes, callback: Callback[Result], held_until: int = 0) -> None:
+        def reader() -> None:
+            result: Result | HttpError
             try:
                 result = unpack_result(service.machine.read_sequence(body))
             except Exception:
                 # a bug of ours ends this request, and nothing else
                 log.exception("a request failed")
-                result = Refusal(500, "Internal Server Error")
-            told(result)
+                result = HttpError(500, "Internal Server Error")
+            callback(result)
 
         def ready(fresh: bool) -> None:
             now = self.env.now()
             until = held_until or now + HOLD
             if fresh:
-                self.front.backlog.run(look)
+                self.front.backlog.run(reader)
             elif now < until:
-                self.env.call_at(now + PAUSE, lambda: self._read(service, body, told, until))
+                self.env.call_at(now + PAUSE, lambda: self._read(service, body, callback, until))
             else:
-                told(Refusal(500, NO_LEADER))
+                callback(HttpError(500, NO_LEADER))
 
         service.read(ready)
 
-    def _carry_out(self, service: KvService, kind: int, body: bytes, attempt: Attempt, told: Told[Result]) -> None:
+    def _execute(
+        self, service: KvService, kind: int, body: bytes, attempt: Attempt, callback: Callback[Result]
+    ) -> None:
         try:
             _, keys, _ = validation.check(commands.pack_command(kind, body))
         except RemoteProtocolError as error:
-            told(Refusal(400, str(error)))
+            callback(HttpError(400, str(error)))
             return
         if any(key.startswith(commands.RESERVED) for key in keys):
-            told(
-                Refusal(
+            callback(
+                HttpError(
                     403,
                     f"Permission denied: keys that begin with {commands.RESERVED.decode()} hold the decisions of transactions",
                 )
             )
             return
 
-        def answered(result: Result | Refusal) -> None:
+        def on_result(result: Result | HttpError) -> None:
             if isinstance(result, Result) and result.status == LOCKED:
-                self.settler.carry_out(service, kind, body, result, attempt, told)
+                self.resolver.carry_out(service, kind, body, result, attempt, callback)
             else:
-                told(result)
+                callback(result)
 
-        attempt(answered)
+        attempt(on_result)
 
-    def everywhere(self, kind: int, body: bytes, told: Callable[[bool | Refusal], None]) -> None:
+    def command_all_shards(self, kind: int, body: bytes, callback: Callable[[bool | HttpError], None]) -> None:
         """In every shard: True, or the first refusal."""
 
-        def ended(results: list[Result | Refusal]) -> None:
-            told(next((result for result in results if isinstance(result, Refusal)), True))
+        def ended(results: list[Result | HttpError]) -> None:
+            callback(next((result for result in results if isinstance(result, HttpError)), True))
 
         gather(self.front.shards.services, lambda service, one: self.command(service, kind, body, one), ended)
 
-    def keep_alive(self, lease: int, told: Callable[[bool | Refusal], None]) -> None:
+    def keep_alive(self, lease: int, callback: Callable[[bool | HttpError], None]) -> None:
         """In every shard: whether there is such a lease in all of them."""
 
-        def ask(service: KvService, one: Callable[[tuple[int, bytes]], None]) -> None:
+        def start(service: KvService, one: Callable[[tuple[int, bytes]], None]) -> None:
             self._forwarder.keep_alive(service, lease, lambda status, gone: one((status, gone)))
 
-        def ended(answers: list[tuple[int, bytes]]) -> None:
-            done = all(status == wire.DONE for status, _ in answers)
-            told(not any(gone for _, gone in answers) if done else Refusal(500, NO_LEADER))
+        def ended(responses: list[tuple[int, bytes]]) -> None:
+            done = all(status == wire.DONE for status, _ in responses)
+            callback(not any(gone for _, gone in responses) if done else HttpError(500, NO_LEADER))
 
-        gather(self.front.shards.services, ask, ended)
+        gather(self.front.shards.services, start, ended)
 
 
 def gather(
     services: Sequence[KvService],
-    ask: Callable[[KvService, Callable[[Value], None]], None],
-    told: Callable[[list[Value]], None],
+    start: Callable[[KvService, Callable[[Value], None]], None],
+    callback: Callable[[list[Value]], None],
 ) -> None:
     """Ask each of them, and tell all answers together."""
-    answers: list[Value] = []
+    responses: list[Value] = []
 
-    def one(answer: Value) -> None:
-        answers.append(answer)
-        if len(answers) == len(services):
-            told(answers)
+    def one(response: Value) -> None:
+        responses.append(response)
+        if len(responses) == len(services):
+            callback(responses)
 
     for service in services:
-        ask(service, one)
+        start(service, one)
 
 
-class KeyRead(BlockingRead):
+class KeyQuery(BlockingQuery):
     """Of the keys in a range. A decided transaction that changes them is carried out first."""
 
     def __init__(
-        self, backend: Backend, request: Request, start: bytes, end: bytes, look: Callable[[], Answer]
+        self, backend: KvBackend, request: Request, start: bytes, end: bytes, reader: Callable[[], QueryResult]
     ) -> None:
         """Raises Refusal."""
-        super().__init__(backend.env, request, look, None if end == start + b"\0" else backend.front.backlog)
-        self._settler = backend.settler
+        super().__init__(backend.env, request, reader, None if end == start + b"\0" else backend.front.backlog)
+        self._resolver = backend.resolver
         self._range = start, end
         self._services = backend.shards(start, end)
         self._revisions: list[int] = []
@@ -167,15 +171,15 @@ class KeyRead(BlockingRead):
         self._watches: list[tuple[KvService, Watch]] = []
         self._rounds = 0
 
-    def freshen(self, told: Callable[[bool], None], staleness: int = 0) -> None:
-        def ask(service: KvService, one: Callable[[bool], None]) -> None:
+    def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
+        def start(service: KvService, one: Callable[[bool], None]) -> None:
             service.read(one, staleness)
 
-        gather(self._services, ask, lambda fresh: told(all(fresh)))
+        gather(self._services, start, lambda fresh: callback(all(fresh)))
 
     def watch(self) -> None:
         for service, revision in zip(self._services, self._revisions, strict=True):
-            watch = Watch(*self._range, revision, self._told, lambda _: self.changed())
+            watch = Watch(*self._range, revision, self._on_changes, lambda _: self.changed())
             self._watches.append((service, watch))
             service.watch(watch)
 
@@ -184,7 +188,7 @@ class KeyRead(BlockingRead):
             service, watch = self._watches.pop()
             service.watches.remove(watch)
 
-    def _told(self, revision: int, changes: object) -> bool:
+    def _on_changes(self, revision: int, changes: object) -> bool:
         if changes:
             self.changed()
         return True
@@ -205,17 +209,17 @@ class KeyRead(BlockingRead):
             self.read()
 
     def read(self) -> None:
-        index, response = self.look()
+        index, response = self.reader()
         self._revisions = [service.machine.store.revision for service in self._services]
         intents = self._intents()
         if not intents:
             self.found(index, response)
             return
 
-        def settled(finished: bool | Refusal) -> None:
+        def settled(finished: bool | HttpError) -> None:
             if self.over:
                 return
-            if isinstance(finished, Refusal):
+            if isinstance(finished, HttpError):
                 self.respond(finished.response())
             elif not finished:
                 # decided after the look, if at all: what was there before is right
@@ -226,4 +230,4 @@ class KeyRead(BlockingRead):
             else:
                 self.respond(locked([intent for _, intent in intents]).response())
 
-        self._settler.settle(intents, settled)
+        self._resolver.settle(intents, settled)

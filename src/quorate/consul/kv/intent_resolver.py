@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from quorate.common.environment import Environment
-from quorate.consul.errors import NO_LEADER, Refusal
+from quorate.consul.errors import NO_LEADER, HttpError
 from quorate.consul.kv.forwarder import Forwarder
 from quorate.errors import RemoteProtocolError
 from quorate.kv.protocol import commands, intent_resolver, wire
@@ -17,12 +17,12 @@ from quorate.kv.store.intents import Intent
 WAIT_SECONDS = 2.0
 """For transactions that hold the keys of a write."""
 Value = TypeVar("Value")
-Told = Callable[[Value | Refusal], None]
-Attempt = Callable[[Told[Result]], None]
+Callback = Callable[[Value | HttpError], None]
+Attempt = Callable[[Callback[Result]], None]
 """Tries a client's command once."""
 
 
-class Settler:
+class IntentResolver:
     def __init__(self, env: Environment, front: KvServer, forwarder: Forwarder, by: str) -> None:
         self._env = env
         self._front = front
@@ -30,19 +30,19 @@ class Settler:
         self.by = by
 
     def carry_out(
-        self, service: KvService, kind: int, body: bytes, first: Result, again: Attempt, told: Told[Result]
+        self, service: KvService, kind: int, body: bytes, first: Result, again: Attempt, callback: Callback[Result]
     ) -> None:
         """Try a command again that transactions blocked. ``first``: its first result, which names them."""
 
-        def ended(result: Result | Refusal) -> None:
+        def ended(result: Result | HttpError) -> None:
             if isinstance(result, Result) and result.status == commands.LOCKED:
                 result = locked(result.lockers)
-            told(result)
+            callback(result)
 
         work = intent_resolver.execute(kind, body, service.replica.group, WAIT_SECONDS, first=first)
         self.run(work, ended, again=again)
 
-    def settle(self, found: Sequence[tuple[KvService, Intent]], told: Told[bool]) -> None:
+    def settle(self, found: Sequence[tuple[KvService, Intent]], callback: Callback[bool]) -> None:
         """Finish the transactions that are decided; tell whether there was one."""
 
         def all_of_them() -> Work[bool]:
@@ -51,32 +51,34 @@ class Settler:
                 finished = (yield from intent_resolver.settle(intent, service.replica.group, self.by)) or finished
             return finished
 
-        self.run(all_of_them(), told)
+        self.run(all_of_them(), callback)
 
-    def run(self, work: Work[Value], told: Told[Value], answer: object = None, again: Attempt | None = None) -> None:
+    def run(
+        self, work: Work[Value], callback: Callback[Value], response: object = None, again: Attempt | None = None
+    ) -> None:
         """Tell the work's result, or the refusal that ended it. ``again``: tries the work's own command."""
         while True:
             try:
-                step = work.send(answer)
+                step = work.send(response)
             except StopIteration as end:
-                told(end.value)
+                callback(end.value)
                 return
             except RemoteProtocolError as error:
-                told(Refusal(500, str(error)))
+                callback(HttpError(500, str(error)))
                 return
             if not isinstance(step, intent_resolver.Clock):
                 break
-            answer = self._env.wall_ms() / 1000
+            response = self._env.wall_ms() / 1000
 
-        def done(answer: object) -> None:
-            if isinstance(answer, Refusal):
+        def done(response: object) -> None:
+            if isinstance(response, HttpError):
                 work.close()
-                told(answer)
+                callback(response)
             else:
-                self.run(work, told, answer, again)
+                self.run(work, callback, response, again)
 
         if isinstance(step, Get):
-            self._look(step.key, done)
+            self._read_key(step.key, done)
         elif isinstance(step, Settle):
             self.run(intent_resolver.settle(step.locker, step.group, self.by), done)
         elif isinstance(step, Submit) and step.own and again is not None:
@@ -91,25 +93,25 @@ class Settler:
             assert isinstance(step, Pause)
             self._env.call_at(self._env.now() + int(step.seconds * 1e9), lambda: done(None))
 
-    def _look(self, key: bytes, done: Callable[[object], None]) -> None:
+    def _read_key(self, key: bytes, done: Callable[[object], None]) -> None:
         service = self._front.shards.of_key(key)
 
         def ready(fresh: bool) -> None:
-            done(service.machine.store.current.get(key) if fresh else Refusal(500, NO_LEADER))
+            done(service.machine.store.current.get(key) if fresh else HttpError(500, NO_LEADER))
 
         service.read(ready)
 
 
-def locked(lockers: Sequence[Locker]) -> Refusal:
+def locked(lockers: Sequence[Locker]) -> HttpError:
     names = ", ".join(dict.fromkeys(locker.transaction for locker in lockers[:5]))
-    return Refusal(500, f"keys are locked by transaction {names}, which is not decided yet")
+    return HttpError(500, f"keys are locked by transaction {names}, which is not decided yet")
 
 
-def result_of(status: int, body: bytes) -> Result | Refusal:
+def result_of(status: int, body: bytes) -> Result | HttpError:
     if status == wire.DONE:
         return unpack_result(body)
     if status == wire.REFUSED:
-        return Refusal(400, body.decode("utf-8", "replace"))
+        return HttpError(400, body.decode("utf-8", "replace"))
     if status == wire.UNKNOWN:
-        return Refusal(500, "rpc error making call: leadership lost while committing log")
-    return Refusal(500, NO_LEADER)
+        return HttpError(500, "rpc error making call: leadership lost while committing log")
+    return HttpError(500, NO_LEADER)

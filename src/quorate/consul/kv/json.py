@@ -7,14 +7,14 @@ from random import Random
 from typing import Any
 from uuid import UUID
 
-from quorate.consul.errors import Refusal
+from quorate.consul.errors import HttpError
 from quorate.consul.http.responses import JSON, headers
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.items import StoredItem
 from quorate.kv.store.state_machine import CHOSEN_ELSEWHERE, StoredLease
 from quorate.net.http.message import Response
 
-BEHAVIOURS = {"release": commands.RELEASE_LOCKS, "delete": commands.DELETE_LOCKED}
+BEHAVIORS = {"release": commands.RELEASE_LOCKS, "delete": commands.DELETE_LOCKED}
 PUT_OPTIONS = commands.KEEP_LEASE | commands.KEEP_EQUAL
 """For each put: a key that is written again with the same value keeps its index, and blocking reads go on waiting."""
 ID_SIZE = 36
@@ -26,34 +26,34 @@ SESSION_FIELDS = ("ID", "Name", "Node", "LockDelay", "Behavior", "TTL", "NodeChe
 _NULL = '"Value":null'
 
 
-def named(key: bytes) -> str:
+def key_name(key: bytes) -> str:
     """The key as Consul's clients have it, and as rules name it."""
     return key.decode("utf-8", "replace")
 
 
-def item_shape(item: StoredItem, leases: dict[int, StoredLease], *, value: bool = True) -> dict[str, Any]:
-    shape: dict[str, Any] = {
+def item_json(item: StoredItem, leases: dict[int, StoredLease], *, value: bool = True) -> dict[str, Any]:
+    entry: dict[str, Any] = {
         "LockIndex": item.lock_index,
-        "Key": named(item.key),
+        "Key": key_name(item.key),
         "Flags": item.flags,
         # an empty value is null, as Go encodes bytes that are not there
         "Value": b64encode(item.value).decode() if value and item.value else None,
     }
     holder = leases.get(item.holder)
     if holder is not None:
-        shape["Session"] = session_id(holder)
-    shape["CreateIndex"] = item.created
-    shape["ModifyIndex"] = item.modified
-    return shape
+        entry["Session"] = session_id(holder)
+    entry["CreateIndex"] = item.created
+    entry["ModifyIndex"] = item.modified
+    return entry
 
 
-def items_answer(
+def items_response(
     items: Iterable[tuple[StoredItem, dict[int, StoredLease]]], index: int, leaderless_ms: int
 ) -> Response:
     """The items, each with its shard's leases. Base64 needs no escapes, so large values skip the JSON encoder."""
     pieces: list[bytes] = []
     for item, leases in items:
-        before, gap, after = json.dumps(item_shape(item, leases, value=False), separators=(",", ":")).partition(_NULL)
+        before, gap, after = json.dumps(item_json(item, leases, value=False), separators=(",", ":")).partition(_NULL)
         pieces.append(b"," if pieces else b"[")
         if item.value:
             pieces += (before.encode(), b'"Value":"', b64encode(item.value), b'"', after.encode())
@@ -76,7 +76,7 @@ def lease_of(session: str) -> int:
     """The lease behind a session's id; NO_LEASE if the text is not an id."""
     try:
         return known_lease_of(session)
-    except Refusal:
+    except HttpError:
         return NO_LEASE
 
 
@@ -87,7 +87,7 @@ def known_lease_of(session: str) -> int:
     except ValueError:
         number = None
     if number is None:
-        raise Refusal(500, NO_ID)
+        raise HttpError(500, NO_ID)
     return number if number >= CHOSEN_ELSEWHERE else NO_LEASE
 
 
@@ -106,7 +106,7 @@ def session_id(lease: StoredLease) -> str:
     return str(UUID(int=lease.id) if meta is None else meta["ID"])
 
 
-def session_shape(lease: StoredLease) -> dict[str, Any]:
+def session_json(lease: StoredLease) -> dict[str, Any]:
     meta = session_meta(lease)
     assert meta is not None
     return {

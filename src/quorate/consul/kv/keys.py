@@ -3,13 +3,13 @@
 from functools import partial
 from urllib.parse import urlencode
 
-from quorate.consul.acl.resolver import Rights, denied
-from quorate.consul.errors import Refusal
-from quorate.consul.http.blocking_query import Answer
+from quorate.consul.acl.resolver import Authorizer, denied
+from quorate.consul.errors import HttpError
+from quorate.consul.http.blocking_query import QueryResult
 from quorate.consul.http.parameters import has, number
-from quorate.consul.http.responses import answer, headers, later
-from quorate.consul.kv.backend import Backend, KeyRead
-from quorate.consul.kv.json import PUT_OPTIONS, items_answer, known_lease_of, lease_of, named
+from quorate.consul.http.responses import headers, json_response, respond_later
+from quorate.consul.kv.backend import KeyQuery, KvBackend
+from quorate.consul.kv.json import PUT_OPTIONS, items_response, key_name, known_lease_of, lease_of
 from quorate.kv.client.records import prefix_end
 from quorate.kv.protocol import commands
 from quorate.kv.protocol.commands import Condition, Write
@@ -23,15 +23,15 @@ _RAW = (("X-Content-Type-Options", "nosniff"), ("Content-Security-Policy", "sand
 """A browser must not run a value as a page."""
 
 
-class KvFamily:
-    def __init__(self, backend: Backend) -> None:
+class KvEndpoint:
+    def __init__(self, backend: KvBackend) -> None:
         self._backend = backend
 
     def __call__(self, request: Request, rest: str) -> Response | Pending:
         """Raises Refusal."""
         key = rest.encode()
         if len(key) > commands.KEY_MAX:
-            raise Refusal(400, f"Key is too long: {len(key)} bytes, expected at most {commands.KEY_MAX}")
+            raise HttpError(400, f"Key is too long: {len(key)} bytes, expected at most {commands.KEY_MAX}")
         if request.method == "GET":
             return self._get(request, key)
         if request.method == "PUT":
@@ -41,28 +41,28 @@ class KvFamily:
     # ---- reads
 
     def _get(self, request: Request, key: bytes) -> Pending:
-        rights: Rights = request.rights
+        authorizer: Authorizer = request.authorizer
         if has(request, "recurse") or has(request, "keys"):
             end = prefix_end(key) if key else b""
             keys_only = has(request, "keys")
             # Consul's first spelling was the second one
             separator = (request.argument("separator") or request.argument("seperator") or "").encode()
-            return KeyRead(
-                self._backend, request, key, end, lambda: self._prefix(key, end, keys_only, separator, rights)
+            return KeyQuery(
+                self._backend, request, key, end, lambda: self._prefix(key, end, keys_only, separator, authorizer)
             ).start()
         if not key:
-            raise Refusal(400, "Missing key name")
-        rights.need("key", named(key))
+            raise HttpError(400, "Missing key name")
+        authorizer.require("key", key_name(key))
         raw = has(request, "raw")
 
-        def look() -> Answer:
+        def reader() -> QueryResult:
             index, make = self._key(key, raw)
             # a token may lose its rights while its client waits
-            return index, lambda: make() if rights.may("key", named(key)) else denied().response()
+            return index, lambda: make() if authorizer.allows("key", key_name(key)) else denied().response()
 
-        return KeyRead(self._backend, request, key, key + b"\0", look).start()
+        return KeyQuery(self._backend, request, key, key + b"\0", reader).start()
 
-    def _key(self, key: bytes, raw: bool) -> Answer:
+    def _key(self, key: bytes, raw: bool) -> QueryResult:
         service = self._backend.front.shards.of_key(key)
         machine = service.machine
         item = machine.store.current.get(key)
@@ -73,20 +73,22 @@ class KvFamily:
             return item.modified, lambda: Response(
                 200, item.value, "text/plain", (*headers(item.modified, service.leaderless_ms), *_RAW)
             )
-        return item.modified, lambda: items_answer([(item, machine.leases)], item.modified, service.leaderless_ms)
+        return item.modified, lambda: items_response([(item, machine.leases)], item.modified, service.leaderless_ms)
 
-    def _prefix(self, start: bytes, end: bytes, keys_only: bool, separator: bytes, rights: Rights) -> Answer:
+    def _prefix(
+        self, start: bytes, end: bytes, keys_only: bool, separator: bytes, authorizer: Authorizer
+    ) -> QueryResult:
         """Over all shards that the prefix lies in. The index is the sum of theirs, so that it grows with each of them."""
         index = leaderless_ms = 0
         found: list[tuple[StoredItem, KvService]] = []
         # so that nobody looks at the rules for each of many keys
-        all_seen = rights.may_all("key", named(start))
+        all_seen = authorizer.allows_prefix("key", key_name(start))
         for service in self._backend.shards(start, end):
             store = service.machine.store
             items, _ = store.range(start, end, store.revision, 0)
             if overlaps_decisions(start, end):
                 items = [item for item in items if not item.key.startswith(commands.RESERVED)]
-            found += [(item, service) for item in items if all_seen or rights.may("key", named(item.key))]
+            found += [(item, service) for item in items if all_seen or authorizer.allows("key", key_name(item.key))]
             newest = max((item.modified for item in items), default=0)
             changed = store.changed_after(start, end, newest)
             index += changed.modified if changed is not None else newest or store.revision
@@ -96,8 +98,10 @@ class KvFamily:
         if not found and not (keys_only and not start):
             return index, lambda: Response(404, b"", headers=headers(index, leaderless_ms))
         if keys_only:
-            return index, lambda: answer(_keys([item.key for item, _ in found], start, separator), index, leaderless_ms)
-        return index, lambda: items_answer(
+            return index, lambda: json_response(
+                _keys([item.key for item, _ in found], start, separator), index, leaderless_ms
+            )
+        return index, lambda: items_response(
             [(item, service.machine.leases) for item, service in found], index, leaderless_ms
         )
 
@@ -105,15 +109,15 @@ class KvFamily:
 
     def _put(self, request: Request, key: bytes) -> Pending:
         if not key:
-            raise Refusal(400, "Missing key name")
-        request.rights.need("key", named(key), write=True)
+            raise HttpError(400, "Missing key name")
+        request.authorizer.require("key", key_name(key), write=True)
         _no_conflict(request, "cas", "acquire", "release")
         flags, cas = number(request, "flags") or 0, number(request, "cas")
         acquire, release = request.argument("acquire"), request.argument("release")
         session = acquire if acquire is not None else release
         if session is not None:
             if not session:
-                raise Refusal(500, "missing session")
+                raise HttpError(500, "missing session")
             if acquire is not None:
                 write = Write(commands.ACQUIRE, key, request.body, lease=known_lease_of(session), flags=flags)
             else:
@@ -126,12 +130,12 @@ class KvFamily:
     def _delete(self, request: Request, key: bytes) -> Pending:
         _no_conflict(request, "recurse", "cas")
         if has(request, "recurse"):
-            if not request.rights.may_all("key", named(key), write=True):
+            if not request.authorizer.allows_prefix("key", key_name(key), write=True):
                 raise denied()
             return self._delete_tree(key)
         if not key:
-            raise Refusal(400, "Missing key name")
-        request.rights.need("key", named(key), write=True)
+            raise HttpError(400, "Missing key name")
+        request.authorizer.require("key", key_name(key), write=True)
         cas = number(request, "cas")
         if cas is None:
             return self._write(key, [], Write(commands.DELETE, key))
@@ -140,23 +144,25 @@ class KvFamily:
     def _delete_tree(self, key: bytes) -> Pending:
         end = prefix_end(key) if key else b""
         body = commands.commit_body([], [Write(commands.DELETE_RANGE, key, end)])
-        return later(partial(self._backend.everywhere, commands.COMMIT, body), lambda results: answer(True))
+        return respond_later(
+            partial(self._backend.command_all_shards, commands.COMMIT, body), lambda results: json_response(True)
+        )
 
     def _write(self, key: bytes, conditions: list[Condition], write: Write, session: str = "") -> Pending:
         def respond(result: Result) -> Response:
             if result.status == commands.NO_LEASE:
-                raise Refusal(500, f'invalid session "{session}"')
-            return answer(result.status != commands.CONFLICT)
+                raise HttpError(500, f'invalid session "{session}"')
+            return json_response(result.status != commands.CONFLICT)
 
         service = self._backend.front.shards.of_key(key)
         body = commands.commit_body(conditions, [write])
-        return later(partial(self._backend.command, service, commands.COMMIT, body), respond)
+        return respond_later(partial(self._backend.command, service, commands.COMMIT, body), respond)
 
 
 def _no_conflict(request: Request, *names: str) -> None:
     """At most one of these can be given. Raises Refusal."""
     if sum(has(request, name) for name in names) > 1:
-        raise Refusal(400, f"Conflicting flags: {urlencode(sorted(request.query))}")
+        raise HttpError(400, f"Conflicting flags: {urlencode(sorted(request.query))}")
 
 
 def _keys(keys: list[bytes], prefix: bytes, separator: bytes) -> list[str]:
@@ -167,4 +173,4 @@ def _keys(keys: list[bytes], prefix: bytes, separator: bytes) -> list[str]:
             at = key.find(separator, len(prefix))
             cut.append(key if at < 0 else key[: at + len(separator)])
         keys = list(dict.fromkeys(cut))
-    return [named(key) for key in keys]
+    return [key_name(key) for key in keys]

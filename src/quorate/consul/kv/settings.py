@@ -7,7 +7,7 @@ They are the table ``[kv.consul]`` of a node's file:
     txn_max_req_len = 524288      # bytes of the body of a transaction; never less than kv_max_value_size
 """
 
-from quorate.common.go_duration import duration
+from quorate.common.go_duration import parse_duration
 from quorate.common.toml import Table
 from quorate.errors import ConfigError
 from quorate.kv.protocol import commands
@@ -37,7 +37,7 @@ def load(table: Table) -> ConsulSettings:
     """Raises ConfigError, which names the file and the key."""
     text = table.text("session_ttl_min", "10s")
     try:
-        ttl_min = duration(text)
+        ttl_min = parse_duration(text)
     except ValueError:
         ttl_min = -1
     if not 0 <= ttl_min <= TTL_MAX:

@@ -9,12 +9,12 @@ from base64 import b64decode
 from functools import partial
 from typing import Any, NamedTuple
 
-from quorate.consul.acl.resolver import DENIED, Rights
-from quorate.consul.errors import Refusal
+from quorate.consul.acl.resolver import DENIED, Authorizer
+from quorate.consul.errors import HttpError
 from quorate.consul.http.go_json import Fields, decode, of_kind
-from quorate.consul.http.responses import answer, later
-from quorate.consul.kv.backend import Backend
-from quorate.consul.kv.json import ID_SIZE, NO_ID, PUT_OPTIONS, item_shape, lease_of, named, session_id
+from quorate.consul.http.responses import json_response, respond_later
+from quorate.consul.kv.backend import KvBackend
+from quorate.consul.kv.json import ID_SIZE, NO_ID, PUT_OPTIONS, item_json, key_name, lease_of, session_id
 from quorate.consul.kv.settings import ConsulSettings
 from quorate.errors import RemoteProtocolError
 from quorate.kv.client.records import prefix_end
@@ -29,7 +29,7 @@ OPERATIONS_MAX = 128
 """As in newer versions of Consul; 1.8 takes 64. Vault sends so many, with get-or-empty, to learn what the server can do."""
 READS = frozenset(("get", "get-or-empty", "get-tree", "check-index", "check-session", "check-not-exists"))
 VERBS = READS | {"set", "cas", "lock", "unlock", "delete", "delete-cas", "delete-tree"}
-_WRONG = "Failed to parse body"
+_PARSE_FAILED = "Failed to parse body"
 _FIELDS = frozenset(("verb", "key", "value", "flags", "index", "session", "namespace", "partition"))
 _READ_ONLY = {"Index": 0, "LastContact": 0, "KnownLeader": True, "ConsistencyLevel": ""}
 """Further fields of Consul's answer to a transaction that only reads."""
@@ -46,8 +46,8 @@ class _Operation(NamedTuple):
     reads: bool
 
 
-class TxnFamily:
-    def __init__(self, backend: Backend, settings: ConsulSettings) -> None:
+class TxnEndpoint:
+    def __init__(self, backend: KvBackend, settings: ConsulSettings) -> None:
         self._backend = backend
         self._value_max = settings.kv_max_value_size
 
@@ -56,8 +56,8 @@ class TxnFamily:
         operations = _parse(request.body, self._value_max)
         only_reads = all(operation.verb not in VERBS - READS for operation in operations)
 
-        def told_as(results: object, errors: object) -> Response:
-            response = answer(
+        def txn_response(results: object, errors: object) -> Response:
+            response = json_response(
                 {"Results": results, "Errors": errors, **(_READ_ONLY if only_reads else {})},
                 status=409 if errors else 200,
             )
@@ -71,60 +71,60 @@ class TxnFamily:
             if not operation.key and operation.verb != "delete-tree"
         ]
         if missing:
-            return told_as(None, missing)
+            return txn_response(None, missing)
         forbidden = [
             {"OpIndex": at, "What": DENIED[1]}
             for at, operation in enumerate(operations)
-            if not _allowed(operation, request.rights)
+            if not _allowed(operation, request.authorizer)
         ]
         if forbidden:
-            return told_as(None, forbidden)
+            return txn_response(None, forbidden)
         if not operations:
-            return told_as([], None)
+            return txn_response([], None)
         body = commands.sequence_body([operation.body for operation in operations])
         try:
             _, keys, ranges = validation.check(commands.pack_command(commands.SEQUENCE, body))
         except RemoteProtocolError as error:
-            raise Refusal(400, str(error)) from None
+            raise HttpError(400, str(error)) from None
         service = self._backend.front.shards.of_keys(keys, ranges)
         if service is None:
-            raise Refusal(400, "the keys are in several shards, and a transaction of this interface is of one")
+            raise HttpError(400, "the keys are in several shards, and a transaction of this interface is of one")
 
         def respond(result: Result) -> Response:
             machine = service.machine
             if result.status == commands.TOO_LARGE:
-                raise Refusal(413, commands.MESSAGES[result.status])
+                raise HttpError(413, commands.MESSAGES[result.status])
             if result.status == commands.CONFLICT:
-                return told_as(None, _errors(operations, result, machine))
-            return told_as(_results(operations, result, machine, request.rights), None)
+                return txn_response(None, _errors(operations, result, machine))
+            return txn_response(_results(operations, result, machine, request.authorizer), None)
 
         if only_reads:
-            return later(partial(self._backend.read_sequence, service, body), respond)
-        return later(partial(self._backend.command, service, commands.SEQUENCE, body), respond)
+            return respond_later(partial(self._backend.read_sequence, service, body), respond)
+        return respond_later(partial(self._backend.command, service, commands.SEQUENCE, body), respond)
 
 
-def _allowed(operation: _Operation, rights: Rights) -> bool:
+def _allowed(operation: _Operation, authorizer: Authorizer) -> bool:
     """What must not be read is left out of the results: reads fail no transaction."""
-    verb, key = operation.verb, named(operation.key)
+    verb, key = operation.verb, key_name(operation.key)
     if verb == "delete-tree":
-        return rights.may_all("key", key, write=True)
+        return authorizer.allows_prefix("key", key, write=True)
     # as in Consul, whoever asks that a key does not exist has to be allowed to make it
     changes = verb not in READS or verb == "check-not-exists"
-    return (verb in READS and not verb.startswith("check-")) or rights.may("key", key, write=changes)
+    return (verb in READS and not verb.startswith("check-")) or authorizer.allows("key", key, write=changes)
 
 
 def _parse(body: bytes, value_max: int) -> list[_Operation]:
-    operations = decode(body, _WRONG, list)
+    operations = decode(body, _PARSE_FAILED, list)
     if len(operations) > OPERATIONS_MAX:
-        raise Refusal(413, f"Transaction contains too many operations ({len(operations)} > {OPERATIONS_MAX})")
+        raise HttpError(413, f"Transaction contains too many operations ({len(operations)} > {OPERATIONS_MAX})")
     found = []
     for at, operation in enumerate(operations):
-        where = f"{_WRONG}: operation {at}"
+        where = f"{_PARSE_FAILED}: operation {at}"
         kinds = {name.lower(): value for name, value in of_kind(operation, where, dict).items() if value is not None}
         if kinds.keys() - {"kv"}:
-            raise Refusal(400, f"{where}: only KV operations are supported")
+            raise HttpError(400, f"{where}: only KV operations are supported")
         if "kv" in kinds:
-            found.append(_operation(Fields(of_kind(kinds["kv"], where, dict), _WRONG, "KVTxnOp.KV"), value_max))
+            found.append(_operation(Fields(of_kind(kinds["kv"], where, dict), _PARSE_FAILED, "KVTxnOp.KV"), value_max))
     return found
 
 
@@ -136,9 +136,9 @@ def _operation(given: Fields, value_max: int) -> _Operation:
     try:
         value = b64decode(given.text("Value"), validate=True)
     except ValueError:
-        raise Refusal(400, f"{_WRONG}: illegal base64 data in the value of key {json.dumps(name)}") from None
+        raise HttpError(400, f"{_PARSE_FAILED}: illegal base64 data in the value of key {json.dumps(name)}") from None
     if len(value) > value_max:
-        raise Refusal(413, f"Value for key {json.dumps(name)} is too large ({len(value)} > {value_max} bytes)")
+        raise HttpError(413, f"Value for key {json.dumps(name)} is too large ({len(value)} > {value_max} bytes)")
     conditions: list[Condition] = []
     writes: list[Write] = []
     reads: list[Read] = [(key, None)]
@@ -199,12 +199,12 @@ def _errors(operations: list[_Operation], result: Result, machine: KvStateMachin
             what = f'failed to lock key "{operation.key.decode()}" due to lock delay'
             delayed.append({"OpIndex": found.part, "What": what})
         else:
-            others.append({"OpIndex": found.part, "What": _what(operation, found, machine)})
+            others.append({"OpIndex": found.part, "What": _error_text(operation, found, machine)})
     # Consul checks delays first, and tells nothing else if there is one
     return delayed or others
 
 
-def _what(operation: _Operation, found: KeyConflict, machine: KvStateMachine) -> str:
+def _error_text(operation: _Operation, found: KeyConflict, machine: KvStateMachine) -> str:
     verb, session = operation.verb, operation.session
     key = operation.key.decode()
     if verb not in VERBS:
@@ -226,19 +226,19 @@ def _what(operation: _Operation, found: KeyConflict, machine: KvStateMachine) ->
 
 
 def _results(
-    operations: list[_Operation], result: Result, machine: KvStateMachine, rights: Rights
+    operations: list[_Operation], result: Result, machine: KvStateMachine, authorizer: Authorizer
 ) -> list[dict[str, Any]]:
-    shapes: list[dict[str, Any]] = []
+    entries: list[dict[str, Any]] = []
     reads = iter(result.items)
     for operation in operations:
         if operation.reads:
             items = next(reads)
             if not items and operation.verb == "get-or-empty":
                 items = [StoredItem(operation.key, b"", 0, 0, 0)]
-            shapes += [
-                {"KV": item_shape(item, machine.leases, value=operation.verb.startswith("get"))}
+            entries += [
+                {"KV": item_json(item, machine.leases, value=operation.verb.startswith("get"))}
                 for item in items
-                if (not rights.limited or rights.may("key", named(item.key)))
+                if (not authorizer.restricted or authorizer.allows("key", key_name(item.key)))
                 and not item.key.startswith(commands.RESERVED)
             ]
-    return shapes
+    return entries

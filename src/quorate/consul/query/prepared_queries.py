@@ -6,24 +6,24 @@ from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
-from quorate.common.go_duration import duration
-from quorate.consul.acl.resolver import HIDDEN, OPEN, Access, Rights, denied
+from quorate.common.go_duration import parse_duration
+from quorate.consul.acl.resolver import ACLS_DISABLED, HIDDEN, AclResolver, Authorizer, denied
 from quorate.consul.catalog import acl_filter
-from quorate.consul.catalog.backend import PLACE, Backend, packed
+from quorate.consul.catalog.backend import INTERNAL_PREFIX, CatalogBackend, encode_json
 from quorate.consul.catalog.blocking_queries import read_list
-from quorate.consul.catalog.json import Shape, checks_of, health_shape, node_checks
+from quorate.consul.catalog.json import JsonObject, checks_of, health_json, node_checks
 from quorate.consul.catalog.query_params import has_meta
-from quorate.consul.errors import DECODE_FAILED, Refusal
+from quorate.consul.errors import DECODE_FAILED, HttpError
 from quorate.consul.http.go_json import Fields, decode
 from quorate.consul.http.parameters import has
-from quorate.consul.http.responses import DATACENTER, answer
-from quorate.consul.query.templates import KIND, BadTemplate, rendered
+from quorate.consul.http.responses import DATACENTER, json_response
+from quorate.consul.query.templates import KIND, TemplateError, render
 from quorate.net.http.message import Pending, Request, Response
 from quorate.registry.catalog.records import CRITICAL, PASSING, Instance, Node
 from quorate.registry.catalog.writer import RECORD_MAX
-from quorate.registry.registry import Done, Refused
+from quorate.registry.registry import Done, EditRejectedError
 
-QUERIES: Final = f"{PLACE}queries"
+QUERIES: Final = f"{INTERNAL_PREFIX}queries"
 _EXECUTE, _EXPLAIN = "/execute", "/explain"
 _NOT_FOUND: Final = (404, "Query not found")
 _GONE: Final = "Cannot modify non-existent prepared query: '{}'"
@@ -35,110 +35,118 @@ _TEMPLATE_MAX: Final = 16 << 10
 """Bytes: a template can repeat a name for each few of them."""
 _UNNAMED_MAX: Final = RECORD_MAX // 2
 """Bytes of all queries without a name. They need no right, so they must leave room for the others."""
-Told = Callable[[str], None]
+SessionCallback = Callable[[str], None]
 """Called with what is wrong, "" for nothing."""
 _FIELDS: Final = ("id", "name", "session", "token", "template", "service", "dns", "createindex", "modifyindex")
 
 
-class QueryFamily:
+class QueryEndpoints:
     """``all`` and ``one`` are endpoints. ``access``: knows the tokens that queries are kept with."""
 
-    def __init__(self, backend: Backend, access: Access = OPEN) -> None:
+    def __init__(self, backend: CatalogBackend, access: AclResolver = ACLS_DISABLED) -> None:
         self._backend = backend
         self._access = access
-        self.look_up: Callable[[str, Told], None] = lambda session, told: told(_NO_SESSIONS)
+        self.check_session: Callable[[str, SessionCallback], None] = lambda session, callback: callback(_NO_SESSIONS)
         """Tells whether there is a session. The store knows them, where one runs beside the registry."""
 
-    def all(self, request: Request, rest: str) -> Response | Pending:
+    def collection(self, request: Request, rest: str) -> Response | Pending:
         """Raises Refusal."""
         if request.method == "POST":
             return self._create(request)
 
-        def look() -> tuple[int, Callable[[], bytes]]:
+        def reader() -> tuple[int, Callable[[], bytes]]:
             found = self._known()
-            return self._backend.catalogue.index_of_node(QUERIES), lambda: packed([found[id_] for id_ in sorted(found)])
+            return self._backend.catalog.index_of_node(QUERIES), lambda: encode_json(
+                [found[id_] for id_ in sorted(found)]
+            )
 
-        return read_list(self._backend, request, None, look, _readable)
+        return read_list(self._backend, request, None, reader, _readable)
 
-    def one(self, request: Request, rest: str) -> Response | Pending:
+    def by_id(self, request: Request, rest: str) -> Response | Pending:
         """By its id, or, to be executed or explained, by its name. Raises Refusal."""
         for end, call in ((_EXECUTE, self._execute), (_EXPLAIN, self._explain)):
             if rest.endswith(end):
                 if request.method != "GET":
-                    raise Refusal(405, f"method {request.method} not allowed")
+                    raise HttpError(405, f"method {request.method} not allowed")
                 return call(request, rest.removesuffix(end))
         changes = request.method != "GET"
         if len(rest) != _ID_SIZE:
-            raise Refusal(500, f"Prepared Query lookup failed: {_NO_ID}" if changes else _NO_ID)
+            raise HttpError(500, f"Prepared Query lookup failed: {_NO_ID}" if changes else _NO_ID)
         found = self._known().get(rest)
         if found is None and changes:
-            raise Refusal(500, _GONE.format(rest))
+            raise HttpError(500, _GONE.format(rest))
         if found is None:
-            raise Refusal(*_NOT_FOUND)
-        _need(request.rights, found, write=changes)
+            raise HttpError(*_NOT_FOUND)
+        _require(request.authorizer, found, write=changes)
         if not changes:
-            return self._answer(request, [_shown(request.rights, found)])
+            return self._respond(request, [_redacted(request.authorizer, found)])
         if request.method == "DELETE":
             return self._change(rest, None, lambda: Response(200))
-        query = _parsed(request.body)
-        _need(request.rights, query, write=True)
+        query = _parse(request.body)
+        _require(request.authorizer, query, write=True)
         _check(query)
         return self._change(rest, query, lambda: Response(200))
 
     # ---- what is kept
 
-    def _known(self) -> dict[str, Shape]:
+    def _known(self) -> dict[str, JsonObject]:
         """By their ids."""
-        place = self._backend.catalogue.nodes().get(QUERIES)
-        return {} if place is None else _of(place)
+        place = self._backend.catalog.nodes().get(QUERIES)
+        return {} if place is None else _queries_in(place)
 
     def _create(self, request: Request) -> Pending:
-        query = _parsed(request.body)
+        query = _parse(request.body)
         if query["ID"]:
-            raise Refusal(500, "ID must be empty when creating a new prepared query")
-        _need(request.rights, query, write=True)
+            raise HttpError(500, "ID must be empty when creating a new prepared query")
+        _require(request.authorizer, query, write=True)
         _check(query)
         id_ = str(UUID(bytes=self._backend.env.secret(16), version=4))
-        return self._change(id_, query, lambda: answer({"ID": id_}), changed=False)
+        return self._change(id_, query, lambda: json_response({"ID": id_}), changed=False)
 
     def _change(
-        self, id_: str, query: Shape | None, response: Callable[[], Response], *, changed: bool = True
+        self, id_: str, query: JsonObject | None, response: Callable[[], Response], *, changed: bool = True
     ) -> Pending:
         """``query``: None to delete it. ``changed``: there has to be one already."""
 
-        def edit(wrong: str, before: Node | None) -> Node:
-            """``wrong``: with the session."""
+        def edit(error_text: str, before: Node | None) -> Node:
+            """``error_text``: with the session."""
             place = before or Node(QUERIES)
-            if changed and id_ not in _of(place):
-                raise Refused(_GONE.format(id_))
-            others = {known: found for known, found in _of(place).items() if known != id_}
+            if changed and id_ not in _queries_in(place):
+                raise EditRejectedError(_GONE.format(id_))
+            others = {known: found for known, found in _queries_in(place).items() if known != id_}
             if query is None:
                 return place._replace(extra={"queries": others})
             if query["Name"] and any(found["Name"] == query["Name"] for found in others.values()):
-                raise Refused(f"name '{query['Name']}' aliases an existing query name")
-            if wrong:
-                raise Refused(wrong)
+                raise EditRejectedError(f"name '{query['Name']}' aliases an existing query name")
+            if error_text:
+                raise EditRejectedError(error_text)
             index = max((found["ModifyIndex"] for found in others.values()), default=place.modified) + 1
-            old = _of(place).get(id_, {"CreateIndex": index, "ModifyIndex": index})
+            old = _queries_in(place).get(id_, {"CreateIndex": index, "ModifyIndex": index})
             same = {**query, "ID": id_, "CreateIndex": old["CreateIndex"], "ModifyIndex": old["ModifyIndex"]}
             new = same if same == old else {**same, "ModifyIndex": max(index, old["ModifyIndex"])}
             queries = {**others, id_: new}
-            size = 0 if _has_name(new) else len(packed({at: one for at, one in queries.items() if not _has_name(one)}))
+            size = (
+                0
+                if _has_name(new)
+                else len(encode_json({at: one for at, one in queries.items() if not _has_name(one)}))
+            )
             if size > _UNNAMED_MAX:
-                raise Refused(f"the queries without a Name would take {size} bytes, expected at most {_UNNAMED_MAX}")
+                raise EditRejectedError(
+                    f"the queries without a Name would take {size} bytes, expected at most {_UNNAMED_MAX}"
+                )
             return place._replace(extra={"queries": queries})
 
-        def ask(done: Done) -> None:
-            def change(wrong: str) -> None:
-                self._backend.registry.change_node(QUERIES, partial(edit, wrong), done)
+        def start(done: Done) -> None:
+            def change(error_text: str) -> None:
+                self._backend.registry.change_node(QUERIES, partial(edit, error_text), done)
 
             session = "" if query is None else query["Session"]
             if session:
-                self.look_up(session, change)
+                self.check_session(session, change)
             else:
                 change("")
 
-        return self._backend.write(ask, response)
+        return self._backend.write(start, response)
 
     # ---- sessions
 
@@ -151,65 +159,65 @@ class QueryFamily:
 
         def edit(before: Node | None) -> Node:
             place = before or Node(QUERIES)
-            left = {id_: query for id_, query in _of(place).items() if over.get(id_) != query["Session"]}
+            left = {id_: query for id_, query in _queries_in(place).items() if over.get(id_) != query["Session"]}
             return place._replace(extra={"queries": left})
 
-        self._backend.registry.change_node(QUERIES, edit, lambda problem: None)
+        self._backend.registry.change_node(QUERIES, edit, lambda error: None)
 
     # ---- execution
 
-    def _resolved(self, name: str) -> tuple[Shape, Shape]:
+    def _resolved(self, name: str) -> tuple[JsonObject, JsonObject]:
         """The query that a name or an id means, as it is kept and as it is for that name. Raises Refusal."""
         if len(name) > _NAME_MAX:
-            raise Refusal(*_NOT_FOUND)
+            raise HttpError(*_NOT_FOUND)
         known = self._known()
         found = known.get(name) or next((one for one in known.values() if one["Name"] == name and not _is_template(one)), None)  # fmt: skip
         if found is None:
             fitting = [one for one in known.values() if _is_template(one) and name.startswith(one["Name"])]
             if not fitting:
-                raise Refusal(*_NOT_FOUND)
+                raise HttpError(*_NOT_FOUND)
             found = max(fitting, key=lambda one: len(one["Name"]))
         if not _is_template(found):
             return found, found
         try:
-            return found, rendered(found, name)
-        except BadTemplate as error:
-            raise Refusal(500, str(error)) from None
+            return found, render(found, name)
+        except TemplateError as error:
+            raise HttpError(500, str(error)) from None
 
     def _explain(self, request: Request, name: str) -> Response:
         found, query = self._resolved(name)
-        if request.rights.limited and not _readable(request.rights, [found]):
+        if request.authorizer.restricted and not _readable(request.authorizer, [found]):
             raise denied()
-        return self._answer(request, {"Query": _shown(request.rights, query), **_meta(request)})
+        return self._respond(request, {"Query": _redacted(request.authorizer, query), **_meta(request)})
 
     def _execute(self, request: Request, name: str) -> Response:
         limit = _limit(request)
         _, query = self._resolved(name)
         service = query["Service"]
-        rights = self._access.of(query["Token"]) if query["Token"] else request.rights
+        authorizer = self._access.resolve(query["Token"]) if query["Token"] else request.authorizer
         proxies = request.argument("connect") == "true"
         found = [] if proxies else self._instances(service)
-        nodes = [_without_empty_tags(health_shape(one, self._backend.node_of(one))) for one in found]
-        if rights.limited:
-            nodes = acl_filter.instances(rights, nodes)
+        nodes = [_without_empty_tags(health_json(one, self._backend.node_of(one))) for one in found]
+        if authorizer.restricted:
+            nodes = acl_filter.instances(authorizer, nodes)
         self._backend.env.random.shuffle(nodes)
         result = {"Service": service["Service"], "Nodes": nodes[:limit] if limit else nodes, "DNS": query["DNS"]}
-        return self._answer(request, {**result, "Datacenter": DATACENTER, "Failovers": 0, **_meta(request)})
+        return self._respond(request, {**result, "Datacenter": DATACENTER, "Failovers": 0, **_meta(request)})
 
-    def find(self, name: str, rights: Rights) -> tuple[list[Instance], int]:
-        """What a question for the query's name finds, and for how many seconds the answer is good. ``rights``: of who asks. Raises Refusal."""
+    def find(self, name: str, authorizer: Authorizer) -> tuple[list[Instance], int]:
+        """What a question for the query's name finds, and for how many seconds the answer is good. ``authorizer``: of who asks. Raises Refusal."""
         _, query = self._resolved(name)
         if query["Token"]:
-            rights = self._access.of(query["Token"])
+            authorizer = self._access.resolve(query["Token"])
         found = [
             one
             for one in self._instances(query["Service"])
-            if rights.may("service", one.service) and rights.may("node", one.node)
+            if authorizer.allows("service", one.service) and authorizer.allows("node", one.node)
         ]
         ttl = query["DNS"]["TTL"]
-        return found, duration(ttl) // 10**9 if ttl else 0
+        return found, parse_duration(ttl) // 10**9 if ttl else 0
 
-    def _instances(self, service: Shape) -> list[Instance]:
+    def _instances(self, service: JsonObject) -> list[Instance]:
         backend = self._backend
         tags = [tag.lower() for tag in service["Tags"] or []]
         ignored = service["IgnoreCheckIDs"] or []
@@ -228,43 +236,43 @@ class QueryFamily:
                 found.append(instance)
         return found
 
-    def _answer(self, request: Request, value: object) -> Response:
-        response = answer(value, 1)
+    def _respond(self, request: Request, value: object) -> Response:
+        response = json_response(value, 1)
         mode = _meta(request)["ConsistencyLevel"]
         response.headers = (*response.headers, ("X-Consul-Effective-Consistency", str(mode)))
         return response
 
 
-def _of(place: Node) -> dict[str, Shape]:
+def _queries_in(place: Node) -> dict[str, JsonObject]:
     found = place.extra.get("queries")
     return found if isinstance(found, dict) else {}
 
 
-def _is_template(query: Shape) -> bool:
+def _is_template(query: JsonObject) -> bool:
     return bool(query["Template"]["Type"])
 
 
-def _has_name(query: Shape) -> bool:
+def _has_name(query: JsonObject) -> bool:
     """Rules can name it. The id of any other is a secret that its session's client knows."""
     return bool(query["Name"]) or _is_template(query)
 
 
-def _need(rights: Rights, query: Shape, *, write: bool = False) -> None:
+def _require(authorizer: Authorizer, query: JsonObject, *, write: bool = False) -> None:
     """Raises Refusal."""
     if _has_name(query):
-        rights.need("query", query["Name"], write=write)
+        authorizer.require("query", query["Name"], write=write)
 
 
-def _shown(rights: Rights, query: Shape) -> Shape:
+def _redacted(authorizer: Authorizer, query: JsonObject) -> JsonObject:
     """Without the token that others have left in it."""
-    return {**query, "Token": HIDDEN} if rights.limited and query["Token"] else query
+    return {**query, "Token": HIDDEN} if authorizer.restricted and query["Token"] else query
 
 
-def _readable(rights: Rights, found: list[Any]) -> list[Any]:
-    return [_shown(rights, one) for one in found if _has_name(one) and rights.may("query", one["Name"])]
+def _readable(authorizer: Authorizer, found: list[Any]) -> list[Any]:
+    return [_redacted(authorizer, one) for one in found if _has_name(one) and authorizer.allows("query", one["Name"])]
 
 
-def _meta(request: Request) -> Shape:
+def _meta(request: Request) -> JsonObject:
     mode = "stale" if has(request, "stale") else "consistent" if has(request, "consistent") else "leader"
     return {"Index": 0, "LastContact": 0, "KnownLeader": True, "ConsistencyLevel": mode}
 
@@ -273,21 +281,21 @@ def _limit(request: Request) -> int:
     """0 for none. Raises Refusal."""
     text = request.argument("limit") or "0"
     if not re.fullmatch("[+-]?[0-9]{1,18}", text):
-        raise Refusal(500, f'Bad limit: strconv.Atoi: parsing "{text}": invalid syntax')
+        raise HttpError(500, f'Bad limit: strconv.Atoi: parsing "{text}": invalid syntax')
     return max(int(text), 0)
 
 
-def _without_empty_tags(shape: Shape) -> Shape:
+def _without_empty_tags(entry: JsonObject) -> JsonObject:
     """Here Consul has null for them."""
-    service = {**shape["Service"], "Tags": shape["Service"]["Tags"] or None}
-    checks = [{**check, "ServiceTags": check["ServiceTags"] or None} for check in shape["Checks"]]
-    return {**shape, "Service": service, "Checks": checks}
+    service = {**entry["Service"], "Tags": entry["Service"]["Tags"] or None}
+    checks = [{**check, "ServiceTags": check["ServiceTags"] or None} for check in entry["Checks"]]
+    return {**entry, "Service": service, "Checks": checks}
 
 
 # ---- definitions
 
 
-def _parsed(body: bytes) -> Shape:
+def _parse(body: bytes) -> JsonObject:
     """Raises Refusal."""
     given = Fields(decode(body, DECODE_FAILED, dict), DECODE_FAILED)
     given.only(_FIELDS)
@@ -323,34 +331,36 @@ def _texts(given: Fields, name: str) -> list[str] | None:
     return given.texts(name) if given.value(name) is not None else None
 
 
-def _check(query: Shape) -> None:
+def _check(query: JsonObject) -> None:
     """Raises Refusal."""
-    wrong = "Invalid prepared query: "
+    error_text = "Invalid prepared query: "
     if not query["Name"] and not query["Template"]["Type"] and not query["Session"]:
-        raise Refusal(500, f"{wrong}Must be bound to a session")
+        raise HttpError(500, f"{error_text}Must be bound to a session")
     if not query["Service"]["Service"]:
-        raise Refusal(500, f"{wrong}Must provide a Service name to query")
+        raise HttpError(500, f"{error_text}Must provide a Service name to query")
     nearest = query["Service"]["Failover"]["NearestN"]
     if nearest < 0:
-        raise Refusal(500, f"{wrong}Bad NearestN '{nearest}', must be >= 0")
+        raise HttpError(500, f"{error_text}Bad NearestN '{nearest}', must be >= 0")
     ttl = query["DNS"]["TTL"]
     try:
-        time = duration(ttl) if ttl else 0
+        time = parse_duration(ttl) if ttl else 0
     except ValueError as error:
-        raise Refusal(500, f"{wrong}Bad DNS TTL '{ttl}': {error}") from None
+        raise HttpError(500, f"{error_text}Bad DNS TTL '{ttl}': {error}") from None
     if time < 0:
-        raise Refusal(500, f"{wrong}DNS TTL '{time}', must be >=0")
+        raise HttpError(500, f"{error_text}DNS TTL '{time}', must be >=0")
     kind = query["Template"]["Type"]
     if kind not in ("", KIND):
-        raise Refusal(500, f"failed compiling template: Bad Template.Type '{kind}'")
-    size = len(packed(query["Service"])) if kind else 0
+        raise HttpError(500, f"failed compiling template: Bad Template.Type '{kind}'")
+    size = len(encode_json(query["Service"])) if kind else 0
     if size > _TEMPLATE_MAX:
-        raise Refusal(500, f"failed compiling template: Service has {size} bytes, expected at most {_TEMPLATE_MAX}")
+        raise HttpError(500, f"failed compiling template: Service has {size} bytes, expected at most {_TEMPLATE_MAX}")
     if kind:
         length = len(query["Name"])
         if length > _NAME_MAX:
-            raise Refusal(500, f"failed compiling template: Name has {length} characters, expected at most {_NAME_MAX}")
+            raise HttpError(
+                500, f"failed compiling template: Name has {length} characters, expected at most {_NAME_MAX}"
+            )
         try:
-            rendered(query, query["Name"])
-        except BadTemplate as error:
-            raise Refusal(500, f"failed compiling template: {error}") from None
+            render(query, query["Name"])
+        except TemplateError as error:
+            raise HttpError(500, f"failed compiling template: {error}") from None

@@ -22,11 +22,11 @@ _GROUPS_MAX: Final = 32
 _INSTRUCTIONS_MAX: Final = 4000
 
 
-class BadTemplate(ValueError):
+class TemplateError(ValueError):
     """The text is Consul's own, except for our limits."""
 
 
-def rendered(query: Mapping[str, Any], name: str) -> dict[str, Any]:
+def render(query: Mapping[str, Any], name: str) -> dict[str, Any]:
     """The query for ``name``. Raises BadTemplate."""
     template, prefix = query["Template"], query["Name"]
     groups: list[str] = _groups(template["Regexp"], name)
@@ -52,18 +52,18 @@ def rendered(query: Mapping[str, Any], name: str) -> dict[str, Any]:
             raise ValueError(f"1:3: unknown function called: {called[1]}")
         raise ValueError(f"1:3: unknown variable accessed: {expression}")
 
-    service = _filled(query["Service"], "Service", value)
+    service = _interpolate(query["Service"], "Service", value)
     if template["RemoveEmptyTags"]:
         service["Tags"] = [tag for tag in service["Tags"] or [] if tag.strip()]
     return {**query, "Service": service}
 
 
-def _filled(found: Any, where: str, value: Callable[[str], str]) -> Any:
+def _interpolate(found: Any, where: str, value: Callable[[str], str]) -> Any:
     """With all texts in it rendered. Raises BadTemplate."""
     if isinstance(found, dict):
-        return {key: _filled(item, f"{where}.{key}", value) for key, item in found.items()}
+        return {key: _interpolate(item, f"{where}.{key}", value) for key, item in found.items()}
     if isinstance(found, list):
-        return [_filled(item, f"{where}[{at}]", value) for at, item in enumerate(found)]
+        return [_interpolate(item, f"{where}[{at}]", value) for at, item in enumerate(found)]
     if not isinstance(found, str):
         return found
 
@@ -71,11 +71,11 @@ def _filled(found: Any, where: str, value: Callable[[str], str]) -> Any:
         if match[0] == "$${":
             return "${"
         if match[1] is None or not match[1].strip():
-            raise BadTemplate(f"Bad format '{found}' in {where}: parse error: syntax error")
+            raise TemplateError(f"Bad format '{found}' in {where}: parse error: syntax error")
         try:
             return value(match[1].strip())
         except ValueError as error:
-            raise BadTemplate(f"Bad evaluation for '{found}' in {where}: {error}") from None
+            raise TemplateError(f"Bad evaluation for '{found}' in {where}: {error}") from None
 
     return _PART.sub(part, found)
 
@@ -87,7 +87,7 @@ def _groups(pattern: str, name: str) -> list[str]:
     try:
         regex = Regex(pattern, max_length=_LENGTH_MAX, max_groups=_GROUPS_MAX, max_instructions=_INSTRUCTIONS_MAX)
     except RegexLimitError as error:
-        raise BadTemplate(f"Bad Regexp: Template.Regexp {error}") from None
+        raise TemplateError(f"Bad Regexp: Template.Regexp {error}") from None
     except RegexError as error:
-        raise BadTemplate(f"Bad Regexp: error parsing regexp: {error}") from None
+        raise TemplateError(f"Bad Regexp: error parsing regexp: {error}") from None
     return regex.submatches(name)

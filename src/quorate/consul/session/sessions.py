@@ -10,19 +10,19 @@ from functools import partial
 from typing import Any
 
 from quorate.common.environment import Environment
-from quorate.common.go_duration import duration, go_duration
-from quorate.consul.acl.resolver import Rights, denied
-from quorate.consul.errors import DECODE_FAILED, Refusal
-from quorate.consul.http.blocking_query import Answer, BlockingRead
+from quorate.common.go_duration import format_duration, parse_duration
+from quorate.consul.acl.resolver import Authorizer, denied
+from quorate.consul.errors import DECODE_FAILED, HttpError
+from quorate.consul.http.blocking_query import BlockingQuery, QueryResult
 from quorate.consul.http.go_json import Fields, decode
-from quorate.consul.http.responses import answer, later
-from quorate.consul.kv.backend import Backend
+from quorate.consul.http.responses import json_response, respond_later
+from quorate.consul.kv.backend import KvBackend
 from quorate.consul.kv.json import (
-    BEHAVIOURS,
+    BEHAVIORS,
     known_lease_of,
     new_session_id,
+    session_json,
     session_meta,
-    session_shape,
     sessions_of,
 )
 from quorate.consul.kv.settings import TTL_MAX, ConsulSettings
@@ -31,7 +31,7 @@ from quorate.kv.server.service import KvService
 from quorate.kv.store.state_machine import StoredLease
 from quorate.net.http.message import Pending, Request, Response
 
-LIFE = 2
+TTL_MULTIPLIER = 2
 """A session without renewals ends after so many TTLs."""
 _DELAY_DEFAULT, _DELAY_MAX = 15 * 10**9, 60 * 10**9
 CRITICAL = "critical"
@@ -39,10 +39,10 @@ NODE_CHECK = "serfHealth"
 """The only check that every node has: the node is reachable."""
 
 
-class SessionFamily:
+class SessionEndpoints:
     """Its methods are endpoints."""
 
-    def __init__(self, backend: Backend, settings: ConsulSettings) -> None:
+    def __init__(self, backend: KvBackend, settings: ConsulSettings) -> None:
         self._backend = backend
         self._settings = settings
 
@@ -51,89 +51,95 @@ class SessionFamily:
     def create(self, request: Request, rest: str) -> Pending:
         wanted = Fields(decode(request.body, DECODE_FAILED, dict) if request.body else {}, DECODE_FAILED)
         id_, lease = new_session_id(self._backend.env.random)
-        behaviour = wanted.text("Behavior") or "release"
+        behavior = wanted.text("Behavior") or "release"
         lock_delay = _lock_delay(wanted)
         meta = {
             "ID": id_,
             "Name": wanted.text("Name"),
             "Node": wanted.text("Node", self._backend.agent),
             "LockDelay": lock_delay,
-            "Behavior": behaviour,
+            "Behavior": behavior,
             "TTL": wanted.text("TTL"),
             **_checks(wanted, self._backend.check_status),
         }
         if not meta["Node"]:
-            raise Refusal(500, "Must provide Node")
-        request.rights.need("session", meta["Node"], write=True)
-        if behaviour not in BEHAVIOURS:
-            raise Refusal(500, f"Invalid Behavior setting '{behaviour}'")
+            raise HttpError(500, "Must provide Node")
+        request.authorizer.require("session", meta["Node"], write=True)
+        if behavior not in BEHAVIORS:
+            raise HttpError(500, f"Invalid Behavior setting '{behavior}'")
         ttl = self._ttl(wanted.text("TTL"))
         if meta["Node"] != self._backend.agent and meta["Node"] not in self._backend.members():
-            raise Refusal(500, "Missing node registration")
+            raise HttpError(500, "Missing node registration")
         body = commands.grant_lease_body(
             lease,
-            LIFE * ttl // 1_000_000,
-            BEHAVIOURS[behaviour],
+            TTL_MULTIPLIER * ttl // 1_000_000,
+            BEHAVIORS[behavior],
             min(lock_delay, _DELAY_MAX) // 1_000_000,
             json.dumps(meta, separators=(",", ":")).encode(),
         )
         if len(body) > commands.GRANT.size + commands.META_MAX:
             size = len(body) - commands.GRANT.size
-            raise Refusal(
+            raise HttpError(
                 400, f"{DECODE_FAILED}: session too large: {size} bytes, expected at most {commands.META_MAX}"
             )
-        return later(partial(self._backend.everywhere, commands.GRANT_LEASE, body), lambda results: answer({"ID": id_}))
+        return respond_later(
+            partial(self._backend.command_all_shards, commands.GRANT_LEASE, body),
+            lambda results: json_response({"ID": id_}),
+        )
 
     def _ttl(self, text: str) -> int:
         if not text:
             return 0
         try:
-            ttl = duration(text)
+            ttl = parse_duration(text)
         except ValueError as error:
-            raise Refusal(500, f"Session TTL '{text}' invalid: {error}") from None
+            raise HttpError(500, f"Session TTL '{text}' invalid: {error}") from None
         least = self._settings.session_ttl_min
         if ttl and not least <= ttl <= TTL_MAX:
-            raise Refusal(
-                500, f"Invalid Session TTL '{ttl}', must be between [{go_duration(least)}={go_duration(TTL_MAX)}]"
+            raise HttpError(
+                500,
+                f"Invalid Session TTL '{ttl}', must be between [{format_duration(least)}={format_duration(TTL_MAX)}]",
             )
         return ttl
 
     def destroy(self, request: Request, rest: str) -> Pending:
-        lease = known_lease_of(_given(rest))
-        self._need_to_write(request.rights, lease)
+        lease = known_lease_of(_require_id(rest))
+        self._need_to_write(request.authorizer, lease)
         body = commands.numbers_body([lease])
-        return later(partial(self._backend.everywhere, commands.REVOKE_LEASES, body), lambda results: answer(True))
+        return respond_later(
+            partial(self._backend.command_all_shards, commands.REVOKE_LEASES, body), lambda results: json_response(True)
+        )
 
     def renew(self, request: Request, rest: str) -> Pending:
-        lease = known_lease_of(_given(rest))
-        self._need_to_write(request.rights, lease)
+        lease = known_lease_of(_require_id(rest))
+        self._need_to_write(request.authorizer, lease)
 
         def respond(there: bool) -> Response:
             found = self._backend.front.shards.services[0].machine.leases.get(lease)
             if not there or found is None or session_meta(found) is None:
-                raise Refusal(404, f"Session id '{rest}' not found")
-            return answer([session_shape(found)])
+                raise HttpError(404, f"Session id '{rest}' not found")
+            return json_response([session_json(found)])
 
-        return later(partial(self._backend.keep_alive, lease), respond)
+        return respond_later(partial(self._backend.keep_alive, lease), respond)
 
-    def _need_to_write(self, rights: Rights, number: int) -> None:
+    def _need_to_write(self, authorizer: Authorizer, number: int) -> None:
         """Raises Refusal. One that this member does not know has no node that a rule could name: it takes the right to all sessions."""
-        if rights.may_all("session", write=True):
+        if authorizer.allows_prefix("session", write=True):
             return
         lease = self._backend.front.shards.services[0].machine.leases.get(number)
         meta = None if lease is None else session_meta(lease)
-        if meta is None or not rights.may("session", str(meta.get("Node")), write=True):
+        if meta is None or not authorizer.allows("session", str(meta.get("Node")), write=True):
             raise denied()
 
     # ---- reads
 
     def info(self, request: Request, rest: str) -> Pending:
-        wanted = known_lease_of(_given(rest))
+        wanted = known_lease_of(_require_id(rest))
         return self._show(request, lambda lease: lease.id == wanted)
 
     def node(self, request: Request, rest: str) -> Pending:
         if not rest:
-            raise Refusal(400, "Missing node name")
+            raise HttpError(400, "Missing node name")
         return self._show(request, lambda lease: (session_meta(lease) or {}).get("Node") == rest)
 
     def list(self, request: Request, rest: str) -> Pending:
@@ -141,29 +147,31 @@ class SessionFamily:
 
     def _show(self, request: Request, wanted: Callable[[StoredLease], bool]) -> Pending:
         service = self._backend.front.shards.services[0]
-        rights = request.rights
+        authorizer = request.authorizer
 
         def shown(lease: StoredLease) -> bool:
             return wanted(lease) and (
-                not rights.limited or rights.may("session", str((session_meta(lease) or {}).get("Node")))
+                not authorizer.restricted or authorizer.allows("session", str((session_meta(lease) or {}).get("Node")))
             )
 
-        def look() -> Answer:
+        def reader() -> QueryResult:
             machine = service.machine
             found = sessions_of(lease for lease in machine.leases.values() if shown(lease))
             index = max(machine.lease_revision, 1)
-            return index, lambda: answer([session_shape(lease) for lease in found], index, service.leaderless_ms)
+            return index, lambda: json_response([session_json(lease) for lease in found], index, service.leaderless_ms)
 
-        return _SessionRead(self._backend.env, request, service, look).start()
+        return _SessionQuery(self._backend.env, request, service, reader).start()
 
 
-class _SessionRead(BlockingRead):
-    def __init__(self, env: Environment, request: Request, service: KvService, look: Callable[[], Answer]) -> None:
-        super().__init__(env, request, look)
+class _SessionQuery(BlockingQuery):
+    def __init__(
+        self, env: Environment, request: Request, service: KvService, reader: Callable[[], QueryResult]
+    ) -> None:
+        super().__init__(env, request, reader)
         self._service = service
 
-    def freshen(self, told: Callable[[bool], None], staleness: int = 0) -> None:
-        self._service.read(told, staleness)
+    def sync_read(self, callback: Callable[[bool], None], staleness: int = 0) -> None:
+        self._service.read(callback, staleness)
 
     def watch(self) -> None:
         self._service.lease_waiters[self] = self.changed
@@ -172,9 +180,9 @@ class _SessionRead(BlockingRead):
         self._service.lease_waiters.pop(self, None)
 
 
-def _given(session: str) -> str:
+def _require_id(session: str) -> str:
     if not session:
-        raise Refusal(400, "Missing session")
+        raise HttpError(400, "Missing session")
     return session
 
 
@@ -190,9 +198,9 @@ def _checks(wanted: Fields, status_of: Callable[[str], str]) -> dict[str, object
     for check in checks_of(found):
         status = status_of(check)
         if not status:
-            raise Refusal(500, f"Missing check '{check}' registration")
+            raise HttpError(500, f"Missing check '{check}' registration")
         if status == CRITICAL:
-            raise Refusal(500, f"Check '{check}' is in critical state")
+            raise HttpError(500, f"Check '{check}' is in critical state")
     return found
 
 
@@ -209,9 +217,9 @@ def _lock_delay(wanted: Fields) -> int:
         return _DELAY_DEFAULT
     if isinstance(given, str):
         try:
-            delay = duration(given)
+            delay = parse_duration(given)
         except ValueError as error:
-            raise Refusal(400, f"{DECODE_FAILED}: {error}") from None
+            raise HttpError(400, f"{DECODE_FAILED}: {error}") from None
     elif type(given) in (int, float) and abs(given) < 1 << 63:
         delay = int(given)
     else:

@@ -25,11 +25,11 @@ class Request:
     """One whole request. A HEAD request arrives as GET; its answer's body is left out on the wire.
 
     ``path`` is percent-decoded and has no query; ``query`` holds the pairs in their order, ``headers`` lower-case names.
-    ``rights``: what its client may do, for routers that know of such. They set it, or it is not there.
+    ``authorizer``: what its client may do, for routers that know of such. They set it, or it is not there.
     """
 
-    __slots__ = ("_first", "body", "headers", "method", "path", "peer", "query", "rights")
-    rights: Any
+    __slots__ = ("_first", "authorizer", "body", "headers", "method", "path", "peer", "query")
+    authorizer: Any
 
     def __init__(
         self,
@@ -51,7 +51,7 @@ class Request:
     def with_query(self, query: list[tuple[str, str]]) -> "Request":
         """The same request with another query."""
         other = Request(self.method, self.path, query, self.headers, self.body, self.peer)
-        other.rights = self.rights
+        other.authorizer = self.authorizer
         return other
 
     def argument(self, name: str) -> str | None:

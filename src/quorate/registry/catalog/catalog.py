@@ -19,7 +19,7 @@ NodeListener = Callable[[str, Node | None, Node | None], None]
 
 
 class Watch:
-    """What ``Catalogue.watch`` returns."""
+    """What ``Catalog.watch`` returns."""
 
     __slots__ = ("_changed", "_place")
 
@@ -61,7 +61,7 @@ class Service:
         return sorted({tag for instance in self.instances for tag in instance.tags})
 
 
-class Catalogue:
+class Catalog:
     """Read by the faces; written by what follows the ensemble (``put`` to ``reached``)."""
 
     def __init__(self) -> None:

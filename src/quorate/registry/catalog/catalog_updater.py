@@ -3,35 +3,35 @@
 import logging
 from typing import Final
 
-from quorate.registry.catalog.catalog import Catalogue
-from quorate.registry.catalog.index_offset import Offset
+from quorate.registry.catalog.catalog import Catalog
+from quorate.registry.catalog.index_offset import IndexOffset
 from quorate.registry.catalog.members import Members
 from quorate.registry.catalog.records import (
-    BadRecord,
+    InvalidRecordError,
     Key,
     decode_name,
     split_instance_name,
     unpack_instance,
     unpack_node,
 )
-from quorate.registry.catalog.tree_cache import Found
+from quorate.registry.catalog.tree_cache import ChildData
 
 log = logging.getLogger(__name__)
 
-_COMPLAINTS_MAX: Final = 1000
+_WARNINGS_MAX: Final = 1000
 
 
-class Following:
-    def __init__(self, catalogue: Catalogue, members: Members, offset: Offset) -> None:
+class CatalogUpdater:
+    def __init__(self, catalog: Catalog, members: Members, offset: IndexOffset) -> None:
         self._offset = offset
-        self._catalogue = catalogue
+        self._catalog = catalog
         self._members = members
-        self._bad: set[str] = set()
+        self._failures: set[str] = set()
 
-    def found(self, found: list[Found], whole: bool) -> None:
+    def found(self, found: list[ChildData], whole: bool) -> None:
         """As ``Mirror`` tells it."""
-        catalogue = self._catalogue
-        catalogue.begin()
+        catalog = self._catalog
+        catalog.begin()
         self._offset.found(found, whole)
         parents = []
         instances: set[Key] = set()
@@ -55,29 +55,29 @@ class Following:
                 parents.append((name, node.zxid))
         if not whole:
             return
-        for key in [key for key, known in catalogue.all().items() if known.version >= 0 and key not in instances]:
-            catalogue.remove(key, 0)
-        for gone in [name for name, known in catalogue.nodes().items() if known.version >= 0 and name not in nodes]:
-            catalogue.remove_node(gone, 0)
+        for key in [key for key, known in catalog.all().items() if known.version >= 0 and key not in instances]:
+            catalog.remove(key, 0)
+        for gone in [name for name, known in catalog.nodes().items() if known.version >= 0 and name not in nodes]:
+            catalog.remove_node(gone, 0)
         for gone in [name for name in self._members.alive if name not in members]:
             self._members.found(gone, None)
         for service, zxid in parents:
-            catalogue.reached(zxid, service)
+            catalog.reached(zxid, service)
 
-    def _instance(self, key: Key, node: Found) -> None:
+    def _instance(self, key: Key, node: ChildData) -> None:
         stat = node.stat
         if stat is None:
-            self._catalogue.remove(key, node.zxid)
+            self._catalog.remove(key, node.zxid)
             return
         try:
             record = unpack_instance(node.data)
             if record.key != key:
-                raise BadRecord(f"the record is that of {record.key}")
-        except BadRecord as error:
-            self._complain(node.path, error)
-            self._catalogue.remove(key, node.zxid)
+                raise InvalidRecordError(f"the record is that of {record.key}")
+        except InvalidRecordError as error:
+            self._warn(node.path, error)
+            self._catalog.remove(key, node.zxid)
             return
-        self._catalogue.put(
+        self._catalog.put(
             record._replace(
                 created=stat.czxid,
                 modified=stat.mzxid,
@@ -87,20 +87,20 @@ class Following:
             )
         )
 
-    def _node(self, name: str, node: Found) -> None:
+    def _node(self, name: str, node: ChildData) -> None:
         stat = node.stat
         if stat is None:
-            self._catalogue.remove_node(name, node.zxid)
+            self._catalog.remove_node(name, node.zxid)
             return
         try:
             record = unpack_node(node.data)
             if record.name != name:
-                raise BadRecord(f"the record is that of {record.name}")
-        except BadRecord as error:
-            self._complain(node.path, error)
-            self._catalogue.remove_node(name, node.zxid)
+                raise InvalidRecordError(f"the record is that of {record.name}")
+        except InvalidRecordError as error:
+            self._warn(node.path, error)
+            self._catalog.remove_node(name, node.zxid)
             return
-        self._catalogue.put_node(
+        self._catalog.put_node(
             record._replace(
                 created=stat.czxid,
                 modified=stat.mzxid,
@@ -110,8 +110,8 @@ class Following:
             )
         )
 
-    def _complain(self, path: str, error: BadRecord) -> None:
+    def _warn(self, path: str, error: InvalidRecordError) -> None:
         """Once for each node."""
-        if path not in self._bad and len(self._bad) < _COMPLAINTS_MAX:
-            self._bad.add(path)
+        if path not in self._failures and len(self._failures) < _WARNINGS_MAX:
+            self._failures.add(path)
             log.warning("%s is left out: %s", path, error)

@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.registry.catalog.tree_cache import Found, Mirror
+from quorate.registry.catalog.tree_cache import ChildData, TreeCache
 from quorate.zookeeper.client import Client, Reply, UnsentError, WatchedEvent, requests
 from quorate.zookeeper.client.requests import Request
 from quorate.zookeeper.client.session import Done
@@ -42,7 +42,7 @@ class Ensemble:
     ) -> None:
         scheme, secret = ("sasl", credentials[5:]) if credentials.startswith("sasl:") else ("digest", credentials)
         known = [(scheme, secret.encode())] if secret else []
-        self.client = Client(env, servers, self._told, timeout_ms=SESSION_TIMEOUT_MS, credentials=known)
+        self.client = Client(env, servers, self._on_event, timeout_ms=SESSION_TIMEOUT_MS, credentials=known)
         self._own = own
         self._acl = _CLOSED if credentials else OPEN_ACL
         self.connected = False
@@ -55,20 +55,20 @@ class Ensemble:
         self._env = env
         self._opened = opened
         self._read = read
-        self._mirrors: list[Mirror] = []
+        self._caches: list[TreeCache] = []
         self._lost = env.now()
         self._fresh = -1
         """When the latest sync that was answered began, in nanoseconds."""
         self._syncing = False
-        self._freshened: list[Callable[[bool], None]] = []
+        self._sync_waiters: list[Callable[[bool], None]] = []
         """For the next sync."""
-        self._certain = False
+        self._quorum = False
         """The next sync has to be a write."""
         self._stopped: Callable[[], None] | None = None
 
-    def follow(self, root: str, tell: Callable[[list[Found], bool], None]) -> None:
-        """Have ``tell`` called as ``Mirror`` does. Before ``start``."""
-        self._mirrors.append(Mirror(root, self.client.ask, self._env.call_soon, tell, root == self._own))
+    def follow(self, root: str, listener: Callable[[list[ChildData], bool], None]) -> None:
+        """Have ``listener`` called as ``TreeCache`` does. Before ``start``."""
+        self._caches.append(TreeCache(root, self.client.ask, self._env.call_soon, listener, root == self._own))
 
     def start(self) -> None:
         self.client.start()
@@ -97,7 +97,7 @@ class Ensemble:
         if self._fresh < 0 or age > TRUST:
             return False
         if age > _SYNC_EVERY and not self._syncing:
-            self.freshen(lambda _: None)
+            self.sync_read(lambda _: None)
         return True
 
     def create(self, path: str, data: bytes = b"", *, ephemeral: bool = False, container: bool = False) -> Request:
@@ -105,17 +105,17 @@ class Ensemble:
         own = path == self._own or path.startswith(f"{self._own}/")
         return requests.create(path, data, self._acl if own else OPEN_ACL, ephemeral=ephemeral, container=container)
 
-    def ask(self, request: Request, done: Done) -> None:
+    def submit(self, request: Request, done: Done) -> None:
         """Raises Unsent."""
         self.client.ask(request, done)
 
     def behind(self, path: str) -> bool:
         """Whether the server has told of a change at ``path`` that was not found yet. ``after`` waits for it."""
-        return any(mirror.behind(path) for mirror in self._mirrors)
+        return any(cache.behind(path) for cache in self._caches)
 
     def after(self, done: Callable[[bool], None]) -> None:
         """Call ``done(True)`` once all that the server has told of until now was found; ``done(False)`` if the connection is lost before."""
-        left = len(self._mirrors)
+        left = len(self._caches)
         whole = True
 
         def one(seen: bool) -> None:
@@ -125,63 +125,63 @@ class Ensemble:
             if not left:
                 done(whole)
 
-        for mirror in self._mirrors:
-            mirror.after(one)
+        for cache in self._caches:
+            cache.after(one)
 
-    def freshen(self, told: Callable[[bool], None], staleness: int = 0, certain: bool = False) -> None:
-        """Call ``told`` once what was found is at most ``staleness`` nanoseconds old; with False if the ensemble cannot be asked.
+    def sync_read(self, callback: Callable[[bool], None], staleness: int = 0, quorum: bool = False) -> None:
+        """Call ``callback`` once what was found is at most ``staleness`` nanoseconds old; with False if the ensemble cannot be asked.
 
-        A leader answers a sync alone, and may have lost the ensemble without knowing it yet. ``certain``: a majority has to agree, which costs a write.
+        A leader answers a sync alone, and may have lost the ensemble without knowing it yet. ``quorum``: a majority has to agree, which costs a write.
         """
         if not self.loaded or not self.connected:
-            told(False)
+            callback(False)
         elif staleness and self._fresh >= 0 and self._env.now() - self._fresh <= staleness:
-            told(True)
+            callback(True)
         else:
-            self._freshened.append(told)
-            self._certain |= certain
+            self._sync_waiters.append(callback)
+            self._quorum |= quorum
             if not self._syncing:
                 # all that come in one turn share a sync
                 self._syncing = True
                 self._env.call_soon(self._sync)
 
     def _sync(self) -> None:
-        told, self._freshened = self._freshened, []
-        certain, self._certain = self._certain, False
+        callback, self._sync_waiters = self._sync_waiters, []
+        quorum, self._quorum = self._quorum, False
         began = self._env.now()
 
         def fresh(seen: bool) -> None:
             if seen:
                 self._fresh = began
-            for one in told:
+            for one in callback:
                 one(seen)
 
         def synced(reply: Reply) -> None:
-            self._syncing = bool(self._freshened)
+            self._syncing = bool(self._sync_waiters)
             if self._syncing:
                 self._sync()
-            if reply.code == 0 or (certain and not reply.unknown):
+            if reply.code == 0 or (quorum and not reply.unknown):
                 self.after(fresh)
             else:
                 fresh(False)
 
         try:
             # ZooKeeper commits operations that go together also if they change nothing, or fail
-            self.client.ask(requests.multi([requests.check("/")]) if certain else requests.sync("/"), synced)
+            self.client.ask(requests.multi([requests.check("/")]) if quorum else requests.sync("/"), synced)
         except UnsentError:
             self._syncing = False
             fresh(False)
 
-    def _told(self, event: WatchedEvent) -> None:
+    def _on_event(self, event: WatchedEvent) -> None:
         if event.type != Event.NONE:
-            for mirror in self._mirrors:
-                mirror.event(event)
+            for cache in self._caches:
+                cache.event(event)
         elif event.state == KeeperState.SYNC_CONNECTED:
             log.info("connected to the ensemble")
             self.connected = True
             self.rereading = self.loaded
-            for mirror in self._mirrors:
-                mirror.open()
+            for cache in self._caches:
+                cache.open()
             self._opened()
             self.after(self._all_read)
         elif event.state == KeeperState.DISCONNECTED:
@@ -190,8 +190,8 @@ class Ensemble:
             self.connected = False
             self._lost = self._env.now()
             self._env.call_at(self._lost + _GIVE_UP, self._give_up)
-            for mirror in self._mirrors:
-                mirror.close()
+            for cache in self._caches:
+                cache.close()
         elif event.state == KeeperState.CLOSED and self._stopped is not None:
             self._stopped()
 

@@ -8,7 +8,7 @@ from typing import Final
 from zlib import crc32
 
 from quorate.registry.catalog.ensemble import Ensemble
-from quorate.registry.catalog.tree_cache import Found
+from quorate.registry.catalog.tree_cache import ChildData
 from quorate.zookeeper.client import requests
 from quorate.zookeeper.client.requests import Request
 
@@ -29,7 +29,7 @@ class Guards:
         self._versions: dict[str, int] = {}
         """Of the guards and their folder, by path below the root."""
 
-    def found(self, found: list[Found], whole: bool) -> None:
+    def found(self, found: list[ChildData], whole: bool) -> None:
         """As ``Mirror`` tells it."""
         if whole:
             self._versions.clear()

@@ -7,9 +7,9 @@ difference to a znode, in decimal digits.
 import logging
 from typing import Final
 
-from quorate.registry.catalog.catalog import Catalogue
+from quorate.registry.catalog.catalog import Catalog
 from quorate.registry.catalog.ensemble import Ensemble
-from quorate.registry.catalog.tree_cache import Found
+from quorate.registry.catalog.tree_cache import ChildData
 from quorate.zookeeper.client import Reply, UnsentError, requests
 from quorate.zookeeper.protocol.constants import Code
 
@@ -19,37 +19,37 @@ _NAME: Final = "offset"
 _DIGITS_MAX: Final = 18
 
 
-class Offset:
-    def __init__(self, ensemble: Ensemble, catalogue: Catalogue, root: str) -> None:
+class IndexOffset:
+    def __init__(self, ensemble: Ensemble, catalog: Catalog, root: str) -> None:
         self._ensemble = ensemble
-        self._catalogue = catalogue
+        self._catalog = catalog
         self._path = f"{root}/{_NAME}"
         self._version: int | None = None
         """Of the znode; None while there is none."""
 
-    def found(self, found: list[Found], whole: bool) -> None:
+    def found(self, found: list[ChildData], whole: bool) -> None:
         """As ``Mirror`` tells it, before the catalogue gets the records."""
         node = next((node for node in found if node.path == _NAME), None)
         if node is not None and node.stat is not None:
             self._version = node.stat.version
             valid = node.data.isdigit() and len(node.data) <= _DIGITS_MAX
-            self._catalogue.shift(int(node.data) if valid else 0, node.zxid)
+            self._catalog.shift(int(node.data) if valid else 0, node.zxid)
         elif node is not None or whole:
             self._version = None
-            self._catalogue.shift(0, 0)
+            self._catalog.shift(0, 0)
 
     def settle(self) -> None:
         """Raise the offset if this member's index is ahead of the ensemble."""
         ensemble = self._ensemble
-        needed = self._catalogue.index - ensemble.client.session.last_zxid
-        if not ensemble.gave_up or ensemble.rereading or needed <= self._catalogue.offset:
+        needed = self._catalog.index - ensemble.client.session.last_zxid
+        if not ensemble.gave_up or ensemble.rereading or needed <= self._catalog.offset:
             return
         data = b"%d" % needed
         try:
             if self._version is None:
-                ensemble.ask(ensemble.create(self._path, data), self._written)
+                ensemble.submit(ensemble.create(self._path, data), self._written)
             else:
-                ensemble.ask(requests.set_data(self._path, data, self._version), self._written)
+                ensemble.submit(requests.set_data(self._path, data, self._version), self._written)
         except UnsentError:
             return  # the next connection begins anew
 

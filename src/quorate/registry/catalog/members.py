@@ -16,7 +16,7 @@ from quorate.zookeeper.protocol.constants import Code
 
 log = logging.getLogger(__name__)
 
-_AGAIN = 1000 * MILLISECOND
+_RETRY_DELAY = 1000 * MILLISECOND
 
 
 class Members:
@@ -36,7 +36,7 @@ class Members:
         self._changed = changed
         self._sessions: set[int] = set()
         """Those in which this process has made its node. One that was there before is of a process that is gone, for it had the same name."""
-        self._complained = False
+        self._conflict_logged = False
 
     def owner(self, record: Instance | Node) -> str:
         """The name of the member that looks after it; empty while none lives."""
@@ -72,48 +72,48 @@ class Members:
 
     def announce(self) -> None:
         """Make it, or see that it is there. Called for each connection, and when it is gone."""
-        self._ask(self._ensemble.create(self._path, self._address.encode(), ephemeral=True), self._created)
+        self._send(self._ensemble.create(self._path, self._address.encode(), ephemeral=True), self._created)
 
     def _created(self, reply: Reply) -> None:
         if reply.code == 0:
             self._sessions.add(self._ensemble.session)
-            self._complained = False
+            self._conflict_logged = False
         elif reply.code == Code.NO_NODE:
-            self._make_folder(self._folder)
+            self._create_parent(self._folder)
         elif reply.code == Code.NODE_EXISTS:
-            self._ask(requests.exists(self._path), self._looked)
+            self._send(requests.exists(self._path), self._on_exists)
         elif not reply.unknown:
             log.error("%s cannot be made: error %d", self._path, reply.code)
 
-    def _looked(self, reply: Reply) -> None:
+    def _on_exists(self, reply: Reply) -> None:
         if reply.code or reply.value is None:
-            self._later()
+            self._retry()
         elif reply.value.ephemeral_owner == self._ensemble.session:
             self._sessions.add(self._ensemble.session)
         elif self._sessions and reply.value.ephemeral_owner not in self._sessions:
-            if not self._complained:
-                self._complained = True
+            if not self._conflict_logged:
+                self._conflict_logged = True
                 log.error("another member of the registry has the name %s, expected one of its own for each", self.name)
-            self._later()
+            self._retry()
         else:
             again = self._ensemble.create(self._path, self._address.encode(), ephemeral=True)
             replace = requests.multi([requests.delete(self._path, reply.value.version), again])
-            self._ask(replace, lambda reply: self._later() if reply.code else self._created(reply))
+            self._send(replace, lambda reply: self._retry() if reply.code else self._created(reply))
 
-    def _make_folder(self, path: str) -> None:
+    def _create_parent(self, path: str) -> None:
         def made(reply: Reply) -> None:
             if reply.code == Code.NO_NODE:
-                self._make_folder(path.rpartition("/")[0])
+                self._create_parent(path.rpartition("/")[0])
             else:
-                self._later()
+                self._retry()
 
-        self._ask(self._ensemble.create(path, container=True), made)
+        self._send(self._ensemble.create(path, container=True), made)
 
-    def _later(self) -> None:
-        self._env.call_at(self._env.now() + (_AGAIN if self._complained else MILLISECOND), self.announce)
+    def _retry(self) -> None:
+        self._env.call_at(self._env.now() + (_RETRY_DELAY if self._conflict_logged else MILLISECOND), self.announce)
 
-    def _ask(self, request: requests.Request, done: Callable[[Reply], None]) -> None:
+    def _send(self, request: requests.Request, done: Callable[[Reply], None]) -> None:
         try:
-            self._ensemble.ask(request, done)
+            self._ensemble.submit(request, done)
         except UnsentError:
             return  # the next connection begins anew

@@ -33,7 +33,7 @@ NEVER: Final = -1
 _VERSION: Final = 1
 
 
-class BadRecord(QuorateError):
+class InvalidRecordError(QuorateError):
     """A znode that holds no record of ours."""
 
 
@@ -231,9 +231,9 @@ def _loaded(
         missing = [name for name in needed if name not in record]
         _verify(kind, record)
     except (ValueError, TypeError, AttributeError, KeyError, RecursionError) as error:
-        raise BadRecord(f"no record of the registry: {error}") from None
+        raise InvalidRecordError(f"no record of the registry: {error}") from None
     if missing:
-        raise BadRecord(f"record without {missing[0]}")
+        raise InvalidRecordError(f"record without {missing[0]}")
     return record
 
 

@@ -18,11 +18,11 @@ from quorate.zookeeper.protocol.constants import Code
 
 log = logging.getLogger(__name__)
 
-_AT_ONCE = 500
+_IN_FLIGHT_MAX = 500
 """Reads that wait for their replies."""
 
 
-class Found(NamedTuple):
+class ChildData(NamedTuple):
     """A node as it is now. Without a ``stat`` it is gone; ``zxid`` is then that of the last change among the children of the nearest parent that is left."""
 
     path: str
@@ -41,13 +41,13 @@ class _Round:
         self.open = 0
         self.nodes: dict[str, tuple[bytes, Stat] | None] = {}
         """By whole path; None for one that is gone."""
-        self.asked: set[str] = set()
-        self.refused = False
+        self.requested: set[str] = set()
+        self.denied = False
         """Something could not be seen that has to be."""
 
 
-class Mirror:
-    """``ask`` sends a request as the client does. ``tell`` gets the findings; with True they are all that there is.
+class TreeCache:
+    """``submit`` sends a request as the client does. ``listener`` gets the findings; with True they are all that there is.
 
     ``own``: it is useless to see only some of the nodes, as others' access lists may want it.
     """
@@ -55,17 +55,17 @@ class Mirror:
     def __init__(
         self,
         root: str,
-        ask: Callable[[Request, Done], None],
+        submit: Callable[[Request, Done], None],
         soon: Callable[[Callable[[], None]], None],
-        tell: Callable[[list[Found], bool], None],
+        listener: Callable[[list[ChildData], bool], None],
         own: bool = True,
     ) -> None:
         self.root = root
         self._own = own
         self.connected = False
-        self._ask = ask
+        self._submit = submit
         self._soon = soon
-        self._tell = tell
+        self._listener = listener
         self._changed: dict[str, None] = {}
         self._waiting: list[Callable[[bool], None]] = []
         """For the end of the next round."""
@@ -84,7 +84,7 @@ class Mirror:
         self._changed.clear()
         self._round = None
         try:
-            self._ask(requests.add_watch(self.root, recursive=True), self._watched)
+            self._submit(requests.add_watch(self.root, recursive=True), self._watched)
         except UnsentError as error:
             log.warning("%s cannot be watched: %s", self.root, error)
             return
@@ -102,12 +102,12 @@ class Mirror:
         """The connection is lost."""
         self.connected = False
         self._round = None
-        self._give_up()
+        self._fail_waiters()
 
-    def _give_up(self) -> None:
-        told = self._ending + self._waiting
+    def _fail_waiters(self) -> None:
+        callback = self._ending + self._waiting
         self._ending, self._waiting = [], []
-        for done in told:
+        for done in callback:
             done(False)
 
     def event(self, event: WatchedEvent) -> None:
@@ -118,7 +118,7 @@ class Mirror:
 
     def behind(self, path: str) -> bool:
         """Whether the node at this whole path waits for a round to end, so that its latest finding may be old."""
-        return path in self._changed or (self._round is not None and path in self._round.asked)
+        return path in self._changed or (self._round is not None and path in self._round.requested)
 
     def after(self, done: Callable[[bool], None]) -> None:
         """Call ``done(True)`` once the findings include all that the server told of until now; ``done(False)`` if the connection is lost before."""
@@ -149,12 +149,12 @@ class Mirror:
         changed, self._changed, self._whole = self._changed, {}, False
         for path in [self.root] if round.whole else changed:
             self._read(round, path)
-        self._go_on(round)
+        self._send_reads(round)
 
     def _read(self, round: _Round, path: str) -> None:
-        if path in round.asked:
+        if path in round.requested:
             return
-        round.asked.add(path)
+        round.requested.add(path)
 
         def found(reply: Reply) -> None:
             if reply.code == 0:
@@ -169,9 +169,9 @@ class Mirror:
                     # its parent knows when
                     self._read(round, path.rpartition("/")[0] or "/")
             elif reply.code == Code.NO_AUTH and self._own:
-                if not round.refused:
+                if not round.denied:
                     log.error("%s is closed to this member: expected the credentials with which it was made", path)
-                round.refused = True
+                round.denied = True
             else:
                 log.warning("%s cannot be read: error %d", path, reply.code)
 
@@ -182,19 +182,19 @@ class Mirror:
             for name in reply.value[0]:
                 self._read(round, f"{path}/{name}")
 
-    def _go_on(self, round: _Round) -> None:
-        while round.reads and round.open < _AT_ONCE:
+    def _send_reads(self, round: _Round) -> None:
+        while round.reads and round.open < _IN_FLIGHT_MAX:
             request, found = round.reads.popleft()
 
-            def answered(reply: Reply, found: Done = found) -> None:
+            def on_reply(reply: Reply, found: Done = found) -> None:
                 if round is self._round and reply.code != Code.CONNECTION_LOSS:
                     round.open -= 1
                     found(reply)
-                    self._go_on(round)
+                    self._send_reads(round)
 
             round.open += 1
             try:
-                self._ask(request, answered)
+                self._submit(request, on_reply)
             except UnsentError as error:
                 # the connection is about to end, and the next one begins anew
                 log.info("reading %s was interrupted: %s", self.root, error)
@@ -204,28 +204,28 @@ class Mirror:
 
     def _end(self, round: _Round) -> None:
         self._round = None
-        if round.refused:
+        if round.denied:
             # all is read again, should it be opened
             self._whole = True
-            self._give_up()
+            self._fail_waiters()
             return
         skip = len(self.root) + 1
         found = []
         for path, node in round.nodes.items():
             if path.startswith(self.root):
                 if node is None:
-                    found.append(Found(path[skip:], b"", None, self._gone(round, path)))
+                    found.append(ChildData(path[skip:], b"", None, self._deletion_zxid(round, path)))
                 else:
-                    found.append(Found(path[skip:], *node, max(node[1].mzxid, node[1].pzxid)))
+                    found.append(ChildData(path[skip:], *node, max(node[1].mzxid, node[1].pzxid)))
         found.sort(key=lambda node: node.zxid)
         ending, self._ending = self._ending, []
-        self._tell(found, round.whole)
+        self._listener(found, round.whole)
         for done in ending:
             done(True)
         if self._changed or self._waiting:
             self._schedule()
 
-    def _gone(self, round: _Round, path: str) -> int:
+    def _deletion_zxid(self, round: _Round, path: str) -> int:
         while path != "/":
             path = path.rpartition("/")[0] or "/"
             parent = round.nodes.get(path)

@@ -25,7 +25,7 @@ HOLD: Final = 7_000 * MILLISECOND
 RECORD_MAX: Final = 512 << 10
 """Bytes of a record and its path. A ZooKeeper server takes 1 MiB in a request."""
 _TRIES = 50
-_AT_ONCE = 500
+_IN_FLIGHT_MAX = 500
 """Changes that wait for their replies."""
 _QUEUE_MAX = 100_000
 
@@ -33,7 +33,7 @@ Record = TypeVar("Record", Instance, Node)
 Done = Callable[[str], None]
 
 
-class Refused(Exception):
+class EditRejectedError(Exception):
     """What an edit raises; ``done`` gets the text."""
 
 
@@ -51,19 +51,19 @@ class Writer:
     def change(
         self,
         path: str,
-        look: Callable[[], Record | None],
+        read: Callable[[], Record | None],
         edit: Callable[[Record | None], Record | None],
         done: Done,
     ) -> None:
-        """``look`` gives the record as the catalogue has it. ``edit`` returns the one to write: the same for no change, None to remove it."""
+        """``read`` gives the record as the catalogue has it. ``edit`` returns the one to write: the same for no change, None to remove it."""
         if len(self._queue) >= _QUEUE_MAX:
             done(f"{_QUEUE_MAX} changes wait already")
         else:
-            self.run(_Change(self, path, look, edit, done).attempt)
+            self.run(_Change(self, path, read, edit, done).attempt)
 
     def run(self, work: Callable[[], None]) -> None:
         """When it is its turn; it calls ``ended`` once."""
-        if self._open < _AT_ONCE:
+        if self._open < _IN_FLIGHT_MAX:
             self._open += 1
             work()
         else:
@@ -93,13 +93,13 @@ class _Change(Generic[Record]):
         self,
         writer: Writer,
         path: str,
-        look: Callable[[], Record | None],
+        read: Callable[[], Record | None],
         edit: Callable[[Record | None], Record | None],
         done: Done,
     ) -> None:
         self._writer = writer
         self._path = path
-        self._look: Callable[[], Record | None] = look
+        self._read: Callable[[], Record | None] = read
         self._edit: Callable[[Record | None], Record | None] = edit
         self._done = done
         self._occupied = False
@@ -126,15 +126,15 @@ class _Change(Generic[Record]):
             # in a restored ensemble, the version that this member knows may belong to another record
             self._hold()
             return
-        before = self._look()
+        before = self._read()
         if before is not None and self._writer.ensemble.behind(self._path):
             # the guard may have been read after a removal that the catalogue does not show yet
             self._writer.ensemble.after(lambda _: self.attempt())
             return
         try:
             after = self._edit(before)
-        except Refused as refusal:
-            self._unless_old(str(refusal))
+        except EditRejectedError as error:
+            self._unless_old(str(error))
             return
         data = b"" if after is None else pack(after)
         size = len(self._path) + len(data)
@@ -145,51 +145,51 @@ class _Change(Generic[Record]):
             self._end(f"the record is too large: {size} bytes, expected at most {RECORD_MAX}")
         elif after is None:
             assert before is not None
-            self._ask(self._writer.guards.delete(self._path, before.version), self._answered)
+            self._send(self._writer.guards.delete(self._path, before.version), self._on_reply)
         elif before is None and self._occupied:
             # by something that is no record, or the catalogue would have it
-            self._ask(requests.get_data(self._path), lambda reply: self._replace(reply, data))
+            self._send(requests.get_data(self._path), lambda reply: self._replace(reply, data))
         elif before is None:
-            self._ask(self._writer.ensemble.create(self._path, data), self._answered)
+            self._send(self._writer.ensemble.create(self._path, data), self._on_reply)
         else:
-            self._ask(self._writer.guards.set_data(self._path, data, before.version), self._answered)
+            self._send(self._writer.guards.set_data(self._path, data, before.version), self._on_reply)
 
-    def _unless_old(self, problem: str) -> None:
+    def _unless_old(self, error: str) -> None:
         """End without a write."""
         if self._fresh:
-            self._end(problem)
+            self._end(error)
         else:
-            self._writer.ensemble.freshen(self._freshened, certain=True)
+            self._writer.ensemble.sync_read(self._on_sync, quorum=True)
 
-    def _freshened(self, seen: bool) -> None:
+    def _on_sync(self, seen: bool) -> None:
         self._fresh = seen
         if seen:
             self.attempt()
         else:
             self._hold()
 
-    def _ask(self, request: Request, answered: Callable[[Reply], None]) -> None:
+    def _send(self, request: Request, on_reply: Callable[[Reply], None]) -> None:
         try:
-            self._writer.ensemble.ask(request, answered)
+            self._writer.ensemble.submit(request, on_reply)
         except UnsentError:
             self._hold()
 
     def _replace(self, reply: Reply, data: bytes) -> None:
         if reply.code:
-            self._answered(reply)
-        elif self._look() is not None or self._writer.ensemble.behind(self._path):
+            self._on_reply(reply)
+        elif self._read() is not None or self._writer.ensemble.behind(self._path):
             # the reply may show a record that the edit has not seen
             self._writer.ensemble.after(lambda _: self.attempt())
         else:
-            self._ask(self._writer.guards.set_data(self._path, data, reply.value[1].version), self._answered)
+            self._send(self._writer.guards.set_data(self._path, data, reply.value[1].version), self._on_reply)
 
-    def _answered(self, reply: Reply) -> None:
+    def _on_reply(self, reply: Reply) -> None:
         self._occupied = reply.code == Code.NODE_EXISTS
         if reply.code == 0:
             self._writer.ensemble.after(self._seen)
         elif reply.unknown:
             self._hold()
-        elif reply.code == Code.NO_NODE and self._look() is None:
+        elif reply.code == Code.NO_NODE and self._read() is None:
             self._make_parents(self._path.rpartition("/")[0])
         elif reply.code in (Code.BAD_VERSION, Code.NO_NODE, Code.NODE_EXISTS):
             self._writer.ensemble.after(lambda _: self.attempt())
@@ -211,9 +211,9 @@ class _Change(Generic[Record]):
             elif reply.code == Code.NO_NODE:
                 self._make_parents(path.rpartition("/")[0])
             else:
-                self._answered(reply)
+                self._on_reply(reply)
 
-        self._ask(self._writer.ensemble.create(path, container=True), made)
+        self._send(self._writer.ensemble.create(path, container=True), made)
 
     def _hold(self) -> None:
         env = self._writer.env
@@ -222,15 +222,15 @@ class _Change(Generic[Record]):
             self._end(UNAVAILABLE)
         elif not self._over:
             self._writer.hold(self.attempt)
-            self._timer = env.call_at(self._until, self._late)
+            self._timer = env.call_at(self._until, self._on_timeout)
 
-    def _late(self) -> None:
+    def _on_timeout(self) -> None:
         self._timer = None
         self._writer.drop(self.attempt)
         self._end(UNAVAILABLE)
 
-    def _end(self, problem: str) -> None:
+    def _end(self, error: str) -> None:
         if not self._over:
             self._over = True
             self._writer.ended()
-            self._done(problem)
+            self._done(error)

@@ -13,12 +13,12 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Any, Final
 
 from quorate.errors import UsageError
-from quorate.registry.client.errors import Unreachable
-from quorate.registry.client.http import Answer, Members, escaped, parse_addresses, served
+from quorate.registry.client.errors import UnreachableError
+from quorate.registry.client.http import Response, Transport, escaped, parse_addresses, require_registry
 from quorate.registry.client.locks import Lock
 from quorate.registry.client.records import ServiceInstance, instances_of
 from quorate.registry.client.registration import Registration
-from quorate.registry.client.semaphores import Slot, holders
+from quorate.registry.client.semaphores import Semaphore, holders
 
 log = logging.getLogger(__name__)
 
@@ -38,7 +38,7 @@ class Client:
         """``addresses``: ``host:port`` of as many members as may be asked; of Consul's agents only the one on this host. ``timeout``: seconds for each call.
         ``token``: for Consul's access control lists. Raises UsageError."""
         self.timeout = timeout
-        self._members = Members(parse_addresses(addresses), tls, token)
+        self._transport = Transport(parse_addresses(addresses), tls, token)
         self._held: list[Registration | Lock] = []
 
     async def __aenter__(self) -> "Client":
@@ -51,9 +51,9 @@ class Client:
         """Deregister what is registered, and release what is locked. Raises Unreachable."""
         held, self._held = self._held, []
         ends = [one.release() if isinstance(one, Lock) else one.deregister() for one in held]
-        for problem in await asyncio.gather(*ends, return_exceptions=True):
-            if problem is not None:
-                raise problem
+        for error in await asyncio.gather(*ends, return_exceptions=True):
+            if error is not None:
+                raise error
 
     def _hold(self, one: Registration | Lock) -> None:
         self._held = [before for before in self._held if not before.ended] + [one]
@@ -84,7 +84,7 @@ class Client:
         if deregister_after:
             check["DeregisterCriticalServiceAfter"] = f"{deregister_after:g}s"
         definition = definition_of(service, port, address, id, tags, meta) | {"Check": check}
-        registration = Registration(self._members, definition, ttl, self.timeout)
+        registration = Registration(self._transport, definition, ttl, self.timeout)
         await registration.start()
         self._hold(registration)
         return registration
@@ -105,22 +105,22 @@ class Client:
         Raises Unreachable, Refused.
         """
         definition = definition_of(service, port, address, id, tags, meta) | ({"Check": dict(check)} if check else {})
-        served(await self._ask("PUT", "/v1/agent/service/register", body=definition))
+        require_registry(await self._request("PUT", "/v1/agent/service/register", body=definition))
         return str(definition["ID"])
 
     async def deregister(self, id: str) -> bool:
         """Whether there was one. Raises Unreachable, Refused."""
         name = escaped(id)
-        if (await self._ask("GET", f"/v1/agent/service/{name}")).missing:
+        if (await self._request("GET", f"/v1/agent/service/{name}")).missing:
             return False
-        await self._ask("PUT", f"/v1/agent/service/deregister/{name}")
+        await self._request("PUT", f"/v1/agent/service/deregister/{name}")
         return True
 
     # ---- finding
 
     async def services(self) -> Mapping[str, Sequence[str]]:
         """The names of all services, each with the tags of its instances. Raises Unreachable, Refused."""
-        found: dict[str, list[str]] = served(await self._ask("GET", "/v1/catalog/services")).json()
+        found: dict[str, list[str]] = require_registry(await self._request("GET", "/v1/catalog/services")).json()
         return dict(sorted(found.items()))
 
     async def instances(self, service: str, *, healthy: bool = True) -> Sequence[ServiceInstance]:
@@ -133,17 +133,17 @@ class Client:
 
         Raises Unreachable before the first state; Refused.
         """
-        answer = await self._read(service, healthy)
-        last = instances_of(answer.json())
+        response = await self._read(service, healthy)
+        last = instances_of(response.json())
         yield last
         while True:
             try:
                 # an index below the one before is taken as it is: the state that came with it was seen
-                answer = await self._read(service, healthy, max(answer.index, 1))
-            except Unreachable as error:
+                response = await self._read(service, healthy, max(response.index, 1))
+            except UnreachableError as error:
                 log.warning("watch of service %s: %s", service, error)
                 continue
-            found = instances_of(answer.json())
+            found = instances_of(response.json())
             if found != last:
                 last = found
                 yield found
@@ -162,9 +162,9 @@ class Client:
         if limit < 1:
             raise UsageError(f"a limit of {limit}, expected at least 1")
         lock = (
-            Lock(self._members, name, ttl, self.timeout, value)
+            Lock(self._transport, name, ttl, self.timeout, value)
             if limit == 1
-            else Slot(self._members, name, limit, ttl, self.timeout, value)
+            else Semaphore(self._transport, name, limit, ttl, self.timeout, value)
         )
         await lock.acquire(wait)
         self._hold(lock)
@@ -172,20 +172,20 @@ class Client:
 
     async def holders(self, name: str) -> Sequence[str]:
         """The values of those who hold the lock now: none, the leader's, or up to its limit. Raises Unreachable, Refused, UsageError."""
-        return await holders(self._members, name, self.timeout)
+        return await holders(self._transport, name, self.timeout)
 
     # ---- asking
 
-    async def _ask(self, method: str, path: str, body: object = None) -> Answer:
-        return await self._members.ask(method, path, body=body, seconds=self.timeout)
+    async def _request(self, method: str, path: str, body: object = None) -> Response:
+        return await self._transport.request(method, path, body=body, seconds=self.timeout)
 
-    async def _read(self, service: str, healthy: bool, index: int = 0) -> Answer:
+    async def _read(self, service: str, healthy: bool, index: int = 0) -> Response:
         query: dict[str, object] = {"passing": "1"} if healthy else {}
         if index:
             query["index"] = index
         path = f"/v1/health/service/{escaped(service)}"
         wait = _WAIT_SECONDS if index else 0.0
-        return served(await self._members.ask("GET", path, query, seconds=self.timeout, wait=wait))
+        return require_registry(await self._transport.request("GET", path, query, seconds=self.timeout, wait=wait))
 
 
 def definition_of(

@@ -7,11 +7,11 @@ class RegistryError(QuorateError):
     """Base of the errors of a client."""
 
 
-class Unreachable(RegistryError):
+class UnreachableError(RegistryError):
     """No member answered in time. A change may have been made or not; the same call may be made again."""
 
 
-class Refused(RegistryError):
+class RequestRejectedError(RegistryError):
     """A member answered that it will not do that, and why."""
 
     def __init__(self, status: int, text: str) -> None:
@@ -19,5 +19,5 @@ class Refused(RegistryError):
         super().__init__(text)
 
 
-class NotAcquired(RegistryError):
+class LockTimeoutError(RegistryError):
     """The time was up, and another client still held the lock."""

@@ -1,7 +1,7 @@
 """Requests to Consul's HTTP API, to whichever member answers.
 
 Each request has a connection of its own. Every request of this client may be sent twice without harm, so one that is not answered goes to the next
-member. ``exchange`` is the protocol without I/O; ``Members`` moves its bytes.
+member. ``exchange`` is the protocol without I/O; ``Transport`` moves its bytes.
 """
 
 import asyncio
@@ -18,25 +18,25 @@ from urllib.parse import quote, urlencode
 from quorate.common.address import is_host_port, split_host_port
 from quorate.errors import RemoteProtocolError, UsageError
 from quorate.net.http.client import ClientProtocol
-from quorate.registry.client.errors import Refused, Unreachable
+from quorate.registry.client.errors import RequestRejectedError, UnreachableError
 from quorate.runtime.net import resolver
 
 log = logging.getLogger(__name__)
 
 CONNECT_SECONDS: Final = 2.0
 BODY_MAX: Final = 64 << 20
-_ELSEWHERE: Final = (429, 502, 503, 504)
+_RETRYABLE: Final = (429, 502, 503, 504)
 """Statuses of a member, or of a proxy before it, that cannot answer now."""
 _LEADERLESS: Final = ("No cluster leader", "rpc error getting client", "leadership lost")
 """In the texts of members, ours and Consul's, that another one can do better than."""
 _PAUSE_SECONDS: Final = 0.1
 _KEEPALIVE: Final = {socket.TCP_KEEPIDLE: 5, socket.TCP_KEEPINTVL: 2, socket.TCP_KEEPCNT: 3}
 """So that a blocking read does not wait for a host that is gone."""
-_MISSING: Final = 404
+_NOT_FOUND: Final = 404
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class Response:
     """``index``: of the state that it shows, 0 if it names none."""
 
     status: int
@@ -45,14 +45,14 @@ class Answer:
 
     @property
     def missing(self) -> bool:
-        return self.status == _MISSING
+        return self.status == _NOT_FOUND
 
     def json(self) -> Any:
         """Raises Refused."""
         try:
             return json.loads(self.body) if self.body else None
         except ValueError:
-            raise Refused(self.status, f"the answer is not JSON: {self.body[:80]!r}") from None
+            raise RequestRejectedError(self.status, f"the answer is not JSON: {self.body[:80]!r}") from None
 
 
 def encode_request(
@@ -63,7 +63,7 @@ def encode_request(
     return protocol.send(method, target, fields, body)
 
 
-def decode_response(protocol: ClientProtocol, data: bytes) -> Answer | None:
+def decode_response(protocol: ClientProtocol, data: bytes) -> Response | None:
     """Parse the next bytes from the server, and return the response once it is complete.
 
     Raises:
@@ -74,7 +74,7 @@ def decode_response(protocol: ClientProtocol, data: bytes) -> Answer | None:
     if len(protocol.body) > BODY_MAX:
         raise RemoteProtocolError(f"the response is longer than {BODY_MAX} bytes")
     index = protocol.header(b"x-consul-index")
-    return Answer(protocol.status, int(index) if index.isdigit() else 0, bytes(protocol.body))
+    return Response(protocol.status, int(index) if index.isdigit() else 0, bytes(protocol.body))
 
 
 def parse_addresses(addresses: str | Sequence[str]) -> list[tuple[str, int]]:
@@ -88,11 +88,13 @@ def parse_addresses(addresses: str | Sequence[str]) -> list[tuple[str, int]]:
     return found
 
 
-def served(answer: Answer) -> Answer:
+def require_registry(response: Response) -> Response:
     """Of the registry's endpoints. Raises Refused if the members have none."""
-    if answer.missing:
-        raise Refused(answer.status, "the members have no service registry: their files lack a table [registry]")
-    return answer
+    if response.missing:
+        raise RequestRejectedError(
+            response.status, "the members have no service registry: their files lack a table [registry]"
+        )
+    return response
 
 
 def _reason(error: Exception) -> str:
@@ -106,17 +108,17 @@ def escaped(name: str) -> str:
     return quote(name, safe="")
 
 
-class Members:
+class Transport:
     """``token``: of Consul's access control lists, for servers that have them."""
 
     def __init__(self, addresses: list[tuple[str, int]], tls: ssl.SSLContext | None, token: str) -> None:
         self._addresses = addresses
         self._tls = tls
         self._headers = {"X-Consul-Token": token} if token else {}
-        self._turn = 0
+        self._current = 0
         """The member that answered last."""
 
-    async def ask(
+    async def request(
         self,
         method: str,
         path: str,
@@ -125,7 +127,7 @@ class Members:
         *,
         seconds: float,
         wait: float = 0.0,
-    ) -> Answer:
+    ) -> Response:
         """The answer of the first member that gives one; also 404. ``body``: bytes, or what becomes JSON. ``seconds``: for all members together.
         ``wait``: for a blocking read, how long a member may wait for a change.
 
@@ -140,33 +142,35 @@ class Members:
         deadline = loop.time() + seconds
         failed = 0
         while True:
-            address = self._addresses[self._turn % len(self._addresses)]
+            address = self._addresses[self._current % len(self._addresses)]
             left = deadline - loop.time()
             # a member that hangs leaves time to ask another one
             share = seconds if wait else left if len(self._addresses) == 1 else left / 2
             try:
                 async with asyncio.timeout(share):
-                    answer = await self._exchange(address, method, target, data)
-                text = answer.body.decode("utf-8", "replace").strip()
-                if answer.status < 300 or answer.missing:
-                    return answer
-                if answer.status not in _ELSEWHERE and not any(sign in text for sign in _LEADERLESS):
-                    raise Refused(answer.status, text or f"{method} {path}: HTTP status {answer.status}")
-                problem = text or f"HTTP status {answer.status}"
+                    response = await self._exchange(address, method, target, data)
+                text = response.body.decode("utf-8", "replace").strip()
+                if response.status < 300 or response.missing:
+                    return response
+                if response.status not in _RETRYABLE and not any(sign in text for sign in _LEADERLESS):
+                    raise RequestRejectedError(
+                        response.status, text or f"{method} {path}: HTTP status {response.status}"
+                    )
+                reason = text or f"HTTP status {response.status}"
             except TimeoutError:
-                problem = "no response within the timeout"
+                reason = "no response within the timeout"
             except (OSError, RemoteProtocolError) as error:
-                problem = _reason(error)
-            self._turn += 1
+                reason = _reason(error)
+            self._current += 1
             failed += 1
-            shown = f"{address[0]}:{address[1]}: {problem}"
+            shown = f"{address[0]}:{address[1]}: {reason}"
             log.info("%s %s: %s", method, path, shown)
             if failed % len(self._addresses) == 0:
                 await asyncio.sleep(min(_PAUSE_SECONDS, max(deadline - loop.time(), 0)))
             if deadline - loop.time() < _PAUSE_SECONDS:
-                raise Unreachable(f"no member answered within {seconds:g} s; the last one: {shown}")
+                raise UnreachableError(f"no member answered within {seconds:g} s; the last one: {shown}")
 
-    async def _exchange(self, address: tuple[str, int], method: str, target: str, body: bytes) -> Answer:
+    async def _exchange(self, address: tuple[str, int], method: str, target: str, body: bytes) -> Response:
         name = address[0] if self._tls else None
         async with asyncio.timeout(CONNECT_SECONDS):
             reader, writer = await resolver.connect(
@@ -183,8 +187,8 @@ class Members:
                 encode_request(protocol, method, target, {"Host": f"{host}:{address[1]}", **self._headers}, body)
             )
             await writer.drain()
-            while (answer := decode_response(protocol, await reader.read(1 << 16))) is None:
+            while (response := decode_response(protocol, await reader.read(1 << 16))) is None:
                 pass
-            return answer
+            return response
         finally:
             writer.transport.abort()

@@ -12,16 +12,16 @@ import socket
 from typing import Final
 
 from quorate.errors import UsageError
-from quorate.registry.client.errors import NotAcquired, Refused, RegistryError
-from quorate.registry.client.http import Answer, Members, escaped
+from quorate.registry.client.errors import LockTimeoutError, RegistryError, RequestRejectedError
+from quorate.registry.client.http import Response, Transport, escaped
 
 log = logging.getLogger(__name__)
 
 FLAGS: Final = 0x2DDCCBC058A50C18
 """On each key that is a lock of this form."""
-_CERTAIN: Final = 0.99
+_SAFE_FRACTION: Final = 0.99
 """Of a TTL: the clocks of client and store may differ by the rest."""
-_ROUNDS: Final = 3
+_RENEWALS_PER_TTL: Final = 3
 _WAIT_SECONDS: Final = 30.0
 _PAUSE_SECONDS: Final = 1.0
 """Between attempts while nobody holds the lock and it is refused: its last holder ended without a release, and the store keeps it closed for a while."""
@@ -36,7 +36,7 @@ class Lock:
     _behavior = "release"
     """What the store does with the session's keys at its end."""
 
-    def __init__(self, members: Members, name: str, ttl: float, seconds: float, value: str = "") -> None:
+    def __init__(self, transport: Transport, name: str, ttl: float, seconds: float, value: str = "") -> None:
         # as Consul's servers and clients want their paths
         parts = [escaped(part) for part in name.split("/") if part]
         if not parts or "." in parts or ".." in parts:
@@ -44,7 +44,7 @@ class Lock:
         self.name = name
         self.lost = asyncio.Event()
         self.token = 0
-        self._members = members
+        self._transport = transport
         self.folder = f"/v1/kv/{'/'.join(parts)}"
         self._path = f"{self.folder}/.lock"
         self._ttl = ttl
@@ -62,13 +62,13 @@ class Lock:
         """Raises NotAcquired, Unreachable, Refused."""
         try:
             async with asyncio.timeout(wait):
-                while not await self._take():
-                    await self._until_free()
+                while not await self._try_acquire():
+                    await self._wait_until_free()
         except BaseException as error:
             with contextlib.suppress(RegistryError):
                 await self.release()
             if isinstance(error, TimeoutError):
-                raise NotAcquired(f"lock {self.name}: not free within {wait:g} s") from None
+                raise LockTimeoutError(f"lock {self.name}: not free within {wait:g} s") from None
             raise
         self._tasks.append(asyncio.create_task(self._watch()))
 
@@ -82,15 +82,15 @@ class Lock:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        await self._give_back(session)
+        await self._release(session)
 
-    async def _give_back(self, session: str) -> None:
+    async def _release(self, session: str) -> None:
         # released before its session ends, the key is free at once
-        await self._ask("PUT", self._path, {"release": session, "flags": FLAGS})
-        await self._ask("PUT", f"/v1/session/destroy/{session}")
-        found = await self._ask("GET", self._path)
+        await self._request("PUT", self._path, {"release": session, "flags": FLAGS})
+        await self._request("PUT", f"/v1/session/destroy/{session}")
+        found = await self._request("GET", self._path)
         if not found.missing and not _held(found):
-            await self._ask("DELETE", self._path, {"cas": found.json()[0]["ModifyIndex"]})
+            await self._request("DELETE", self._path, {"cas": found.json()[0]["ModifyIndex"]})
 
     async def __aenter__(self) -> "Lock":
         return self
@@ -98,10 +98,10 @@ class Lock:
     async def __aexit__(self, *exc: object) -> None:
         await self.release()
 
-    async def _ask(
+    async def _request(
         self, method: str, path: str, query: dict[str, object] | None = None, body: object = None, wait: float = 0.0
-    ) -> Answer:
-        return await self._members.ask(method, path, query, body, seconds=self._seconds, wait=wait)
+    ) -> Response:
+        return await self._transport.request(method, path, query, body, seconds=self._seconds, wait=wait)
 
     async def _begin_session(self) -> None:
         for task in self._tasks:
@@ -110,56 +110,60 @@ class Lock:
         sent = asyncio.get_running_loop().time()
         wanted = {"Name": self.name, "TTL": f"{self._ttl:g}s", "Behavior": self._behavior}
         try:
-            answer = await self._ask("PUT", "/v1/session/create", body=wanted)
-        except Refused as error:
+            response = await self._request("PUT", "/v1/session/create", body=wanted)
+        except RequestRejectedError as error:
             if "TTL" not in str(error):
                 raise
-            raise Refused(error.status, f"the members refuse a ttl of {self._ttl:g} s: {error}") from None
-        if answer.missing:
-            raise Refused(answer.status, "the members have no key-value store, which locks need: a table [kv]")
-        self._session = answer.json()["ID"]
-        self._tasks = [asyncio.create_task(self._renew(sent + _CERTAIN * self._ttl))]
+            raise RequestRejectedError(error.status, f"the members refuse a ttl of {self._ttl:g} s: {error}") from None
+        if response.missing:
+            raise RequestRejectedError(
+                response.status, "the members have no key-value store, which locks need: a table [kv]"
+            )
+        self._session = response.json()["ID"]
+        self._tasks = [asyncio.create_task(self._renew(sent + _SAFE_FRACTION * self._ttl))]
 
-    async def _take(self) -> bool:
+    async def _try_acquire(self) -> bool:
         """Whether the lock is ours now."""
         if not self._session or self.lost.is_set():
-            self._expect_lock(await self._ask("GET", self._path))
+            self._expect_lock(await self._request("GET", self._path))
             await self._begin_session()
         try:
-            answer = await self._ask("PUT", self._path, {"acquire": self._session, "flags": FLAGS}, self._value)
-        except Refused as error:
+            response = await self._request("PUT", self._path, {"acquire": self._session, "flags": FLAGS}, self._value)
+        except RequestRejectedError as error:
             if "invalid session" not in str(error):
                 raise
             self.lost.set()
             return False
-        if answer.json() is not True:
+        if response.json() is not True:
             return False
         # the index at which the key became ours: the store gives out none twice, also if the key is deleted in between
-        found = await self._ask("GET", self._path, {"consistent": ""})
+        found = await self._request("GET", self._path, {"consistent": ""})
         if found.missing or found.json()[0].get("Session") != self._session:
             self.lost.set()
             return False
         self.token = found.json()[0]["ModifyIndex"]
         return True
 
-    async def _until_free(self) -> None:
+    async def _wait_until_free(self) -> None:
         """Until another attempt may help. Raises Refused."""
-        answer = await self._ask("GET", self._path)
-        if not _held(answer):
+        response = await self._request("GET", self._path)
+        if not _held(response):
             await asyncio.sleep(_PAUSE_SECONDS)
-        while _held(answer) and not self.lost.is_set():
-            answer = await self._ask("GET", self._path, {"index": answer.index}, wait=_WAIT_SECONDS)
-            self._expect_lock(answer)
+        while _held(response) and not self.lost.is_set():
+            response = await self._request("GET", self._path, {"index": response.index}, wait=_WAIT_SECONDS)
+            self._expect_lock(response)
 
-    def _expect_lock(self, key: Answer) -> None:
+    def _expect_lock(self, key: Response) -> None:
         """Raises Refused."""
         if not key.missing and key.json()[0]["Flags"] != FLAGS:
-            raise Refused(409, f"lock {self.name}: its key is there as something else, such as a semaphore")
+            raise RequestRejectedError(
+                409, f"lock {self.name}: its key is there as something else, such as a semaphore"
+            )
 
     async def _renew(self, until: float) -> None:
         """Until the session is over, or may be."""
         loop = asyncio.get_running_loop()
-        pause = self._ttl / _ROUNDS
+        pause = self._ttl / _RENEWALS_PER_TTL
         while loop.time() < until:
             await asyncio.sleep(min(pause, max(until - loop.time(), 0)))
             sent = loop.time()
@@ -167,13 +171,13 @@ class Lock:
                 break
             try:
                 path = f"/v1/session/renew/{self._session}"
-                answer = await self._members.ask("PUT", path, seconds=min(pause, until - sent))
+                response = await self._transport.request("PUT", path, seconds=min(pause, until - sent))
             except RegistryError as error:
                 log.warning("lock %s: %s", self.name, error)
                 continue
-            if answer.missing:
+            if response.missing:
                 break
-            until = sent + _CERTAIN * self._ttl
+            until = sent + _SAFE_FRACTION * self._ttl
         self.lost.set()
 
     async def _watch(self) -> None:
@@ -193,9 +197,9 @@ class Lock:
     async def _holds(self, index: int) -> tuple[bool, int]:
         """Whether the lock is ours, once that may have changed since ``index``; and the next index."""
         query: dict[str, object] = {"consistent": "", "index": index}
-        answer = await self._ask("GET", self._path, query, wait=_WAIT_SECONDS)
-        return not answer.missing and answer.json()[0].get("Session") == self._session, answer.index
+        response = await self._request("GET", self._path, query, wait=_WAIT_SECONDS)
+        return not response.missing and response.json()[0].get("Session") == self._session, response.index
 
 
-def _held(key: Answer) -> bool:
+def _held(key: Response) -> bool:
     return not key.missing and bool(key.json()[0].get("Session"))

@@ -8,22 +8,22 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from quorate.errors import UsageError
-from quorate.registry.client.errors import Refused, RegistryError
-from quorate.registry.client.http import Members, escaped, served
+from quorate.registry.client.errors import RegistryError, RequestRejectedError
+from quorate.registry.client.http import Transport, escaped, require_registry
 from quorate.registry.client.records import PASSING, STATUSES
 
 log = logging.getLogger(__name__)
 
-_ROUNDS: Final = 3
+_HEARTBEATS_PER_TTL: Final = 3
 """Heartbeats in a time to live."""
 
 
 class Registration:
     """``definition``: as Consul's ``agent/service/register`` takes it, with a check that has a time to live."""
 
-    def __init__(self, members: Members, definition: Mapping[str, Any], ttl: float, seconds: float) -> None:
+    def __init__(self, transport: Transport, definition: Mapping[str, Any], ttl: float, seconds: float) -> None:
         self.id: str = definition["ID"]
-        self._members = members
+        self._transport = transport
         self._definition = definition
         self._ttl = ttl
         self._seconds = seconds
@@ -39,15 +39,15 @@ class Registration:
         """Raises Unreachable, Refused."""
         await self._register(self._seconds)
         # one that was registered before keeps the status it had
-        await self._beat(self._seconds)
-        self._task = asyncio.create_task(self._keep())
+        await self._heartbeat(self._seconds)
+        self._task = asyncio.create_task(self._send_heartbeats())
 
     async def report(self, status: str, output: str = "") -> None:
         """How the instance does from now on: "passing", "warning" or "critical", and why. Raises Unreachable, Refused, UsageError."""
         if status not in STATUSES:
             raise UsageError(f"status {status!r}, expected one of {', '.join(STATUSES)}")
         self._state = {"Status": status, "Output": output}
-        await self._beat(self._seconds)
+        await self._heartbeat(self._seconds)
 
     async def deregister(self) -> None:
         """Raises Unreachable; then the instance turns critical once its time to live is over."""
@@ -58,7 +58,7 @@ class Registration:
         task.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await task
-        await self._members.ask("PUT", f"/v1/agent/service/deregister/{escaped(self.id)}", seconds=self._seconds)
+        await self._transport.request("PUT", f"/v1/agent/service/deregister/{escaped(self.id)}", seconds=self._seconds)
 
     async def __aenter__(self) -> "Registration":
         return self
@@ -69,14 +69,16 @@ class Registration:
     async def _register(self, seconds: float) -> None:
         check = {**self._definition["Check"], "Status": self._state["Status"]}
         definition = {**self._definition, "Check": check}
-        served(await self._members.ask("PUT", "/v1/agent/service/register", body=definition, seconds=seconds))
+        require_registry(
+            await self._transport.request("PUT", "/v1/agent/service/register", body=definition, seconds=seconds)
+        )
 
-    async def _beat(self, seconds: float) -> None:
+    async def _heartbeat(self, seconds: float) -> None:
         path = f"/v1/agent/check/update/{escaped('service:' + self.id)}"
         try:
-            answer = await self._members.ask("PUT", path, body=self._state, seconds=seconds)
-            known = not answer.missing
-        except Refused as error:
+            response = await self._transport.request("PUT", path, body=self._state, seconds=seconds)
+            known = not response.missing
+        except RequestRejectedError as error:
             # Consul has no status of its own for a check that it does not know
             if error.status < 500:
                 raise
@@ -85,11 +87,11 @@ class Registration:
             log.warning("instance %s is not registered any more: registering it again", self.id)
             await self._register(seconds)
 
-    async def _keep(self) -> None:
-        pause = self._ttl / _ROUNDS
+    async def _send_heartbeats(self) -> None:
+        pause = self._ttl / _HEARTBEATS_PER_TTL
         while True:
             await asyncio.sleep(pause)
             try:
-                await self._beat(pause)
+                await self._heartbeat(pause)
             except RegistryError as error:
                 log.warning("heartbeat of instance %s: %s", self.id, error)

@@ -8,8 +8,8 @@ import base64
 import json
 from typing import Any, Final, NamedTuple
 
-from quorate.registry.client.errors import Refused
-from quorate.registry.client.http import Answer, Members
+from quorate.registry.client.errors import RequestRejectedError
+from quorate.registry.client.http import Response, Transport
 from quorate.registry.client.locks import Lock
 
 FLAGS: Final = 0xE0F69A2BAA414DE0
@@ -30,68 +30,70 @@ class _State(NamedTuple):
     """Of all who have a place or want one, by session."""
 
 
-class Slot(Lock):
+class Semaphore(Lock):
     """One of ``limit`` places."""
 
     _behavior = "delete"
 
-    def __init__(self, members: Members, name: str, limit: int, ttl: float, seconds: float, value: str) -> None:
-        super().__init__(members, name, ttl, seconds, value)
+    def __init__(self, transport: Transport, name: str, limit: int, ttl: float, seconds: float, value: str) -> None:
+        super().__init__(transport, name, ttl, seconds, value)
         self._limit = limit
         self._seen = 0
 
-    async def _look(self, index: int = 0, **query: object) -> _State:
+    async def _read_state(self, index: int = 0, **query: object) -> _State:
         """Raises Refused if the lock is of another form."""
         query = {"recurse": "", **({"index": index} if index else {}), **query}
-        return _state(self.name, await self._ask("GET", f"{self.folder}/", query, wait=_WAIT_SECONDS if index else 0))
+        return _state(
+            self.name, await self._request("GET", f"{self.folder}/", query, wait=_WAIT_SECONDS if index else 0)
+        )
 
     async def _write(self, state: _State, holders: tuple[str, ...]) -> bool:
         """False if somebody else was faster."""
         content = json.dumps({"Limit": self._limit, "Holders": dict.fromkeys(holders, True)}).encode()
-        answer = await self._ask("PUT", self._path, {"cas": state.modified, "flags": FLAGS}, content)
-        return answer.json() is True
+        response = await self._request("PUT", self._path, {"cas": state.modified, "flags": FLAGS}, content)
+        return response.json() is True
 
-    async def _take(self) -> bool:
+    async def _try_acquire(self) -> bool:
         if not self._session or self.lost.is_set():
             await self._begin_session()
             mine = f"{self.folder}/{self._session}"
-            await self._ask("PUT", mine, {"acquire": self._session, "flags": FLAGS}, self._value)
-        state = await self._look()
+            await self._request("PUT", mine, {"acquire": self._session, "flags": FLAGS}, self._value)
+        state = await self._read_state()
         if state.limit not in (0, self._limit):
-            raise Refused(409, f"lock {self.name}: its limit is {state.limit}, not {self._limit}")
+            raise RequestRejectedError(409, f"lock {self.name}: its limit is {state.limit}, not {self._limit}")
         self._seen = state.seen
         return len(state.holders) < self._limit and await self._write(state, (*state.holders, self._session))
 
-    async def _until_free(self) -> None:
+    async def _wait_until_free(self) -> None:
         if not self.lost.is_set():
-            await self._look(self._seen)
+            await self._read_state(self._seen)
 
-    async def _give_back(self, session: str) -> None:
-        while session in (state := await self._look()).holders:
+    async def _release(self, session: str) -> None:
+        while session in (state := await self._read_state()).holders:
             if await self._write(state, tuple(holder for holder in state.holders if holder != session)):
                 break
-        await self._ask("DELETE", f"{self.folder}/{session}")
-        await self._ask("PUT", f"/v1/session/destroy/{session}")
-        state = await self._look()
+        await self._request("DELETE", f"{self.folder}/{session}")
+        await self._request("PUT", f"/v1/session/destroy/{session}")
+        state = await self._read_state()
         if state.modified and not state.values:
-            await self._ask("DELETE", self._path, {"cas": state.modified})
+            await self._request("DELETE", self._path, {"cas": state.modified})
 
     async def _holds(self, index: int) -> tuple[bool, int]:
-        state = await self._look(index, consistent="")
+        state = await self._read_state(index, consistent="")
         return self._session in state.holders, state.seen
 
 
-async def holders(members: Members, name: str, seconds: float) -> list[str]:
+async def holders(transport: Transport, name: str, seconds: float) -> list[str]:
     """The values of a lock's holders, whatever its form. Raises Unreachable, Refused, UsageError."""
-    lock = Lock(members, name, 0.0, seconds)
-    answer = await members.ask("GET", f"{lock.folder}/", {"recurse": ""}, seconds=seconds)
-    found = {entry["Key"].rpartition("/")[2]: entry for entry in ([] if answer.missing else answer.json())}
+    lock = Lock(transport, name, 0.0, seconds)
+    response = await transport.request("GET", f"{lock.folder}/", {"recurse": ""}, seconds=seconds)
+    found = {entry["Key"].rpartition("/")[2]: entry for entry in ([] if response.missing else response.json())}
     common = found.get(".lock")
     if common is None:
         return []
     if common["Flags"] != FLAGS:
         return [_text(common)] if common.get("Session") else []
-    state = _state(name, answer)
+    state = _state(name, response)
     return sorted(state.values[holder] for holder in state.holders)
 
 
@@ -99,15 +101,15 @@ def _text(entry: dict[str, Any]) -> str:
     return base64.b64decode(entry["Value"] or "").decode("utf-8", "replace")
 
 
-def _state(name: str, answer: Answer) -> _State:
+def _state(name: str, response: Response) -> _State:
     """Raises Refused."""
-    entries = [] if answer.missing else answer.json()
+    entries = [] if response.missing else response.json()
     common = next((entry for entry in entries if entry["Key"].endswith("/.lock")), None)
     values = {entry["Session"]: _text(entry) for entry in entries if entry.get("Session")}
     if common is None:
-        return _State(answer.index, 0, 0, (), values)
+        return _State(response.index, 0, 0, (), values)
     if common["Flags"] != FLAGS:
-        raise Refused(409, f"lock {name}: it is one that a single client can hold")
+        raise RequestRejectedError(409, f"lock {name}: it is one that a single client can hold")
     found = json.loads(_text(common))
     living = tuple(holder for holder in found["Holders"] or {} if holder in values)
-    return _State(answer.index, common["ModifyIndex"], found["Limit"], living, values)
+    return _State(response.index, common["ModifyIndex"], found["Limit"], living, values)

@@ -7,13 +7,13 @@ from typing import Any, Final, Protocol
 from urllib.parse import urljoin, urlsplit
 
 from quorate.common.environment import MILLISECOND, BaseHandler, Connection, Environment, Timer
-from quorate.common.go_duration import go_duration
+from quorate.common.go_duration import format_duration
 from quorate.net.http.client import Exchange
 from quorate.registry.catalog.records import CRITICAL, GRPC, HTTP, PASSING, SCRIPT, TCP, WARNING, Check, Key
 from quorate.registry.health.grpc import ALPN, GrpcCheck
 
 KINDS: Final = (HTTP, TCP, GRPC, SCRIPT)
-_FIRST: Final = 1000 * MILLISECOND
+_START_JITTER: Final = 1000 * MILLISECOND
 """The first time is at random within so long, for many may be registered at once."""
 _INTERVAL_MIN_MS: Final = 100
 _TIMEOUT_MS: Final = 10_000
@@ -42,17 +42,17 @@ _BY_STATUS: Final = {0: PASSING, 1: WARNING}
 OUTPUT_MAX: Final = 4096
 
 
-class _Dial(BaseHandler):
+class _TcpCheck(BaseHandler):
     """A connection that is only made."""
 
     def __init__(
-        self, env: Environment, address: tuple[str, int], timeout_ms: int, told: Callable[[str], None]
+        self, env: Environment, address: tuple[str, int], timeout_ms: int, callback: Callable[[str], None]
     ) -> None:
-        self._told: Callable[[str], None] | None = told
+        self._callback: Callable[[str], None] | None = callback
         env.connect(*address, self, timeout_ms)
 
     def cancel(self) -> None:
-        self._told = None
+        self._callback = None
 
     def connected(self, connection: Connection) -> None:
         connection.abort()
@@ -64,13 +64,13 @@ class _Dial(BaseHandler):
     def closed(self, reason: str) -> None:
         self._end(reason)
 
-    def _end(self, problem: str) -> None:
-        told, self._told = self._told, None
-        if told is not None:
-            told(problem)
+    def _end(self, error: str) -> None:
+        callback, self._callback = self._callback, None
+        if callback is not None:
+            callback(error)
 
 
-class Probes:
+class CheckRunner:
     """``report`` hears of every result that counts. ``script``: None where no programs may be run."""
 
     def __init__(self, env: Environment, secured: Secured, report: Report, script: RunScript | None = None) -> None:
@@ -103,16 +103,16 @@ class Probes:
 
 
 class _Probe:
-    def __init__(self, probes: Probes, key: Key, check: Check) -> None:
+    def __init__(self, probes: CheckRunner, key: Key, check: Check) -> None:
         self.check = check
         self._probes = probes
         self._key = key
-        self._good = 0
+        self._successes = 0
         """Successes in a row."""
-        self._bad = 0
+        self._failures = 0
         self._running: _Running | None = None
         env = probes.env
-        self._timer: Timer = env.call_at(env.now() + env.random.randrange(_FIRST), self._run)
+        self._timer: Timer = env.call_at(env.now() + env.random.randrange(_START_JITTER), self._run)
 
     def stop(self) -> None:
         self._timer.cancel()
@@ -132,14 +132,14 @@ class _Probe:
                 self._http(check.target, check.definition.get("method") or "GET", 0)
             elif check.kind == TCP:
                 target = _address(f"//{check.target}", 0)
-                self._running = _Dial(env, target, self._timeout, partial(self._connected, "TCP connect"))
+                self._running = _TcpCheck(env, target, self._timeout, partial(self._connected, "TCP connect"))
             else:
                 tls = bool(check.definition.get("tls"))
                 address, _, service = check.target.partition("/")
                 secured = self._probes.secured(check.definition, ALPN) if tls else env
-                told = partial(self._connected, "gRPC check")
+                callback = partial(self._connected, "gRPC check")
                 self._running = GrpcCheck(
-                    secured, _address(f"//{address}", 0), service, "https" if tls else "http", self._timeout, told
+                    secured, _address(f"//{address}", 0), service, "https" if tls else "http", self._timeout, callback
                 )
         except ValueError as error:
             self._result(CRITICAL, f"{check.target}: {error}")
@@ -148,30 +148,30 @@ class _Probe:
     def _timeout(self) -> int:
         return self.check.timeout_ms or _TIMEOUT_MS
 
-    def _connected(self, what: str, problem: str) -> None:
-        self._result(CRITICAL if problem else PASSING, f"{what} {self.check.target}: {problem or 'Success'}")
+    def _connected(self, what: str, error: str) -> None:
+        self._result(CRITICAL if error else PASSING, f"{what} {self.check.target}: {error or 'Success'}")
 
     def _script(self) -> None:
         """Raises ValueError."""
         if self._probes.script is None:
             raise ValueError("the member that looks after this check runs no programs, expected enable_script_checks")
         definition = self.check.definition
-        most = int(definition.get("output_max") or OUTPUT_MAX)
+        limit = int(definition.get("output_max") or OUTPUT_MAX)
 
         args = definition.get("args")
         if not isinstance(args, list) or not args:
             raise ValueError("expected a program")
 
-        def told(status: int | None, output: bytes, size: int) -> None:
+        def callback(status: int | None, output: bytes, size: int) -> None:
             text = output.decode("utf-8", "replace")
             if size > len(output):
                 text = f"Captured {len(output)} of {size} bytes\n...\n{text}"
             if status is None:
-                late = f"Timed out ({go_duration(self._timeout * MILLISECOND)}) running check"
+                late = f"Timed out ({format_duration(self._timeout * MILLISECOND)}) running check"
                 text = f"{late}\n\n{text}" if text else late
             self._result(CRITICAL if status is None else _BY_STATUS.get(status, CRITICAL), text)
 
-        self._running = self._probes.script([str(word) for word in args], self._timeout, most, told)
+        self._running = self._probes.script([str(word) for word in args], self._timeout, limit, callback)
 
     def _http(self, url: str, method: str, redirects: int) -> None:
         """Raises ValueError."""
@@ -185,7 +185,7 @@ class _Probe:
         headers = {**{name: value for name, value in _HEADERS.items() if name not in given}, **given}
         target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
 
-        def told(status: int, body: bytes) -> None:
+        def callback(status: int, body: bytes) -> None:
             location = exchange.location
             if status in _REDIRECTS and location and redirects < _REDIRECTS_MAX:
                 try:
@@ -202,18 +202,18 @@ class _Probe:
 
         address = _address(url, 443 if secure else 80)
         body = str(definition.get("body") or "").encode()
-        exchange = Exchange(env, address, method, target, list(headers.items()), body, self._timeout, told)
+        exchange = Exchange(env, address, method, target, list(headers.items()), body, self._timeout, callback)
         self._running = exchange
 
     def _result(self, status: str, output: str) -> None:
         """Counts once it came so many times in a row as the check wants."""
         self._running = None
         if status == CRITICAL:
-            self._good, self._bad = 0, self._bad + 1
-            counts = self._bad >= self.check.critical_after
+            self._successes, self._failures = 0, self._failures + 1
+            counts = self._failures >= self.check.critical_after
         else:
-            self._good, self._bad = self._good + 1, 0
-            counts = self._good >= self.check.passing_after
+            self._successes, self._failures = self._successes + 1, 0
+            counts = self._successes >= self.check.passing_after
         if counts:
             self._probes.report(self._key, self.check.id, status, output)
 

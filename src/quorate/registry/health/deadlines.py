@@ -11,44 +11,44 @@ _PULSE = 250 * MILLISECOND
 _LATE = 50 * MILLISECOND
 """A timer that is called so much later than it was due: this process stood still, and heartbeats may wait unread."""
 
-What = TypeVar("What", bound=Hashable)
+Item = TypeVar("Item", bound=Hashable)
 
 
-class Deadlines(Generic[What]):
+class Deadlines(Generic[Item]):
     """Calls ``due`` with what was ``set`` when its time has come. Times are nanoseconds of the environment's clock.
 
     Only time in which this process runs counts: each time that it stood still puts all deadlines off by as much, but for one pulse at most.
     """
 
-    def __init__(self, env: Environment, due: Callable[[What], None]) -> None:
+    def __init__(self, env: Environment, due: Callable[[Item], None]) -> None:
         self._env = env
         self._due = due
-        self._when: dict[What, int] = {}
-        self._heap: list[tuple[int, int, What]] = []
+        self._when: dict[Item, int] = {}
+        self._heap: list[tuple[int, int, Item]] = []
         """May be too early: ``_when`` is right."""
         self._number = 0
         self._timer: Timer | None = None
         self._next = 0
-        self._stood = 0
+        self._paused = 0
         """For how long this process stood still until now. ``_when`` and ``_heap`` are without it."""
 
-    def __contains__(self, what: What) -> bool:
-        return what in self._when
+    def __contains__(self, item: Item) -> bool:
+        return item in self._when
 
     def __len__(self) -> int:
         return len(self._when)
 
-    def set(self, what: What, when: int) -> None:
+    def set(self, item: Item, when: int) -> None:
         """In place of another one that it may have."""
-        when -= self._stood + self._late()
-        before = self._when.get(what)
-        self._when[what] = when
+        when -= self._paused + self._lateness()
+        before = self._when.get(item)
+        self._when[item] = when
         if before is None or when < before:
-            self._push(what, when)
+            self._push(item, when)
             self._arm()
 
-    def drop(self, what: What) -> None:
-        self._when.pop(what, None)
+    def drop(self, item: Item) -> None:
+        self._when.pop(item, None)
 
     def clear(self) -> None:
         self._when.clear()
@@ -59,21 +59,21 @@ class Deadlines(Generic[What]):
 
     def age(self, duration: int) -> None:
         """All deadlines are ``duration`` earlier, but not in the past: that would look as if this process had stood still."""
-        now = self._env.now() - self._stood
-        self._when = {what: max(when - duration, min(when, now)) for what, when in self._when.items()}
+        now = self._env.now() - self._paused
+        self._when = {item: max(when - duration, min(when, now)) for item, when in self._when.items()}
         self._heap.clear()
-        for what, when in self._when.items():
-            self._push(what, when)
+        for item, when in self._when.items():
+            self._push(item, when)
         self._arm()
 
-    def _push(self, what: What, when: int) -> None:
+    def _push(self, item: Item, when: int) -> None:
         self._number += 1
-        heapq.heappush(self._heap, (when, self._number, what))
+        heapq.heappush(self._heap, (when, self._number, item))
 
     def _arm(self) -> None:
         if not self._heap:
             return
-        first = self._heap[0][0] + self._stood
+        first = self._heap[0][0] + self._paused
         if self._timer is not None:
             if self._next <= first:
                 return
@@ -81,23 +81,23 @@ class Deadlines(Generic[What]):
         self._next = min(first, self._env.now() + _PULSE)
         self._timer = self._env.call_at(self._next, self._fire)
 
-    def _late(self) -> int:
+    def _lateness(self) -> int:
         """For how long this process has stood still, if the timer has not seen it yet."""
         late = self._env.now() - self._next if self._timer is not None else 0
         return late if late > _LATE else 0
 
     def _fire(self) -> None:
-        self._stood += self._late()
+        self._paused += self._lateness()
         self._timer = None
-        now = self._env.now() - self._stood
+        now = self._env.now() - self._paused
         while self._heap and self._heap[0][0] <= now:
-            _, _, what = heapq.heappop(self._heap)
-            when = self._when.get(what)
+            _, _, item = heapq.heappop(self._heap)
+            when = self._when.get(item)
             if when is None:
                 continue
             if when > now:
-                self._push(what, when)
+                self._push(item, when)
             else:
-                del self._when[what]
-                self._due(what)
+                del self._when[item]
+                self._due(item)
         self._arm()

@@ -21,37 +21,37 @@ log = logging.getLogger(__name__)
 TIMEOUT_MS: Final = 1000
 MISDIRECTED: Final = 421
 """The status for a request that names another member."""
-_MOST: Final = 500
+_BATCH_MAX: Final = 500
 """Questions in one request. Their answers fit into ``net.http.client.BODY_MAX``."""
-_BYTES: Final = 64 << 10
+_BATCH_BYTES_MAX: Final = 64 << 10
 """Of a request with more than one question."""
 
-Answered = Callable[[bool], None]
+ReplyCallback = Callable[[bool], None]
 
 
-class Question(NamedTuple):
+class CheckMessage(NamedTuple):
     key: Key
     check: str
     state: str
     """What the asking member has in its catalogue: the check's status for a heartbeat, its stamp for a vote."""
 
 
-def _pack(questions: list[Question]) -> bytes:
-    rows = [[*key, check, state] for key, check, state in questions]
+def _pack(messages: list[CheckMessage]) -> bytes:
+    rows = [[*key, check, state] for key, check, state in messages]
     return json.dumps(rows, separators=(",", ":"), ensure_ascii=False).encode(errors="replace")
 
 
-def unpack_questions(body: bytes) -> list[Question]:
+def unpack_messages(body: bytes) -> list[CheckMessage]:
     """Raises ValueError, RecursionError."""
     rows = json_body.loads(body)
     if not isinstance(rows, list) or not all(
         isinstance(row, list) and all(isinstance(part, str) for part in row) for row in rows
     ):
         raise ValueError
-    return [Question(Key(service, id, node), check, state) for service, id, node, check, state in rows]
+    return [CheckMessage(Key(service, id, node), check, state) for service, id, node, check, state in rows]
 
 
-class Link:
+class PeerLink:
     """To ``path`` of the member ``name`` at ``address``, which is "host:port"."""
 
     def __init__(self, env: Environment, name: str, address: str, path: str, token: str) -> None:
@@ -64,17 +64,17 @@ class Link:
         self._status = 0
         """Of the latest answer."""
         self._headers = (("X-Consul-Token", token),) if token else ()
-        self._waiting: dict[Question, list[Answered]] = {}
+        self._waiting: dict[CheckMessage, list[ReplyCallback]] = {}
         self._exchange: Exchange | None = None
         self._busy = False
         self._closing = False
 
-    def ask(self, question: Question, answered: Answered) -> None:
+    def send(self, message: CheckMessage, on_reply: ReplyCallback) -> None:
         """No answer counts as no."""
-        self._waiting.setdefault(question, []).append(answered)
+        self._waiting.setdefault(message, []).append(on_reply)
         if not self._busy:
             self._busy = True
-            self._env.call_soon(self._send)
+            self._env.call_soon(self._flush)
 
     def close(self) -> None:
         """End the connection once all questions are answered."""
@@ -82,28 +82,28 @@ class Link:
         if not self._busy and self._exchange is not None:
             self._exchange.cancel()
 
-    def _send(self) -> None:
-        batch = list(islice(self._waiting, _MOST))
-        while len(body := _pack(batch)) > _BYTES and len(batch) > 1:
+    def _flush(self) -> None:
+        batch = list(islice(self._waiting, _BATCH_MAX))
+        while len(body := _pack(batch)) > _BATCH_BYTES_MAX and len(batch) > 1:
             del batch[len(batch) // 2 :]
-        asked = [self._waiting.pop(question) for question in batch]
+        callbacks_by_message = [self._waiting.pop(message) for message in batch]
 
-        def told(status: int, body: bytes) -> None:
-            self._told(asked, status, body)
+        def callback(status: int, body: bytes) -> None:
+            self._on_response(callbacks_by_message, status, body)
 
-        if self._exchange is None or not self._exchange.resend(body, told):
+        if self._exchange is None or not self._exchange.resend(body, callback):
             address = split_host_port(self.address)
             target = f"{self._path}?to={encode_name(self._name)}"
             self._exchange = Exchange(
-                self._env, address, "POST", target, self._headers, body, TIMEOUT_MS, told, keep=True
+                self._env, address, "POST", target, self._headers, body, TIMEOUT_MS, callback, keep=True
             )
 
-    def _told(self, asked: list[list[Answered]], status: int, body: bytes) -> None:
-        answers: Any = None
+    def _on_response(self, callbacks_by_message: list[list[ReplyCallback]], status: int, body: bytes) -> None:
+        replies: Any = None
         if status == 200:
             with contextlib.suppress(ValueError, RecursionError):
-                answers = json_body.loads(body)
-        broken = not isinstance(answers, list) or len(answers) != len(asked)
+                replies = json_body.loads(body)
+        broken = not isinstance(replies, list) or len(replies) != len(callbacks_by_message)
         if broken:
             if status == MISDIRECTED != self._status:
                 log.warning(
@@ -117,15 +117,15 @@ class Link:
                     "the member at %s does not answer %s: %s", self.address, self._path, status or body.decode()
                 )
             # a heartbeat that came late would keep a dead instance
-            asked += self._waiting.values()
+            callbacks_by_message += self._waiting.values()
             self._waiting = {}
-            answers = [False] * len(asked)
+            replies = [False] * len(callbacks_by_message)
         self.broken, self._status = broken, status
         self._busy = bool(self._waiting)
         if self._busy:
-            self._env.call_soon(self._send)
+            self._env.call_soon(self._flush)
         elif self._closing:
             self.close()
-        for callbacks, answer in zip(asked, answers, strict=True):
-            for answered in callbacks:
-                answered(answer is True)
+        for callbacks, response in zip(callbacks_by_message, replies, strict=True):
+            for on_reply in callbacks:
+                on_reply(response is True)

@@ -14,31 +14,31 @@ from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 from quorate.common.environment import MILLISECOND, Environment
-from quorate.registry.catalog.catalog import Catalogue
+from quorate.registry.catalog.catalog import Catalog
 from quorate.registry.catalog.ensemble import Ensemble
 from quorate.registry.catalog.members import Members
 from quorate.registry.catalog.records import CRITICAL, TTL, Check, Instance, Key, Node
 from quorate.registry.catalog.writer import Done
-from quorate.registry.health.checks import KINDS, Probes
+from quorate.registry.health.checks import KINDS, CheckRunner
 from quorate.registry.health.deadlines import Deadlines
-from quorate.registry.health.links import Question
-from quorate.registry.health.self_preservation import Preservation
+from quorate.registry.health.links import CheckMessage
+from quorate.registry.health.self_preservation import SelfPreservation
 from quorate.registry.health.witnesses import Witnesses
 
 log = logging.getLogger(__name__)
 
 EXPIRED: Final = "TTL expired"
-_FIRST: Final = 20 * MILLISECOND
+_OWNER_DELAY: Final = 20 * MILLISECOND
 """The member that looks after a record asks so long after the time to live: the others heard the heartbeat a little later."""
-_OTHERS: Final = 250 * MILLISECOND
+_NON_OWNER_DELAY: Final = 250 * MILLISECOND
 """The other members ask so long after it."""
-_AGAIN: Final = 200 * MILLISECOND
+_RETRY_DELAY: Final = 200 * MILLISECOND
 """Until the change is written."""
-_SPARED: Final = 1000 * MILLISECOND
+_PRESERVED_INTERVAL: Final = 1000 * MILLISECOND
 """A lease that self-preservation keeps is looked at so often."""
-_VALID: Final = 2000 * MILLISECOND
+_VOTE_LIFETIME: Final = 2000 * MILLISECOND
 """Older votes are asked for again, for the members may have changed."""
-_AT_ONCE: Final = 500
+_IN_FLIGHT_MAX: Final = 500
 """Polls and writes under way. With more, the votes would be too old before their write has its turn."""
 _EXPIRY: Final = 0
 _REMOVAL: Final = 1
@@ -83,7 +83,7 @@ def stamped(edit: Callable[[_Record | None], _Record | None]) -> Callable[[_Reco
     return stamping
 
 
-class _What(NamedTuple):
+class _Timeout(NamedTuple):
     kind: int
     key: Key
     check: str
@@ -95,19 +95,19 @@ class _What(NamedTuple):
 
 class _Decision(NamedTuple):
     state: str
-    asked: int
+    requested_at: int
     """When the votes were asked for."""
 
 
-class Health:
+class HealthMonitor:
     """``change`` writes a record. The key of a node is its ``node_key``. The other members are reached through ``members_env``, with ``token``."""
 
     def __init__(
         self,
         env: Environment,
-        catalogue: Catalogue,
+        catalog: Catalog,
         members: Members,
-        probes: Probes,
+        probes: CheckRunner,
         ensemble: Ensemble,
         members_env: Environment,
         token: str,
@@ -117,52 +117,52 @@ class Health:
         self.witnesses = Witnesses(members_env, ensemble, members, token, self.hear, self.vouch, self._vote)
         self._env = env
         self._ensemble = ensemble
-        self._catalogue = catalogue
+        self._catalog = catalog
         self._members = members
         self._probes = probes
         self._change = change
-        self._deadlines: Deadlines[_What] = Deadlines(env, self._due)
-        self._kept: dict[Key, list[_What]] = {}
+        self._deadlines: Deadlines[_Timeout] = Deadlines(env, self._due)
+        self._kept: dict[Key, list[_Timeout]] = {}
         """Deadlines by record."""
-        self._heard: dict[_What, int] = {}
+        self._heard: dict[_Timeout, int] = {}
         """When this member learned of the latest heartbeat, or of the check itself."""
-        self._voted: set[_What] = set()
+        self._voted: set[_Timeout] = set()
         """This member has voted for their expiry, at their present stamps."""
-        self._overdue: OrderedDict[_What, None] = OrderedDict()
+        self._overdue: OrderedDict[_Timeout, None] = OrderedDict()
         """They wait in line for a poll, and have no deadline meanwhile."""
         self._syncing = False
         self._polls = 0
         """Under way."""
-        self._ending: dict[Key, dict[_What, _Decision]] = {}
+        self._ending: dict[Key, dict[_Timeout, _Decision]] = {}
         """What is being written, or goes into the record's next write."""
-        self._preservation: Preservation[_What] | None = Preservation(env) if self_preservation else None
-        catalogue.listeners.append(lambda key, before, after: self._changed(key, before, after))
-        catalogue.node_listeners.append(lambda name, before, after: self._changed(node_key(name), before, after))
+        self._preservation: SelfPreservation[_Timeout] | None = SelfPreservation(env) if self_preservation else None
+        catalog.listeners.append(lambda key, before, after: self._changed(key, before, after))
+        catalog.node_listeners.append(lambda name, before, after: self._changed(node_key(name), before, after))
 
-    def hear(self, heartbeat: Question) -> None:
+    def hear(self, heartbeat: CheckMessage) -> None:
         """Begin the time to live anew."""
         record, check = self._find(heartbeat)
         if record is not None and check is not None and expires(check):
-            self._renew(_What(_EXPIRY, heartbeat.key, check.id), record, check)
+            self._renew(_Timeout(_EXPIRY, heartbeat.key, check.id), record, check)
 
-    def vouch(self, heartbeat: Question) -> bool:
+    def vouch(self, heartbeat: CheckMessage) -> bool:
         """Whether a heartbeat that this member has heard needs no write, as far as this member knows."""
         _, check = self._find(heartbeat)
-        voted = _What(_EXPIRY, heartbeat.key, heartbeat.check) in self._voted
+        voted = _Timeout(_EXPIRY, heartbeat.key, heartbeat.check) in self._voted
         return check is not None and check.status == heartbeat.state and not voted
 
     def members_changed(self) -> None:
         """Another member may look after a record now."""
         self.witnesses.members_changed()
-        for key, instance in self._catalogue.all().items():
+        for key, instance in self._catalog.all().items():
             self._changed(key, instance, instance)
-        for name, node in self._catalogue.nodes().items():
+        for name, node in self._catalog.nodes().items():
             self._changed(node_key(name), node, node)
 
     def unheard(self, duration: int) -> None:
         """All heartbeats came ``duration`` earlier, also for the votes of this member."""
         self.witnesses.age(duration)
-        self._heard = {what: when - duration for what, when in self._heard.items()}
+        self._heard = {timeout: when - duration for timeout, when in self._heard.items()}
 
     def age(self, duration: int) -> None:
         """Let time pass for checks, once every member counts it (``unheard``)."""
@@ -175,28 +175,28 @@ class Health:
         self._probes.stop()
         self.witnesses.stop()
 
-    def _find(self, what: _What | Question) -> tuple[Record | None, Check | None]:
-        key = what.key
-        record = self._catalogue.instance(key) if key.service else self._catalogue.nodes().get(key.node)
-        return record, record.check(what.check) if record is not None else None
+    def _find(self, timeout: _Timeout | CheckMessage) -> tuple[Record | None, Check | None]:
+        key = timeout.key
+        record = self._catalog.instance(key) if key.service else self._catalog.nodes().get(key.node)
+        return record, record.check(timeout.check) if record is not None else None
 
-    def _renew(self, what: _What, record: Record, check: Check) -> None:
-        now = self._heard[what] = self._env.now()
-        self._overdue.pop(what, None)
-        wait = _FIRST if self._members.mine(record) else _OTHERS
+    def _renew(self, timeout: _Timeout, record: Record, check: Check) -> None:
+        now = self._heard[timeout] = self._env.now()
+        self._overdue.pop(timeout, None)
+        wait = _OWNER_DELAY if self._members.mine(record) else _NON_OWNER_DELAY
         if self._preservation is not None and check.remove_after_ms == 0:
-            self._preservation.keep(what)
+            self._preservation.keep(timeout)
             # all members count the leases in the same order, or each would end a share of its own
-            wait = _OTHERS
-        self._deadlines.set(what, now + check.ttl_ms * MILLISECOND + wait)
+            wait = _NON_OWNER_DELAY
+        self._deadlines.set(timeout, now + check.ttl_ms * MILLISECOND + wait)
 
-    def _silent(self, what: _What, check: Check, slack: int = 0) -> bool:
+    def _silent(self, timeout: _Timeout, check: Check, slack: int = 0) -> bool:
         """Whether this member has heard no heartbeat for the time to live."""
-        return what in self._heard and self._env.now() - self._heard[what] + slack >= check.ttl_ms * MILLISECOND
+        return timeout in self._heard and self._env.now() - self._heard[timeout] + slack >= check.ttl_ms * MILLISECOND
 
     def _changed(self, key: Key, before: Record | None, after: Record | None) -> None:
         old = self._kept.pop(key, [])
-        new: list[_What] = []
+        new: list[_Timeout] = []
         run: list[Check] = []
         if after is not None and after.checks:
             mine = self._members.mine(after)
@@ -204,114 +204,114 @@ class Health:
             same = before is not None and before.created == after.created
             known = {check.id: check for check in before.checks} if before is not None and same else {}
             for check in after.checks:
-                what = _What(_EXPIRY, key, check.id)
+                timeout = _Timeout(_EXPIRY, key, check.id)
                 if expires(check):
-                    new.append(what)
+                    new.append(timeout)
                     was = known.get(check.id)
                     if was is None or was.stamp != check.stamp:
-                        self._voted.discard(what)
+                        self._voted.discard(timeout)
                     if was is None or was._replace(output=check.output) != check:
-                        self._renew(what, after, check)
+                        self._renew(timeout, after, check)
                 if mine and check.status == CRITICAL and check.remove_after_ms > 0:
-                    removal = what._replace(kind=_REMOVAL)
+                    removal = timeout._replace(kind=_REMOVAL)
                     new.append(removal)
                     if removal not in self._deadlines:
                         self._deadlines.set(removal, self._env.now() + check.remove_after_ms * MILLISECOND)
         self._probes.set(key, run)
-        for what in old:
-            if what not in new:
-                self._forget(what, before.check(what.check) if before is not None else None)
+        for timeout in old:
+            if timeout not in new:
+                self._forget(timeout, before.check(timeout.check) if before is not None else None)
         if new:
             self._kept[key] = new
 
-    def _forget(self, what: _What, check: Check | None) -> None:
+    def _forget(self, timeout: _Timeout, check: Check | None) -> None:
         if self._preservation is not None:
-            if check is not None and self._silent(what, check, _OTHERS):
+            if check is not None and self._silent(timeout, check, _NON_OWNER_DELAY):
                 # a lease that another member has ended counts here as well
-                self._preservation.may_end(what)
-            self._preservation.drop(what)
-        self._deadlines.drop(what)
-        self._heard.pop(what, None)
-        self._voted.discard(what)
-        self._overdue.pop(what, None)
+                self._preservation.may_end(timeout)
+            self._preservation.drop(timeout)
+        self._deadlines.drop(timeout)
+        self._heard.pop(timeout, None)
+        self._voted.discard(timeout)
+        self._overdue.pop(timeout, None)
 
     # ---- the end of a time
 
-    def _due(self, what: _What) -> None:
-        record, check = self._find(what)
+    def _due(self, timeout: _Timeout) -> None:
+        record, check = self._find(timeout)
         if record is None or check is None:
             return
         now = self._env.now()
-        if self._preservation is not None and check.remove_after_ms == 0 and not self._preservation.may_end(what):
-            self._deadlines.set(what, now + _SPARED)
-        elif what.kind == _REMOVAL:
-            self._deadlines.set(what, now + _AGAIN)
-            self._end(what, _Decision(what.state(record, check), now))
+        if self._preservation is not None and check.remove_after_ms == 0 and not self._preservation.may_end(timeout):
+            self._deadlines.set(timeout, now + _PRESERVED_INTERVAL)
+        elif timeout.kind == _REMOVAL:
+            self._deadlines.set(timeout, now + _RETRY_DELAY)
+            self._end(timeout, _Decision(timeout.state(record, check), now))
         else:
-            self._overdue[what] = None
+            self._overdue[timeout] = None
             self._proceed()
 
     def _may_poll(self) -> bool:
-        return bool(self._overdue) and self._polls + len(self._ending) < _AT_ONCE
+        return bool(self._overdue) and self._polls + len(self._ending) < _IN_FLIGHT_MAX
 
     def _proceed(self) -> None:
         if not self._syncing and self._may_poll():
             self._syncing = True
-            self._env.call_soon(lambda: self._ensemble.freshen(self._poll))
+            self._env.call_soon(lambda: self._ensemble.sync_read(self._poll))
 
     def _poll(self, fresh: bool) -> None:
         """Ask about those that have waited longest. One that stays joins the end of the line again."""
         now = self._env.now()
         while self._may_poll():
-            what, _ = self._overdue.popitem(last=False)
-            self._deadlines.set(what, now + _AGAIN)
-            record, check = self._find(what)
-            if fresh and record is not None and check is not None and what not in self._ending.get(what.key, ()):
-                state = what.state(record, check)
-                decided = partial(self._decided, what, _Decision(state, now))
+            timeout, _ = self._overdue.popitem(last=False)
+            self._deadlines.set(timeout, now + _RETRY_DELAY)
+            record, check = self._find(timeout)
+            if fresh and record is not None and check is not None and timeout not in self._ending.get(timeout.key, ()):
+                state = timeout.state(record, check)
+                decided = partial(self._decided, timeout, _Decision(state, now))
                 self._polls += 1
-                self.witnesses.poll(Question(what.key, check.id, state), check.ttl_ms * MILLISECOND, decided)
+                self.witnesses.poll(CheckMessage(timeout.key, check.id, state), check.ttl_ms * MILLISECOND, decided)
         self._syncing = False
 
-    def _decided(self, what: _What, decision: _Decision, agreed: bool) -> None:
+    def _decided(self, timeout: _Timeout, decision: _Decision, agreed: bool) -> None:
         self._polls -= 1
         if agreed:
-            self._end(what, decision)
+            self._end(timeout, decision)
         self._proceed()
 
-    def _vote(self, expiry: Question) -> bool:
-        what = _What(_EXPIRY, expiry.key, expiry.check)
-        record, check = self._find(what)
+    def _vote(self, expiry: CheckMessage) -> bool:
+        timeout = _Timeout(_EXPIRY, expiry.key, expiry.check)
+        record, check = self._find(timeout)
         if (
             record is None
             or check is None
-            or what.state(record, check) != expiry.state
-            or not self._silent(what, check)
+            or timeout.state(record, check) != expiry.state
+            or not self._silent(timeout, check)
         ):
             return False
-        self._voted.add(what)
+        self._voted.add(timeout)
         return True
 
-    def _end(self, what: _What, decision: _Decision) -> None:
-        if what.key not in self._ending:
-            self._ending[what.key] = {}
-            self._env.call_soon(partial(self._write, what.key))
-        if what not in self._ending[what.key]:
-            log.info("%s: the time of its check %s is over", "/".join(filter(None, what.key)), what.check)
-            self._ending[what.key][what] = decision
+    def _end(self, timeout: _Timeout, decision: _Decision) -> None:
+        if timeout.key not in self._ending:
+            self._ending[timeout.key] = {}
+            self._env.call_soon(partial(self._write, timeout.key))
+        if timeout not in self._ending[timeout.key]:
+            log.info("%s: the time of its check %s is over", "/".join(filter(None, timeout.key)), timeout.check)
+            self._ending[timeout.key][timeout] = decision
 
     def _write(self, key: Key) -> None:
         """All that is decided for the record goes into one write."""
         decisions = dict(self._ending[key])
 
         def edit(record: Record | None) -> Record | None:
-            for what, decision in decisions.items():
-                record = self._ended(record, what, decision)
+            for timeout, decision in decisions.items():
+                record = self._ended(record, timeout, decision)
             return record
 
         def written(_: str) -> None:
-            for what in decisions:
-                del self._ending[key][what]
+            for timeout in decisions:
+                del self._ending[key][timeout]
             if self._ending[key]:
                 self._write(key)
             else:
@@ -320,14 +320,16 @@ class Health:
 
         self._change(key, edit, written)
 
-    def _ended(self, before: Record | None, what: _What, decision: _Decision) -> Record | None:
+    def _ended(self, before: Record | None, timeout: _Timeout, decision: _Decision) -> Record | None:
         """The record after the decision; the same one if the decision no longer holds."""
-        check = before.check(what.check) if before is not None else None
-        if before is None or check is None or what.state(before, check) != decision.state:
+        check = before.check(timeout.check) if before is not None else None
+        if before is None or check is None or timeout.state(before, check) != decision.state:
             return before
-        if self._env.now() - decision.asked > _VALID or (what.kind == _EXPIRY and not self._silent(what, check)):
+        if self._env.now() - decision.requested_at > _VOTE_LIFETIME or (
+            timeout.kind == _EXPIRY and not self._silent(timeout, check)
+        ):
             return before
-        if what.kind == _REMOVAL or check.remove_after_ms == 0:
+        if timeout.kind == _REMOVAL or check.remove_after_ms == 0:
             return None if isinstance(before, Instance) else before
         last = f" (last output before timeout follows): {check.output}" if check.output else ""
         return before.with_check(check._replace(status=CRITICAL, output=f"{EXPIRED}{last}"))

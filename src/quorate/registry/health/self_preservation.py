@@ -12,33 +12,33 @@ from quorate.common.environment import MILLISECOND, Environment
 _PERCENT: Final = 15
 _MINUTE: Final = 60_000 * MILLISECOND
 
-What = TypeVar("What", bound=Hashable)
+Lease = TypeVar("Lease", bound=Hashable)
 
 
-class Preservation(Generic[What]):
+class SelfPreservation(Generic[Lease]):
     def __init__(self, env: Environment) -> None:
         self._env = env
-        self._leases: dict[What, bool] = {}
+        self._leases: dict[Lease, bool] = {}
         """Whether each is overdue."""
         self._overdue = 0
-        self._ended: dict[What, int] = {}
+        self._ended: dict[Lease, int] = {}
         """When, in nanoseconds; the oldest first."""
 
-    def keep(self, what: What) -> None:
+    def keep(self, lease: Lease) -> None:
         """It is a new lease, or has got a heartbeat."""
-        self._overdue -= self._leases.get(what, False)
-        self._leases[what] = False
+        self._overdue -= self._leases.get(lease, False)
+        self._leases[lease] = False
 
-    def drop(self, what: What) -> None:
+    def drop(self, lease: Lease) -> None:
         """It is none any more. What is none at all does no harm."""
-        if self._leases.pop(what, False):
+        if self._leases.pop(lease, False):
             self._overdue -= 1
-            self._ended[what] = self._env.now()
+            self._ended[lease] = self._env.now()
 
-    def may_end(self, what: What) -> bool:
+    def may_end(self, lease: Lease) -> bool:
         """No heartbeat came in time."""
-        if not self._leases.get(what, True):
-            self._leases[what] = True
+        if not self._leases.get(lease, True):
+            self._leases[lease] = True
             self._overdue += 1
         now = self._env.now()
         while self._ended and (oldest := next(iter(self._ended.items())))[1] <= now - _MINUTE:

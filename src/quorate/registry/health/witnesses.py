@@ -13,12 +13,12 @@ from quorate.net.http.message import Pending, Request, Response, error_response,
 from quorate.registry.catalog.ensemble import TRUST, Ensemble
 from quorate.registry.catalog.members import Members
 from quorate.registry.catalog.records import Key
-from quorate.registry.health.links import MISDIRECTED, Answered, Link, Question, unpack_questions
+from quorate.registry.health.links import MISDIRECTED, CheckMessage, PeerLink, ReplyCallback, unpack_messages
 
 HEARTBEATS: Final = "/quorate/registry/v2/heartbeats"
 _VOTES: Final = "/quorate/registry/v2/votes"
 PATHS: Final = (HEARTBEATS, _VOTES)
-_GREETING: Final = Question(Key("", "", ""), "", "")
+_GREETING: Final = CheckMessage(Key("", "", ""), "", "")
 """A new member sends it among the heartbeats. Yes means that the other member has read the list of members since."""
 
 
@@ -31,9 +31,9 @@ class Witnesses:
         ensemble: Ensemble,
         members: Members,
         token: str,
-        hear: Callable[[Question], None],
-        vouch: Callable[[Question], bool],
-        vote: Callable[[Question], bool],
+        hear: Callable[[CheckMessage], None],
+        vouch: Callable[[CheckMessage], bool],
+        vote: Callable[[CheckMessage], bool],
     ) -> None:
         self._env = env
         self._ensemble = ensemble
@@ -42,7 +42,7 @@ class Witnesses:
         self._hear = hear
         self._vouch = vouch
         self._vote = vote
-        self._links: dict[str, dict[str, Link]] = {}
+        self._links: dict[str, dict[str, PeerLink]] = {}
         """To the other members that live, by name and path."""
         self._session: int | None = None
         """The one in which this member is on the list of members."""
@@ -61,7 +61,7 @@ class Witnesses:
             self._drop(name)
         for name, address in alive.items():
             if name != self._members.name and name not in self._links:
-                self._links[name] = {path: Link(self._env, name, address, path, self._token) for path in PATHS}
+                self._links[name] = {path: PeerLink(self._env, name, address, path, self._token) for path in PATHS}
                 self._gone.pop(name, None)
         if self._members.name not in alive:
             self._session = None
@@ -69,7 +69,7 @@ class Witnesses:
             self._session, self._joined = self._ensemble.session, now
             self._alone = dict.fromkeys(self._links, now + TRUST)
             for name, links in self._links.items():
-                links[HEARTBEATS].ask(_GREETING, partial(self._greeted, self._alone, name))
+                links[HEARTBEATS].send(_GREETING, partial(self._greeted, self._alone, name))
 
     def age(self, duration: int) -> None:
         """All changes of the members were ``duration`` earlier."""
@@ -103,13 +103,13 @@ class Witnesses:
 
     # ---- asking
 
-    def tell(self, heartbeat: Question, witnessed: Answered) -> None:
+    def broadcast(self, heartbeat: CheckMessage, witnessed: ReplyCallback) -> None:
         """Send a heartbeat to all other members. ``witnessed`` is called once: with True if one of them vouches for it, or if there is none."""
         links = [links[HEARTBEATS] for links in self._links.values()]
         left = len(links)
         waiting = self._listed and not all(link.broken for link in links)
 
-        def answered(yes: bool) -> None:
+        def on_reply(yes: bool) -> None:
             nonlocal left, waiting
             left -= 1
             if waiting and (yes or not left):
@@ -117,11 +117,11 @@ class Witnesses:
                 witnessed(yes)
 
         for link in links:
-            link.ask(heartbeat, answered)
+            link.send(heartbeat, on_reply)
         if not waiting:
             witnessed(self._listed and not links)
 
-    def poll(self, expiry: Question, ttl: int, decided: Answered) -> None:
+    def poll(self, expiry: CheckMessage, ttl: int, decided: ReplyCallback) -> None:
         """Call ``decided`` once: with True as soon as the votes prove that no heartbeat was acknowledged for ``ttl`` nanoseconds, else when all have answered.
 
         The list of members must be fresh.
@@ -151,7 +151,7 @@ class Witnesses:
             decided(enough())
             return
         for name, links in self._links.items():
-            links[_VOTES].ask(expiry, partial(voted, name))
+            links[_VOTES].send(expiry, partial(voted, name))
 
     # ---- answering
 
@@ -163,25 +163,25 @@ class Witnesses:
             # or one member would count as several witnesses and voters
             return error_response(MISDIRECTED, f"the request is for another member, expected to={self._members.name}")
         try:
-            questions = unpack_questions(request.body)
+            messages = unpack_messages(request.body)
         except (ValueError, RecursionError):
             return error_response(400, "expected a list of [service, id, node, check, state]")
         if request.path == _VOTES:
-            return _answer([self._vote(question) for question in questions])
-        for question in questions:
-            self._hear(question)
+            return _response([self._vote(message) for message in messages])
+        for message in messages:
+            self._hear(message)
 
         def vouched(fresh: bool) -> list[bool]:
             counts = self._listed and self._ensemble.trusted()
-            return [fresh if one == _GREETING else counts and self._vouch(one) for one in questions]
+            return [fresh if one == _GREETING else counts and self._vouch(one) for one in messages]
 
-        if all(answers := vouched(False)) or not self._ensemble.loaded or not self._ensemble.connected:
-            return _answer(answers)
+        if all(replies := vouched(False)) or not self._ensemble.loaded or not self._ensemble.connected:
+            return _response(replies)
         # a no may cost a write, and this member may only be behind
         pending = Pending()
-        self._ensemble.freshen(lambda fresh: pending.respond(_answer(vouched(fresh))))
+        self._ensemble.sync_read(lambda fresh: pending.respond(_response(vouched(fresh))))
         return pending
 
 
-def _answer(answers: list[bool]) -> Response:
-    return Response(200, json.dumps(answers).encode())
+def _response(replies: list[bool]) -> Response:
+    return Response(200, json.dumps(replies).encode())

@@ -9,9 +9,9 @@ from typing import Final, Protocol
 
 from quorate.net.http.message import Pending, Request, Response
 from quorate.net.http.server import HttpServer
-from quorate.registry.catalog.catalog import Catalogue
+from quorate.registry.catalog.catalog import Catalog
 from quorate.registry.catalog.records import Instance, Key
-from quorate.registry.health.links import unpack_questions
+from quorate.registry.health.links import unpack_messages
 from quorate.registry.health.witnesses import HEARTBEATS
 from quorate.registry.registry import Registry
 from quorate.simulation.engine import trace as kinds
@@ -25,27 +25,27 @@ PORT: Final = 8500
 class BlockingReader:
     """Waits for changes as a blocking read does, over and over: it must have seen the last state in the end."""
 
-    def __init__(self, env: SimulatedEnvironment, catalogue: Catalogue, service: str | None) -> None:
+    def __init__(self, env: SimulatedEnvironment, catalog: Catalog, service: str | None) -> None:
         self.seen: tuple[Instance, ...] = ()
         self.index = 0
         self._env = env
-        self._catalogue = catalogue
+        self._catalog = catalog
         self._service = service
         self._poll()
 
     def _poll(self) -> None:
-        catalogue, service = self._catalogue, self._service
-        index = catalogue.index if service is None else catalogue.index_of(service)
+        catalog, service = self._catalog, self._service
+        index = catalog.index if service is None else catalog.index_of(service)
         if index > self.index:
             self.index = index
             self.seen = self.state()
-        catalogue.watch(service, self.index, lambda: self._env.call_soon(self._poll))
+        catalog.watch(service, self.index, lambda: self._env.call_soon(self._poll))
 
     def state(self) -> tuple[Instance, ...]:
         """What there is to be seen now."""
         if self._service is not None:
-            return self._catalogue.instances(self._service)
-        return tuple(sorted(self._catalogue.all().values(), key=lambda instance: instance.key))
+            return self._catalog.instances(self._service)
+        return tuple(sorted(self._catalog.all().values(), key=lambda instance: instance.key))
 
 
 class NodeObserver(Protocol):
@@ -91,14 +91,14 @@ class RegistryNode:
         address = self.machine.address
         registry = Registry(env, servers, f"node-{self.number}", f"{address}:{PORT}", curator=curator)
         env.listen(address, PORT, HttpServer(env, self._route).accept)
-        registry.catalogue.listeners.append(self._changed)
-        self.readers = [BlockingReader(env, registry.catalogue, service) for service in ("web", "db", None)]
+        registry.catalog.listeners.append(self._changed)
+        self.readers = [BlockingReader(env, registry.catalog, service) for service in ("web", "db", None)]
         registry.start()
         self.registry = registry
 
     def _route(self, request: Request) -> Response | Pending:
         assert self.registry is not None
-        for heartbeat in unpack_questions(request.body) if request.path == HEARTBEATS else ():
+        for heartbeat in unpack_messages(request.body) if request.path == HEARTBEATS else ():
             self._observer.heartbeat_forwarded(self.number, heartbeat.key)
         return self.registry.health.witnesses.route(request)
 

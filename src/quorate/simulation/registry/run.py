@@ -210,11 +210,11 @@ class Run(run.Run[World]):
                 return
             self.world.probe("consistent read")
             for key, since in before.items():
-                if self._present.get(key) == since and (registry.catalogue.instance(key) is not None) != (since > 0):
+                if self._present.get(key) == since and (registry.catalog.instance(key) is not None) != (since > 0):
                     state = "misses" if since > 0 else "still shows"
                     self.world.report_violation(f"consistency: {registry.member} {state} {key.id}")
 
-        registry.freshen(fresh, certain=True)
+        registry.sync_read(fresh, quorum=True)
 
     def _on_random_node(self, call: Any) -> None:
         self._stream.choice(self.nodes).run_in_process(call)
@@ -241,7 +241,7 @@ class Run(run.Run[World]):
         reached: dict[str, bool] = {}
 
         def read(registry: Registry) -> None:
-            registry.freshen(lambda seen: reached.update({registry.member: seen}), certain=True)
+            registry.sync_read(lambda seen: reached.update({registry.member: seen}), quorum=True)
 
         def all_reached() -> bool:
             if sum(reached.values()) == len(self.nodes):
@@ -262,7 +262,7 @@ class Run(run.Run[World]):
             began[0] = scheduler.now
 
         def known(health: str) -> bool:
-            seen = [node.registry.catalogue.instance(key) if node.registry is not None else None for node in self.nodes]
+            seen = [node.registry.catalog.instance(key) if node.registry is not None else None for node in self.nodes]
             return all(one is not None and one.health == health for one in seen)
 
         self.nodes[0].run_in_process(lambda registry: registry.register(instance, registered))
@@ -284,12 +284,12 @@ class Run(run.Run[World]):
             registry = node.registry
             if registry is None or not registry.loaded:
                 return f"node {node.number} has not read everything"
-            if len(registry.catalogue) != len(stored):
-                return f"node {node.number} has {len(registry.catalogue)} instances, the ensemble {len(stored)}"
+            if len(registry.catalog) != len(stored):
+                return f"node {node.number} has {len(registry.catalog)} instances, the ensemble {len(stored)}"
             late = [number for number, reader in enumerate(node.readers) if reader.seen != reader.state()]
             if late:
                 return f"reader {late[0]} at node {node.number} has not seen the last change"
-            states.append(dict(registry.catalogue.all()))
+            states.append(dict(registry.catalog.all()))
         if any(state != states[0] for state in states):
             return "the nodes have different catalogues"
         healthy = {key: instance for key, instance in states[0].items() if instance.health != CRITICAL}

@@ -56,11 +56,11 @@ class ExpiringInstance:
 
         def done(problem: str) -> None:
             self._last = self._scheduler.now
-            record = registry.catalogue.instance(key)
+            record = registry.catalog.instance(key)
             if not problem and record is not None:
                 self._promises[record.modified] = max(self._promises.get(record.modified, 0), sent + self._ttl)
 
-        if registry.catalogue.instance(key) is None or self._stream.chance(0.2):
+        if registry.catalog.instance(key) is None or self._stream.chance(0.2):
             registry.register(self._instance, done)
         else:
             registry.heartbeat(key, self._instance.checks[0].id, PASSING, "", done)
@@ -106,12 +106,12 @@ class ExpiringInstance:
             pending_reads.discard(node.number)
             if late >= SECOND and last == (self._last, self._learned):
                 world.probe("death judged while a node is at fault" if faulty else "death judged")
-                if _visible(registry.catalogue.instance(self._instance.key)):
+                if _visible(registry.catalog.instance(self._instance.key)):
                     world.report_violation(
                         f"lateness: node {node.number} shows {self._instance.id} {late / SECOND:.1f} s after its time to live"
                     )
 
-        registry.freshen(fresh, certain=True)
+        registry.sync_read(fresh, quorum=True)
 
 
 def _visible(instance: Instance | None) -> bool:
