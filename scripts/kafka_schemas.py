@@ -39,11 +39,11 @@ AREAS = {
         "SaslHandshake SaslAuthenticate DescribeAcls CreateAcls DeleteAcls DescribeClientQuotas AlterClientQuotas DescribeUserScramCredentials AlterUserScramCredentials",
     ),
     "brokers": (
-        "What brokers ask the controller",
+        "Requests from brokers to the controller",
         "BrokerRegistration BrokerHeartbeat AlterPartition AllocateProducerIds AssignReplicasToDirs FetchSnapshot",
     ),
     "records": (
-        "Records of internal topics and of control batches, and what consumers tell one another through their group",
+        "Records of internal topics and control batches, and the consumer protocol's subscriptions and assignments",
         "ConsumerProtocolSubscription ConsumerProtocolAssignment EndTxnMarker ControlRecordTypeSchema LeaderChangeMessage SnapshotHeaderRecord SnapshotFooterRecord KRaftVersionRecord VotersRecord "
         "LegacyOffsetCommitKey OffsetCommitKey OffsetCommitValue GroupMetadataKey GroupMetadataValue ConsumerGroup* TransactionLogKey TransactionLogValue",
     ),

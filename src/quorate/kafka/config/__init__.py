@@ -1,1 +1,1 @@
-"""Kafka's settings: the file server.properties, and the settings of brokers and topics with their types and defaults."""
+"""Kafka's configuration: ``server.properties``, and the types and defaults of broker, topic and group settings."""

@@ -1,6 +1,6 @@
-"""Every setting of brokers and topics that Kafka 4.4 knows: its type, its default, what it may be, and how a topic's follows from a broker's.
+"""The definitions of all broker and topic settings of Kafka 4.4: types, defaults, valid values and synonyms.
 
-The settings are in the tables of ``broker_table`` and ``topic_table``. Errors have the texts of Kafka's ConfigDef.
+The data is in ``broker_table`` and ``topic_table``. Error messages are those of Kafka's ``ConfigDef``.
 """
 
 import math
@@ -12,7 +12,7 @@ from typing import Any, Final
 from quorate.kafka.protocol import ErrorCode, KafkaError, Message
 
 BOOLEAN, STRING, INT, SHORT, LONG, DOUBLE, LIST, CLASS, PASSWORD = range(1, 10)
-"""Types as in DescribeConfigs."""
+"""The type codes of DescribeConfigs."""
 TYPES: Final = {
     "boolean": BOOLEAN,
     "string": STRING,
@@ -28,15 +28,23 @@ _REPLICA: Final = re.compile(r"[0-9]+:[0-9]+")
 _BITS: Final = {SHORT: 16, INT: 32, LONG: 64}
 
 TOPIC_SOURCE, BROKER_SOURCE, CLUSTER_SOURCE, FILE_SOURCE, DEFAULT_SOURCE = range(1, 6)
-"""Where a value is from, as in DescribeConfigs: set for the topic, for this broker, for all brokers, in the configuration file, or nowhere."""
+"""The source codes of DescribeConfigs: the topic, this broker, all brokers, the configuration file, or the default."""
 
 
 class ConfigKey:
-    """``default``: as ``parse`` gives values: int, float, bool, str, None, or a list of str. ``type``: one of ``TYPES``. ``minimum``, ``maximum``: of a number, which may also be
-    ``exception``; ``choices``: all that a string, or each part of a list, may be; empty for any.
+    """The definition of one setting (Kafka's ``ConfigDef.ConfigKey``).
 
-    ``update``: "each" if it can be set for a single broker while that runs, "all" if also for all brokers, "" if it is read once. ``internal``: not shown unless it was set.
-    ``synonyms``: for a topic's setting, the broker's settings that stand in for it, the first one that is set, with the factor that makes milliseconds of hours or minutes.
+    Attributes:
+        type: One of ``TYPES``.
+        default: The parsed default: an int, float, bool, str, list of str, or None.
+        minimum: The lowest valid number.
+        maximum: The highest valid number.
+        exception: A number that is valid although it is out of range.
+        choices: The valid values of a string, or of each element of a list. Empty if any value is valid.
+        update: "each" if it can be changed at run time for one broker, "all" if also for the cluster, "" if read-only.
+        internal: Whether it is hidden unless it is set.
+        synonyms: The broker settings that supply a topic setting's default; the first one that is set wins. Each
+            comes with the factor that converts its hours or minutes to milliseconds.
     """
 
     __slots__ = (
@@ -56,17 +64,21 @@ class ConfigKey:
     )
 
     def __init__(self, line: str) -> None:
-        """``line`` of a table: name, type and default, then what applies of ``1..9``, ``a|b``, ``replicas``, ``each`` or ``all``, ``internal``, and behind ``<`` the synonyms."""
+        """Parse a line of a table.
+
+        The line has the name, type and default. Any of ``1..9``, ``a|b``, ``replicas``, ``each`` or ``all``, and
+        ``internal`` may follow, and then ``<`` and the synonyms.
+        """
         plain, _, synonyms = line.partition(" < ")
         self.name, type, default, *rest = plain.split(" ")
         self.type = TYPES[type]
         self.list = self.type == LIST
-        """Whether it takes several values, with commas between them (IncrementalAlterConfigs may append to those)."""
+        """Whether the value is a comma-separated list, to which IncrementalAlterConfigs may append."""
         self.minimum, self.maximum = -math.inf, math.inf
         self.exception: int | None = None
         self.choices: tuple[str, ...] = ()
         self.replicas = "replicas" in rest
-        """Whether it lists replicas as PARTITION:BROKER, or all as *."""
+        """Whether the value is a list of replicas as PARTITION:BROKER, or * for all."""
         self.update = "each" if "each" in rest else "all" if "all" in rest else ""
         self.internal = "internal" in rest
         for part in rest:
@@ -85,7 +97,7 @@ class ConfigKey:
         self.default: Any = None if self.default_text is None else self._read(self.default_text)
 
     def parse(self, text: str) -> Any:
-        """The value of its type. Raises KafkaError (INVALID_CONFIG) with Kafka's text."""
+        """Parse and validate a value. Raises KafkaError (INVALID_CONFIG) with Kafka's message."""
         value = self._read(text.strip())
         if isinstance(value, int | float):
             self._check_range(value)
@@ -148,7 +160,7 @@ def _number(value: float) -> str:
 
 
 def text(value: Any) -> str | None:
-    """A value of any type as Kafka writes it."""
+    """Format a value of any type as Kafka does."""
     if value is None:
         return None
     if isinstance(value, bool):
@@ -159,7 +171,7 @@ def text(value: Any) -> str | None:
 
 
 class ConfigDef(Mapping[str, ConfigKey]):
-    """Definitions by name, each read when it is first asked for: few of the brokers' are needed to start one."""
+    """Definitions by name. Each is parsed on first use, because a broker needs few of them to start."""
 
     def __init__(self, text: str) -> None:
         self._lines = {line.partition(" ")[0]: line for line in text.strip().split("\n")}
@@ -183,7 +195,7 @@ class ConfigDef(Mapping[str, ConfigKey]):
 
 @cache
 def broker() -> Mapping[str, ConfigKey]:
-    """The settings of ``server.properties``, by name."""
+    """Return the definitions of the settings in ``server.properties``, by name."""
     from quorate.kafka.config.broker_table import TABLE
 
     return ConfigDef(TABLE)
@@ -191,6 +203,7 @@ def broker() -> Mapping[str, ConfigKey]:
 
 @cache
 def topic() -> Mapping[str, ConfigKey]:
+    """Return the definitions of the topic settings, by name."""
     from quorate.kafka.config.topic_table import TABLE
 
     return ConfigDef(TABLE)
@@ -203,12 +216,12 @@ def _alternatives() -> Mapping[str, tuple[str, ...]]:
 
 
 def alternatives(name: str) -> tuple[str, ...]:
-    """A broker's setting and those that say the same in other units, in the order in which they count."""
+    """Return a broker setting and its equivalents in other units, in order of precedence."""
     return _alternatives().get(name, (name,))
 
 
 def check_topic(settings: Mapping[str, str]) -> None:
-    """All settings that a topic shall have, each and together. Raises KafkaError (INVALID_CONFIG)."""
+    """Validate a topic's settings, individually and in combination. Raises KafkaError (INVALID_CONFIG)."""
     known = topic()
     values = {}
     for name, value in settings.items():
@@ -225,12 +238,13 @@ def check_topic(settings: Mapping[str, str]) -> None:
     if values.get("remote.storage.enable"):
         raise KafkaError(
             ErrorCode.INVALID_CONFIG,
-            "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with remote log storage.",
+            "Tiered Storage functionality is disabled in the broker. "
+            "Topic cannot be configured with remote log storage.",
         )
 
 
 def parse_broker(name: str, value: str) -> Any:
-    """The value of a broker's setting. A default for topics must be valid for topics, too. Raises KafkaError (INVALID_CONFIG)."""
+    """Parse a broker setting. A topic default must be valid for topics too. Raises KafkaError (INVALID_CONFIG)."""
     parsed = broker()[name].parse(value)
     for definition in topic().values():
         for synonym, factor in definition.synonyms:
@@ -240,17 +254,22 @@ def parse_broker(name: str, value: str) -> Any:
 
 
 def _inherited(definition: ConfigKey, value: str, factor: int) -> str:
-    """A broker's value in the unit of the topic's setting."""
+    """Convert a broker setting's value to the unit of the topic setting."""
     if definition.name == "retention.ms":
-        # any negative time means for ever
+        # Any negative time means unlimited retention.
         return str(max(int(value) * factor, -1))
     return value if factor == 1 else str(int(value) * factor)
 
 
 def topic_entries(own: Mapping[str, str], cluster: Mapping[str, str], get: Callable[[str], Any]) -> list[Message]:
-    """What is in force for a topic, by name: rows of CreateTopics' answer (``name``, ``value``, ``read_only``, ``config_source``, ``is_sensitive``).
+    """Return a topic's effective settings as rows of the CreateTopics response.
 
-    ``own``: set for the topic; ``cluster``: set for all brokers; ``get``: ``ServerConfig.get``.
+    Each row has ``name``, ``value``, ``read_only``, ``config_source`` and ``is_sensitive``.
+
+    Args:
+        own: The topic's overrides.
+        cluster: The dynamic settings for all brokers.
+        get: ``ServerConfig.get``.
     """
     rows = []
     for name, definition in topic().items():

@@ -1,4 +1,4 @@
-"""The settings of single groups and of client metrics. A group's must keep to limits that are the brokers' settings."""
+"""The settings of individual groups and of client metrics. Broker settings limit the values of group settings."""
 
 import re
 from collections.abc import Callable, Mapping
@@ -26,6 +26,7 @@ _MATCHED: Final = (
 
 @cache
 def group() -> Mapping[str, ConfigKey]:
+    """Return the definitions of the group settings, by name."""
     from quorate.kafka.config.group_table import TABLE
 
     return ConfigDef(TABLE)
@@ -33,11 +34,12 @@ def group() -> Mapping[str, ConfigKey]:
 
 @cache
 def client_metrics() -> Mapping[str, ConfigKey]:
+    """Return the definitions of the client metrics settings, by name."""
     return ConfigDef(_METRICS)
 
 
 def check_group(settings: Mapping[str, str], get: Callable[[str], Any]) -> None:
-    """``get``: ``ServerConfig.get``. Raises KafkaError (INVALID_CONFIG)."""
+    """Validate a group's settings. ``get`` is ``ServerConfig.get``. Raises KafkaError (INVALID_CONFIG)."""
     known = group()
     for name in settings:
         if name not in known:
@@ -54,7 +56,10 @@ def check_group(settings: Mapping[str, str], get: Callable[[str], Any]) -> None:
 
 
 def _limits(definition: ConfigKey) -> tuple[str | None, str | None]:
-    """The brokers' settings that limit a group's: ``group.consumer.session.timeout.ms`` has ``group.consumer.min.session.timeout.ms`` beside it."""
+    """Return the names of the broker settings that hold a group setting's minimum and maximum.
+
+    For example, ``group.consumer.min.session.timeout.ms`` limits ``group.consumer.session.timeout.ms``.
+    """
     if not definition.synonyms:
         return None, None
     first, kind, name = definition.synonyms[0][0].split(".", 2)
@@ -63,7 +68,7 @@ def _limits(definition: ConfigKey) -> tuple[str | None, str | None]:
 
 
 def check_client_metrics(settings: Mapping[str, str]) -> None:
-    """Raises KafkaError."""
+    """Validate the settings of a client metrics subscription. Raises KafkaError."""
     known = client_metrics()
     for name, text in settings.items():
         if name not in known:

@@ -1,6 +1,7 @@
-"""Reads ``server.properties``, the configuration file of a Kafka node in KRaft mode.
+"""The parser of ``server.properties``, the configuration file of a Kafka node in KRaft mode.
 
-A setting that Kafka has and we do not is named in a warning, unless it has its default. One that Kafka does not have either is an error, as is a value that a setting cannot have. Errors name file and line.
+A Kafka setting that Quorate does not support causes a warning, unless it has its default value. A setting that Kafka
+does not know is an error, and so is an invalid value. Errors name the file and line.
 """
 
 import re
@@ -21,7 +22,7 @@ NODE_MAX = 0xFFFE
 METRICS = "quorate.metrics.address"
 VALIDATION = "quorate.produce.validation"
 _QUORATE_SETTINGS = (METRICS, VALIDATION, *QUORATE_NUMERIC_SETTINGS)
-"""The settings that Kafka does not have. Apache Kafka ignores them, so both start from the same file."""
+"""The settings that only Quorate has. Apache Kafka ignores them, so both can start from the same file."""
 _DEFAULT_PORT = 9092
 
 _LISTENER = re.compile(r"(?P<name>[A-Za-z0-9_]+)://(?P<host>\[[^\]]*\]|[^:]*):(?P<port>-?\d+)")
@@ -30,7 +31,15 @@ _SERVER = re.compile(r"(?P<host>\[[^\]]*\]|[^:@]+):(?P<port>\d+)")
 
 
 def load(path: str, hostname: str) -> ServerConfig:
-    """``hostname``: what clients are told where the file says no address. Raises ConfigError."""
+    """Read and parse a configuration file.
+
+    Args:
+        path: The path of ``server.properties``.
+        hostname: The host to advertise for listeners that name none.
+
+    Raises:
+        ConfigError: The file is unreadable or invalid.
+    """
     try:
         with open(path, "rb") as file:
             data = file.read(properties.MAX_FILE_BYTES + 1)
@@ -40,12 +49,12 @@ def load(path: str, hostname: str) -> ServerConfig:
 
 
 def parse(text: str, file: str, hostname: str) -> ServerConfig:
-    """Raises ConfigError."""
+    """Parse the text of a configuration file, as ``load`` does. Raises ConfigError."""
     return _File({found.key: found for found in properties.parse(text, file)}, file, hostname).config()
 
 
 class _File:
-    """``found``: the file's settings; the last one of a name counts, as in Java."""
+    """The settings of one file. As in Java, the last occurrence of a name wins."""
 
     def __init__(self, found: Mapping[str, Property], file: str, hostname: str) -> None:
         self._found = found
@@ -53,7 +62,7 @@ class _File:
         self._hostname = hostname
 
     def _text(self, *names: str) -> str:
-        """The first of these settings that the file has and that is not empty."""
+        """Return the first non-empty value of these settings."""
         return next((self._found[name].value for name in names if name in self._found and self._found[name].value), "")
 
     def _error(self, name: str, message: str) -> ConfigError:
@@ -98,7 +107,7 @@ class _File:
         names = [name.upper() for name in self._list("controller.listener.names")]
         controllers = set(names)
         if not names:
-            raise self._error("controller.listener.names", "is missing: brokers must know how to speak to controllers")
+            raise self._error("controller.listener.names", "is missing, expected the name of the controllers' listener")
         listeners = list(self._listeners(controllers))
         clients = [listener for listener in listeners if listener.name not in controllers]
         own = [listener for listener in listeners if listener.name in controllers]
@@ -131,7 +140,7 @@ class _File:
         )
         authorizer = self._text("authorizer.class.name")
         if authorizer not in ("", security.AUTHORIZER):
-            # a node that ignored it would let everybody do everything
+            # A node that ignored this setting would allow every request.
             raise self._error("authorizer.class.name", f"{authorizer} is not supported, expected {security.AUTHORIZER}")
         config.logins()
         return config
@@ -185,7 +194,7 @@ class _File:
         for text in texts:
             name, host, port = self._address("listeners", text)
             if name in names:
-                raise self._error("listeners", f"{name} comes twice")
+                raise self._error("listeners", f"{name} is listed twice")
             names.add(name)
             protocol = protocols.get(name)
             if protocol is None and name in controllers and "listener.security.protocol.map" not in self._found:
@@ -215,7 +224,7 @@ class _File:
         return match["name"].upper(), match["host"].strip("[]"), int(match["port"])
 
     def _protocols(self) -> dict[str, str]:
-        """By listener."""
+        """Return the security protocol of each listener name."""
         found = {protocol: protocol for protocol in PROTOCOLS}
         for text in self._list("listener.security.protocol.map"):
             name, _, protocol = text.partition(":")
@@ -236,7 +245,7 @@ class _File:
                 return listener.name
         if not self._text(setting) and len(listeners) == 1:
             return listeners[0].name
-        raise self._error(setting, f"no listener for brokers among themselves: there is no {wanted} in listeners")
+        raise self._error(setting, f"the inter-broker listener is missing: there is no {wanted} in listeners")
 
     # ---- controllers
 
@@ -263,11 +272,11 @@ class _File:
         if controller and len(servers) <= 1 and not self._joins(servers, own):
             return {node_id: servers[0] if servers else (own[0].host or "localhost", own[0].port)}
         if not servers:
-            raise self._error("controller.quorum.voters", "is missing: where are the controllers?")
+            raise self._error("controller.quorum.voters", "is missing, expected a list of ID@HOST:PORT")
         return {-number: server for number, server in enumerate(servers, 1)}
 
     def _joins(self, servers: list[tuple[str, int]], own: list[Listener]) -> bool:
-        """Whether this controller is to become a member of a cluster that runs."""
+        """Return whether this controller is configured to join a running cluster."""
         if self._text("controller.quorum.auto.join.enable").lower() != "true" or not servers:
             return False
         return own[0].advertised not in servers and (own[0].host, own[0].port) not in servers

@@ -2,7 +2,7 @@
 
 
 class ReplicationSettings:
-    """What the configs say: ``min.insync.replicas`` of the topic, ``replica.lag.time.max.ms`` of the broker."""
+    """The replication settings of one topic: its ``min.insync.replicas``, and the two below."""
 
     __slots__ = ("lag_time", "min_insync_replicas", "unclean")
 
@@ -11,4 +11,4 @@ class ReplicationSettings:
         """The topic's ``unclean.leader.election.enable``."""
         self.min_insync_replicas = min_insync_replicas
         self.lag_time = lag_time
-        """Nanoseconds. A follower that was not at the leader's end for so long leaves the in-sync replicas."""
+        """The broker's ``replica.lag.time.max.ms`` in nanoseconds. A follower that lags this long leaves the ISR."""

@@ -1,4 +1,7 @@
-"""What the file says of TLS and SASL. A setting may be for one listener: ``listener.name.internal.ssl.client.auth``; else ``ssl.client.auth`` holds for all."""
+"""The TLS, SASL and authorizer settings of ``server.properties``.
+
+A per-listener setting such as ``listener.name.internal.ssl.client.auth`` overrides the general ``ssl.client.auth``.
+"""
 
 import re
 from collections.abc import Callable, Mapping
@@ -59,14 +62,14 @@ _LISTENER = re.compile(r"listener\.name\.([^.]+)\.(.+)")
 _OPTION = re.compile(r"""([\w.-]+)\s*=\s*("(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'|[^\s;]+)""")
 _USER = "user_"
 _DEFAULT = "GSSAPI"
-"""Kafka's, of every setting for a mechanism."""
+"""Kafka's default for every setting that names a SASL mechanism."""
 _OAUTH = "org.apache.kafka.common.security.oauthbearer"
 _UNSECURED = f"{_OAUTH}.internals.unsecured.OAuthBearerUnsecuredValidatorCallbackHandler"
 _SIGNED = f"{_OAUTH}.OAuthBearerValidatorCallbackHandler"
 
 
 def is_supported(name: str) -> bool:
-    """Whether a setting that begins with one of PREFIXES has an effect."""
+    """Return whether a setting that starts with one of ``PREFIXES`` has an effect."""
     match = _LISTENER.fullmatch(name)
     plain = match[2] if match is not None else name
     mechanism, _, rest = plain.partition(".")
@@ -76,19 +79,20 @@ def is_supported(name: str) -> bool:
 
 
 class SecurityConfig:
-    """``texts``: the file's settings that begin with one of PREFIXES."""
+    """The security settings of a node. ``texts`` has the file's settings that start with one of ``PREFIXES``."""
 
     def __init__(self, texts: Mapping[str, str] | None = None, file: str = "") -> None:
         self._texts = dict(texts or {})
         self._file = file
         self.key_source: Callable[[str, int], KeySource] = _no_key_source
-        """Reads the keys for signed tokens from a URL, and again every so many milliseconds. Set by the process."""
+        """A factory for the JWKS source, from a URL and a refresh interval in milliseconds. The process sets it."""
 
     def get(self, listener: str, name: str, default: str = "") -> str:
+        """Return a listener's value of a setting, or else the general value, or else ``default``."""
         return self._texts.get(f"listener.name.{listener.lower()}.{name}") or self._texts.get(name) or default
 
     def verifies_host_names(self, listener: str) -> bool:
-        """False if ``ssl.endpoint.identification.algorithm`` is set and empty, as in Kafka. Raises ConfigError."""
+        """Return False if ``ssl.endpoint.identification.algorithm`` is empty, as in Kafka. Raises ConfigError."""
         name = "ssl.endpoint.identification.algorithm"
         algorithm = self._texts.get(f"listener.name.{listener.lower()}.{name}", self._texts.get(name, "https"))
         if algorithm.lower() not in ("https", ""):
@@ -96,7 +100,7 @@ class SecurityConfig:
         return bool(algorithm)
 
     def mechanisms(self, listener: str) -> list[str]:
-        """Raises ConfigError for one that we do not have."""
+        """Return the listener's enabled SASL mechanisms. Raises ConfigError if one is not supported."""
         name = "sasl.enabled.mechanisms"
         return [self._mechanism(name, part.strip()) for part in self.get(listener, name, _DEFAULT).split(",")]
 
@@ -108,7 +112,7 @@ class SecurityConfig:
         return mechanism
 
     def users(self, listener: str) -> dict[str, str]:
-        """The passwords for PLAIN, by user: the options ``user_NAME`` of its login module."""
+        """Return the PLAIN passwords by user, from the ``user_NAME`` options of the login module."""
         return {
             name.removeprefix(_USER): value
             for name, value in self._jaas_options(listener, "PLAIN").items()
@@ -116,7 +120,7 @@ class SecurityConfig:
         }
 
     def login_max_bytes(self, listener: str) -> int:
-        """Of a request of a client that has not logged in yet. Raises ConfigError."""
+        """Return the request size limit before authentication. Raises ConfigError."""
         name = "sasl.server.max.receive.size"
         text = self.get(listener, name, "524288")
         if not text.isdecimal():
@@ -124,7 +128,7 @@ class SecurityConfig:
         return int(text)
 
     def unsecured(self, listener: str) -> bool:
-        """Whether a listener with SASL accepts tokens that anybody can write. Raises ConfigError."""
+        """Return whether a SASL listener accepts unsigned tokens, which any client can forge. Raises ConfigError."""
         handler = self._oauthbearer_setting(listener, "sasl.server.callback.handler.class", _UNSECURED)
         return BEARER in self.mechanisms(listener) and handler == _UNSECURED
 
@@ -132,7 +136,7 @@ class SecurityConfig:
         return self.get(listener, f"{BEARER.lower()}.{name}") or self.get(listener, name, default)
 
     def token_validator(self, listener: str) -> TokenValidator:
-        """Who judges the tokens of clients that log in with OAUTHBEARER. Raises ConfigError, UsageError."""
+        """Return the listener's validator for OAUTHBEARER tokens. Raises ConfigError or UsageError."""
         get = partial(self._oauthbearer_setting, listener)
 
         def wrong(name: str, why: str) -> ConfigError:
@@ -148,7 +152,7 @@ class SecurityConfig:
             raise wrong("sasl.server.callback.handler.class", f"{handler} is not supported, expected {_SIGNED}")
         expects = get("sasl.oauthbearer.expected.audience") or get("sasl.oauthbearer.expected.issuer")
         if bool(url) != (handler == _SIGNED) or (expects and not url):
-            # Kafka would accept tokens that anybody can write
+            # Kafka would accept unsigned tokens with this configuration.
             raise wrong(
                 "sasl.oauthbearer.jwks.endpoint.url",
                 f"signed tokens need it together with sasl.server.callback.handler.class={_SIGNED}",
@@ -158,7 +162,7 @@ class SecurityConfig:
         for name in ("audience", "issuer"):
             loose = f"sasl.oauthbearer.allow.unverified.{name}"
             if not get(f"sasl.oauthbearer.expected.{name}") and get(loose).lower() != "true":
-                raise wrong(f"sasl.oauthbearer.expected.{name}", f"is missing; {loose}=true accepts tokens of any")
+                raise wrong(f"sasl.oauthbearer.expected.{name}", f"is missing; {loose}=true accepts any {name}")
         numbers = []
         for name, default in (("clock.skew.seconds", "30"), ("jwks.endpoint.refresh.ms", "3600000")):
             text = get(f"sasl.oauthbearer.{name}", default)
@@ -172,7 +176,10 @@ class SecurityConfig:
         return JwksValidator(self.key_source(url, refresh), expected)
 
     def login(self, listener: str, setting: str) -> Login:
-        """By which this node logs in at that listener of others, with the mechanism that ``setting`` names. Raises ConfigError."""
+        """Return this node's credentials for that listener of other nodes.
+
+        ``setting`` is the name of the setting that selects the mechanism. Raises ConfigError.
+        """
         mechanism = self._mechanism(setting, self.get(listener, setting, _DEFAULT))
         if mechanism == BEARER:
             raise ConfigError(
@@ -181,20 +188,22 @@ class SecurityConfig:
         options = self._jaas_options(listener, mechanism)
         if "username" not in options or "password" not in options:
             name = f"listener.name.{listener.lower()}.{mechanism.lower()}.sasl.jaas.config"
-            raise ConfigError(f"{name}: username and password are missing, by which nodes log in at others", self._file)
+            raise ConfigError(
+                f"{name}: username and password are missing; nodes need them to authenticate to each other", self._file
+            )
         return Login(mechanism, options["username"], options["password"])
 
     def principals(self) -> SslPrincipalMapper:
-        """By which names clients with certificates are known. Raises ConfigError."""
+        """Return the mapper from client certificates to principals. Raises ConfigError."""
         return SslPrincipalMapper(self.get("", "ssl.principal.mapping.rules"))
 
     def authorizer_settings(self) -> tuple[frozenset[str], bool]:
-        """Who may do everything (``User:NAME``), and whether everybody may do what no access list speaks of."""
+        """Return the super users (``User:NAME``), and whether a resource without ACLs is open to all users."""
         users = frozenset(part.strip() for part in self.get("", "super.users").split(";") if part.strip())
         return users, self.get("", "allow.everyone.if.no.acl.found").lower() == "true"
 
     def _jaas_options(self, listener: str, mechanism: str) -> dict[str, str]:
-        """The options of a login module."""
+        """Return the options of the JAAS login module for a mechanism."""
         jaas = self.get(listener, f"{mechanism.lower()}.sasl.jaas.config") or self.get(listener, "sasl.jaas.config")
         return {name: _unquoted(value) for name, value in _OPTION.findall(jaas)}
 
@@ -204,4 +213,4 @@ def _unquoted(text: str) -> str:
 
 
 def _no_key_source(url: str, refresh_ms: int) -> KeySource:
-    raise UsageError(f"{url} cannot be read from here")
+    raise UsageError(f"{url} cannot be read: this process has no JWKS source")

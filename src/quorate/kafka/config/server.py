@@ -1,4 +1,4 @@
-"""A node's configuration, as ``parser`` reads it from ``server.properties``."""
+"""A node's configuration (Kafka's ``KafkaConfig``), as ``parser`` reads it from ``server.properties``."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -14,11 +14,17 @@ QUORATE_NUMERIC_SETTINGS = {
     "quorate.log.scrub.bytes.per.second": (4 << 20, 0),
     "quorate.log.scrub.interval.ms": (3_600_000, 1),
 }
-"""Numeric settings that Kafka does not have, each with its default and its minimum."""
+"""The numeric settings that only Quorate has, each with its default and its minimum."""
 
 
 class Listener:
-    """``protocol``: PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL. ``host`` "" binds all addresses; ``advertised``: (host, port) that others are told, None if it is the same."""
+    """One entry of ``listeners``.
+
+    Attributes:
+        host: The address to bind. An empty string binds all addresses.
+        protocol: PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL.
+        advertised: The host and port that are given to clients, or None if they are the bound ones.
+    """
 
     __slots__ = ("advertised", "host", "name", "port", "protocol")
 
@@ -33,10 +39,14 @@ class Listener:
 
 
 class ServerConfig:
-    """``values``: the settings of the file, checked, of the types that ``config.definitions`` gives; defaults are not in it.
+    """The configuration of a broker, a controller, or a node that is both.
 
-    ``listeners``: for clients and other brokers. ``controller_listeners``: where this node listens as a controller; the first one is for the other controllers too. ``voters``: the controllers'
-    addresses by their numbers. A number below 0 stands for a controller whose number is not known (``controller.quorum.bootstrap.servers``).
+    Attributes:
+        values: The file's validated settings, with the types from ``config.definitions``. Defaults are not included.
+        listeners: The listeners for clients and other brokers.
+        controller_listeners: This node's controller listeners. The other controllers connect to the first one.
+        voters: The controllers' addresses by node id. A negative id stands for a controller whose id is unknown
+            (``controller.quorum.bootstrap.servers``).
     """
 
     __slots__ = (
@@ -84,12 +94,12 @@ class ServerConfig:
     ) -> None:
         self.node_id = node_id
         self.broker = bool(listeners)
-        """Whether ``process.roles`` names it; likewise ``controller``."""
+        """Whether ``process.roles`` includes ``broker``. ``controller`` is the same for the other role."""
         self.controller = bool(controller_listeners)
         self.listeners = list(listeners)
         self.controller_listeners = list(controller_listeners)
         self.controller_listener = controller_listener
-        """The name and the protocol of the listener at which controllers are asked, also by nodes that are none."""
+        """The name of the listener on which controllers are reached. Broker-only nodes need it and its protocol too."""
         self.controller_protocol = controller_protocol
         self.inter_broker_listener = inter_broker_listener
         self.voters = dict(voters)
@@ -98,20 +108,23 @@ class ServerConfig:
         self.rack = rack
         self.file = file
         self.cluster_id = ""
-        """The one that the node shall belong to; "" for whichever it does."""
+        """The id of the cluster that the node must belong to, or an empty string to accept any."""
         self.salvage: Sequence[str] = ()
-        """The partitions (``orders-0``) whose damaged records this start gives up."""
+        """The partitions (such as ``orders-0``) whose damaged records are discarded at this start."""
         self.security = security or SecurityConfig()
         self.metrics = metrics
-        """Where Prometheus may scrape ``/metrics``, None for nowhere; host "" binds all addresses."""
+        """The address at which Prometheus can scrape ``/metrics``, or None. An empty host binds all addresses."""
         self.trust_batch_headers = trust_batch_headers
-        """``quorate.produce.validation`` is ``headers``."""
+        """Whether ``quorate.produce.validation`` is ``headers``."""
         self.values = dict(values or {})
         self.warnings = list(warnings)
-        """What the file asks for and does not get, a sentence each."""
+        """One sentence for each setting in the file that has no effect."""
 
     def get(self, name: str) -> Any:
-        """The value of a broker's setting by Kafka's name (``num.partitions``): of the file, else the default. Raises KeyError for a name that is none."""
+        """Return the value of a broker setting such as ``num.partitions``, from the file or else its default.
+
+        Raises KeyError for an unknown name.
+        """
         if name in self.values:
             return self.values[name]
         return (
@@ -121,7 +134,10 @@ class ServerConfig:
         )
 
     def logins(self) -> tuple[Login | None, Login | None]:
-        """By which this node logs in at brokers and at controllers, where they ask for it. Raises ConfigError."""
+        """Return this node's SASL credentials for brokers and for controllers, each None if it is not needed.
+
+        Raises ConfigError.
+        """
         protocols = {listener.name: listener.protocol for listener in self.listeners}
         brokers = controllers = None
         if protocols.get(self.inter_broker_listener, "").startswith("SASL"):
@@ -131,12 +147,13 @@ class ServerConfig:
             controllers = self.security.login(self.controller_listener, setting)
             if controllers.mechanism != "PLAIN":
                 raise ConfigError(
-                    f"{setting}: expected PLAIN, for SCRAM's users are in the metadata that controllers have yet to agree on",
+                    f"{setting}: expected PLAIN, because SCRAM credentials are in the metadata, "
+                    "which is not available before the controllers have a quorum",
                     self.file,
                 )
         return brokers, controllers
 
     @property
     def election_timeout_ms(self) -> int:
-        """Kafka's default is a second; ours is shorter, for members miss a leader whose process died at once."""
+        """The election timeout. The default is below Kafka's 1 s, as members notice a dead leader process at once."""
         return int(self.values.get("controller.quorum.election.timeout.ms", 500))

@@ -1,4 +1,4 @@
-"""Where a broker's settings are from: set for this broker while it runs, for all brokers, in the configuration file, or Kafka's defaults."""
+"""The sources of a broker's settings: dynamic per broker, dynamic for the cluster, the file, and Kafka's defaults."""
 
 from collections.abc import Mapping
 
@@ -7,11 +7,14 @@ from quorate.kafka.config.definitions import BROKER_SOURCE, CLUSTER_SOURCE, DEFA
 from quorate.kafka.config.server import Listener, ServerConfig
 
 ConfigSynonym = tuple[str, str | None, int]
-"""A setting's name, its value, and where that is from."""
+"""A setting's name, its value, and the code of its source."""
 
 
 class ConfigSources:
-    """``node`` and ``cluster``: what was set while brokers ran, for this one and for all."""
+    """The values of a broker's settings by source.
+
+    ``node`` has the dynamic settings of this broker, and ``cluster`` has those for all brokers.
+    """
 
     def __init__(self, config: ServerConfig, node: Mapping[str, str], cluster: Mapping[str, str]) -> None:
         self._set = (
@@ -21,10 +24,12 @@ class ConfigSources:
         )
 
     def names(self) -> list[str]:
+        """Return the sorted names of all settings that are not internal, or that are set."""
         shown = [name for name, definition in definitions.broker().items() if not definition.internal]
         return sorted({*shown, *(name for _, values in self._set for name in values)})
 
     def value(self, name: str) -> str | None:
+        """Return the effective value of a setting."""
         for _, values in self._set:
             if name in values:
                 return values[name]
@@ -32,7 +37,10 @@ class ConfigSources:
         return None if known is None else known.default_text
 
     def synonyms(self, name: str) -> list[ConfigSynonym]:
-        """All values that the setting has, the one in force first. Settings that say the same in other units count too, but only behind the first value of its own."""
+        """Return all values of a setting in order of precedence, the effective one first.
+
+        Equivalent settings in other units are included, but only after the first value of the setting itself.
+        """
         names = definitions.alternatives(name)
         found: list[ConfigSynonym] = [
             (each, values[each], source) for source, values in self._set for each in names if each in values
@@ -47,7 +55,7 @@ class ConfigSources:
 
 
 def _from_file(config: ServerConfig) -> dict[str, str | None]:
-    """What the node was started with; also if there was no file."""
+    """Return the static settings with which the node was started, even if it had no file."""
     own = [*config.listeners, *config.controller_listeners]
     roles = ["broker"] * config.broker + ["controller"] * config.controller
     started: dict[str, str | None] = {

@@ -1,12 +1,12 @@
-"""Which of Kafka's settings we act upon, and which we must refuse."""
+"""The Kafka settings that Quorate supports, and those that it must reject."""
 
 REJECTED_SETTINGS = {
-    "zookeeper.connect": "ZooKeeper mode is gone since Kafka 4: set process.roles and controller.quorum.voters",
+    "zookeeper.connect": "ZooKeeper mode was removed in Kafka 4: set process.roles and controller.quorum.voters",
 }
-"""A node that ignored them would do something else than it was told, and perhaps nobody would notice. With the reason."""
+"""Settings that stop the start, each with the reason. A node that ignored them could misbehave unnoticed."""
 
 IGNORED_PREFIXES = ("kafka.metrics.", "metric", "confluent.", "log4j.")
-"""Of settings that are no fixed names."""
+"""Prefixes of settings that have no fixed names. They are ignored with a warning."""
 
 SUPPORTED_SETTINGS = frozenset(
     (
@@ -121,4 +121,4 @@ SUPPORTED_SETTINGS = frozenset(
         "unclean.leader.election.enable",
     )
 )
-"""All others are warned of when they do not have their default."""
+"""The settings that have an effect. Any other one causes a warning unless it has its default value."""

@@ -1,4 +1,7 @@
-"""What the configs say of each topic: its own settings, else those of this broker, of all brokers, of the configuration file, else Kafka's defaults."""
+"""The effective settings of each topic.
+
+In order of precedence, they come from the topic, this broker, all brokers, the configuration file and Kafka's defaults.
+"""
 
 from quorate.common.environment import MILLISECOND
 from quorate.kafka.config import definitions
@@ -9,7 +12,7 @@ from quorate.kafka.metadata.image import BROKER, TOPIC, MetadataDelta, MetadataI
 
 
 class TopicSettings:
-    """For the logs of a topic, and for its replicas."""
+    """The settings for a topic's logs and for its replicas."""
 
     __slots__ = ("log", "replication")
 
@@ -19,7 +22,10 @@ class TopicSettings:
 
 
 class TopicConfigs:
-    """A controller.MetadataListener, to be told before whoever asks it. A topic's settings are made out once for all of its partitions."""
+    """A cache of each topic's settings, which all of its partitions share.
+
+    It implements ``MetadataListener``, and must be registered before the listeners that read from it.
+    """
 
     def __init__(self, config: ServerConfig, image: MetadataImage) -> None:
         self._config = config
@@ -35,7 +41,7 @@ class TopicConfigs:
                 del self._found[topic]
 
     def of(self, topic: str) -> TopicSettings:
-        """As the image has it now."""
+        """Return the topic's settings according to the current metadata image."""
         found = self._found.get(topic)
         if found is None:
             found = self._found[topic] = self._make(topic)

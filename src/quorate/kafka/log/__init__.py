@@ -1,24 +1,29 @@
-"""A broker's logs: files in Apache Kafka's own formats, on ``common.disk``.
+"""A broker's partition logs, in Apache Kafka's file formats, on top of ``common.disk``.
 
-============================  ==================================================================================
-module                        what it does
-============================  ==================================================================================
-``directory``                 one entry of ``log.dirs``: opens, creates and deletes logs; what is done now and then
-``partition``                 one partition's log: what leaders and followers append, and what others read
-``files``                     its files while it runs: segments that end and begin, syncs, the recovery point
-``segment``                   one segment, and where in it which offsets and times are
-``validation``                what Kafka refuses of a client's batch
-``producer_state`` ``leader_epoch_cache``      duplicates, gaps and open transactions; which leader epoch began where
-``reader`` ``timestamp_search``     older batches by offset, records by time; ``read_committed`` adds aborted transactions
-``truncation`` ``retention``     what is removed: the end, the beginning, all; what is too old or too much
-``cleaner.cleaner`` ``cleaner.filter``         compaction: which log and which keys; what stays of a batch; ``cleaner.writer`` writes it
-``loader`` ``recovery``      opening a folder, after a clean stop or a crash; ``manifest`` says what it must hold
-``scanner`` ``integrity.scrubber``     verifying batches, for a reader or in the background; ``damage`` is what they find
-``volume``                    the disk that all logs of a directory share, and work on it that takes several steps
-``checkpoints`` ``meta_properties``  small files beside the partitions; ``file_names`` and ``transaction_index`` are formats, too
-============================  ==================================================================================
+======================  ===========================================================================================
+module                  purpose
+======================  ===========================================================================================
+``directory``           one entry of ``log.dirs``: opens, creates and deletes logs, and runs the background jobs
+``partition``           one partition's log: appends by the leader and by followers, and reads
+``files``               the files of an open log: segment rolls, syncs, the recovery point
+``segment``             one segment, with its offset and time indexes
+``validation``          the checks of a producer's batch
+``producer_state``      duplicate and out-of-order batches, and open transactions
+``leader_epoch_cache``  the start offset of each leader epoch
+``reader``              the lookup of older batches by offset; ``read_committed`` adds the aborted transactions
+``timestamp_search``    the lookup of records by timestamp
+``truncation``          removal of the end, the start or all of a log; ``retention`` deletes by age and size
+``cleaner``             log compaction
+``loader``              opens a log after a clean shutdown or a crash; ``recovery`` rereads unsynced segments
+``manifest``            a checksummed summary of what a log's files must contain
+``scanner``             reads and verifies batches; ``damage`` describes the corruption that it finds
+``integrity``           the background scrubber, and the salvage of damaged logs
+``volume``              the disk that the logs of a directory share, and multi-step tasks on it
+``checkpoints``         checkpoint files; ``meta_properties``, ``file_names``, ``transaction_index``: other formats
+``settings``            the topic settings of a log; ``schedule`` has the intervals of the background jobs
+======================  ===========================================================================================
 
-An append is one write, and a recent batch is found without a read. Everything else goes on beside that.
+An append is one write, and a recent batch is located without a read. All other work runs in the background.
 """
 
 from quorate.kafka.log.directory import LogDirectory

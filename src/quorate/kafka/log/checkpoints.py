@@ -1,6 +1,6 @@
-"""Small text files that are replaced as a whole: offsets of partitions, leader epochs.
+"""Checkpoint files: small text files of partition offsets or leader epochs, which are replaced atomically.
 
-Each begins with its version, 0, and the number of entries; then comes one entry a line.
+The first line is the version, 0, and the second is the number of entries. Each further line is one entry.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -13,12 +13,12 @@ from quorate.kafka.log.volume import Steps, Volume
 
 
 class CheckpointFile:
-    """Written by way of a temporary file. Of contents that come while one is written, only the newest is written."""
+    """A file that is replaced through a temporary file. Saves during a write are coalesced into the newest one."""
 
     __slots__ = ("_newest", "_next", "_path", "_run", "_superseded", "_volume", "_waiting", "_writing")
 
     def __init__(self, volume: Volume, path: str, run: Callable[[Steps], object] | None = None) -> None:
-        """``run`` starts the steps that write the file; by default the volume does."""
+        """Create the writer. ``run`` starts the task that writes the file, and defaults to ``volume.run``."""
         self._volume = volume
         self._run = run or volume.run
         self._waiting: list[Callable[[Any], None]] = []
@@ -29,7 +29,7 @@ class CheckpointFile:
         self._superseded = False
 
     def save(self, content: bytes) -> None:
-        """Beside other work; nothing if it was saved already."""
+        """Write ``content`` in the background, unless it equals the last saved content."""
         if content == self._newest:
             return
         self._newest = self._next = content
@@ -38,11 +38,11 @@ class CheckpointFile:
             self._run(self._save())
 
     def saved(self, resume: Callable[[Any], None]) -> None:
-        """A step: wait until the newest content is durable."""
+        """Wait until the newest content is durable. This method is a step."""
         if self._writing:
             self._waiting.append(resume)
         else:
-            self._volume.disk.submit((), resume)  # it may have been overtaken
+            self._volume.disk.submit((), resume)  # a write barrier that superseded it may still be queued
 
     def _save(self) -> Steps:
         failed: StorageError | None = None
@@ -61,7 +61,10 @@ class CheckpointFile:
                 resume(failed)
 
     def supersede(self, content: bytes) -> tuple[str, bytes]:
-        """The content is written by another way at once (``write_barrier``): what is under way here must not replace it. Returns path and content."""
+        """Cancel pending saves, because the caller writes ``content`` at once with ``write_barrier``.
+
+        A save in progress must not overwrite that newer content. Return the path and the content.
+        """
         self._newest = content
         self._next = None
         self._superseded = True
@@ -69,19 +72,25 @@ class CheckpointFile:
 
 
 def write_barrier(contents: Iterable[tuple[str, bytes]], folder: str = "") -> list[Operation]:
-    """Operations by which files have these contents, durably, before what is submitted behind them is carried out. Everything waits for that."""
+    """Return operations that durably replace these files before any operation submitted later is executed.
+
+    All other queued operations of the disk wait for them.
+    """
     operations: list[Operation] = []
     renames: list[Operation] = []
     for path, content in contents:
         urgent = f"{path}.first{TEMPORARY}"
         operations += Remove(urgent), Write(urgent, 0, [content]), Sync(urgent)
         renames.append(Rename(urgent, path))
-    # the removal has nothing to remove, but the disk syncs before it goes on
+    # The last operation removes nothing, but it makes the disk complete the sync before it continues.
     return [*operations, *renames, Sync(folder), Remove(TEMPORARY)]
 
 
 def replace(volume: Volume, path: str, content: bytes, superseded: Callable[[], bool] = lambda: False) -> Steps:
-    """Afterwards the file is durable with this content; there is always one content or the other. Nothing else may be replacing it, unless ``superseded`` tells."""
+    """Replace the file atomically and durably.
+
+    No other writer may replace the file meanwhile, unless ``superseded`` reports that.
+    """
     temporary = path + TEMPORARY
     yield volume.submit(Write(temporary, 0, [content]))
     yield volume.flush(temporary)
@@ -93,23 +102,26 @@ def replace(volume: Volume, path: str, content: bytes, superseded: Callable[[], 
 
 
 def pack_offsets(offsets: Mapping[tuple[str, int], int]) -> bytes:
-    """By topic and partition."""
+    """Encode a checkpoint of offsets by topic and partition."""
     return _pack([f"{topic} {partition} {offset}" for (topic, partition), offset in offsets.items()])
 
 
 def unpack_offsets(content: bytes) -> dict[tuple[str, int], int] | None:
-    """None if the file makes no sense. Kafka makes it empty, and writes to it when there is something to tell."""
+    """Decode a checkpoint of offsets, or return None if it is malformed.
+
+    An empty file is valid: Kafka creates it empty, and writes it once there is an entry.
+    """
     rows = _unpack(content, 3) if content else []
     return None if rows is None else {(row[0], int(row[1])): int(row[2]) for row in rows}
 
 
 def pack_epochs(entries: Iterable[tuple[int, int]]) -> bytes:
-    """Pairs of epoch and first offset."""
+    """Encode a checkpoint of pairs of leader epoch and start offset."""
     return _pack([f"{epoch} {start}" for epoch, start in entries])
 
 
 def unpack_epochs(content: bytes) -> list[tuple[int, int]] | None:
-    """None if the file makes no sense."""
+    """Decode a checkpoint of leader epochs, or return None if it is malformed."""
     rows = _unpack(content, 2)
     return None if rows is None else [(int(row[0]), int(row[1])) for row in rows]
 
@@ -119,7 +131,7 @@ def _pack(lines: list[str]) -> bytes:
 
 
 def _unpack(content: bytes, fields: int) -> list[list[str]] | None:
-    """The entries, of which all fields but a topic's name are numbers."""
+    """Return the entries, or None if the file is malformed. All fields except a topic name must be numbers."""
     lines = content.decode("utf-8", "replace").split("\n")
     if len(lines) < 2 or lines[0].strip() != "0" or not lines[1].strip().isdecimal():
         return None

@@ -1,4 +1,4 @@
-"""Damage in a partition's files: where it is, and the error that a reader gets."""
+"""The description of corruption in a partition's files, and the error that a reader gets."""
 
 from typing import NamedTuple
 
@@ -8,9 +8,9 @@ from quorate.kafka.protocol import ErrorCode, KafkaError
 
 
 class Damage(NamedTuple):
-    """Bytes from ``position`` in the file ``path`` that do not hold what was written.
+    """A corrupt range of the file ``path``, starting at the byte ``position``.
 
-    The offsets from ``offset`` up to, but not including, ``end`` are affected.
+    It affects the offsets from ``offset`` up to, but not including, ``end``.
     """
 
     path: str
@@ -24,7 +24,7 @@ class Damage(NamedTuple):
 
 
 class SetAsideSegments(NamedTuple):
-    """The segments that one repair has renamed, with the end offset and the leader epochs that the log had then."""
+    """The segments that one repair has renamed, with the log's end offset and leader epochs at that time."""
 
     segments: list[LogSegment]
     end: int

@@ -1,4 +1,4 @@
-"""One entry of ``log.dirs``: the logs in it, its checkpoints, and what is done for them from time to time."""
+"""One entry of ``log.dirs``: its logs, checkpoints and background jobs (Kafka's ``LogManager`` for one directory)."""
 
 from collections.abc import Callable, Collection, Generator
 from logging import getLogger
@@ -50,21 +50,25 @@ log = getLogger(__name__)
 Offsets = dict[tuple[str, int], int]
 
 _METADATA_TOPIC: Final = "__cluster_metadata"
-"""Kafka's controllers have their log among the others."""
+"""The topic of the metadata log, which Kafka's controllers keep among the partition logs."""
 _METADATA_PARTITION: Final = (_METADATA_TOPIC, 0)
 _RECENT_MS: Final = 5_000
 """A batch is served without verification for at most twice this time after it was appended."""
 
 
 class LogDirectory:
-    """``settings(topic)`` gives a topic's settings when its logs are opened. ``failed(reason)`` is called once, when the directory cannot be used any more: its logs
-    then answer KAFKA_STORAGE_ERROR, and nothing more is written. Other directories go on.
+    """A log directory.
 
-    ``schedule``: when the background jobs run. ``clean``: whether topics are compacted. ``salvage``: the folders of
-    the logs whose damaged records are given up when they are opened.
-
-    ``confirm(done)`` calls ``done`` when every log has the settings that the cluster had committed before the call.
-    Each pass of retention and of compaction waits for it. The default suits logs whose settings never change.
+    Args:
+        identity: Written to ``meta.properties`` if the directory does not have that file yet.
+        settings: Returns a topic's settings when its logs are opened.
+        failed: Called once with the reason when the directory goes offline. From then on its logs fail with
+            KAFKA_STORAGE_ERROR, and nothing is written. Other directories keep working.
+        confirm: Calls its argument once every log has the settings that the cluster had committed before the call.
+            Each pass of retention and of compaction waits for it. The default suits logs whose settings never change.
+        schedule: The intervals of the background jobs.
+        clean: Whether the cleaner runs.
+        salvage: The folders of the logs whose damaged records are discarded when they are opened.
     """
 
     def __init__(
@@ -80,21 +84,20 @@ class LogDirectory:
         clean: bool = True,
         salvage: Collection[str] = (),
     ) -> None:
-        """``identity``: written to ``meta.properties`` if the directory has none yet."""
         self.identity = identity
         self.logs: dict[tuple[str, int], PartitionLog] = {}
-        """By topic and partition."""
+        """The open logs, by topic and partition."""
         self.missing: Offsets = {}
-        """Partitions whose logs were here and are gone, moved or set aside, with their high watermarks.
+        """The last high watermark of each partition whose log was here and is now lost, moved or set aside.
 
-        They stay in the checkpoint until ``forget_missing``, so that another restart does not hide the loss.
+        These entries stay in the checkpoint until ``forget_missing``, so that another restart does not hide the loss.
         """
         self._topic_ids: dict[tuple[str, int], int] = {}
-        """The topic ids that the metadata has confirmed for ``logs`` and ``missing``, as numbers."""
+        """The topic ids that the metadata has confirmed for ``logs`` and ``missing``, as integers."""
         self.broker_epoch = -1
-        """Of the clean stop that ended the life before this one, -1 after any other end."""
+        """The broker epoch at the previous shutdown if that was clean, or -1."""
         self.metadata_offset = -1
-        """The highest offset of the metadata that was applied to the logs. The broker raises it; it is checkpointed."""
+        """The highest metadata offset that was applied to the logs. The broker raises it, and it is checkpointed."""
         self._env = env
         self._confirm = confirm
         self._volume = Volume(env, disk, failed)
@@ -113,25 +116,25 @@ class LogDirectory:
         self._topic_ids_file = CheckpointFile(self._volume, TOPIC_IDS)
         self.scrubber = Scrubber(self._volume, self.logs, schedule.scrub_rate)
         self._deleted: list[tuple[PartitionLog, str]] = []
-        """Logs that were deleted or set aside in this turn of the loop, with the new names of their folders."""
+        """The logs that were deleted or set aside in this iteration of the event loop, with their new folder names."""
         self._outdated = False
-        """The checkpoints name logs that ``forget_missing`` has dropped in this turn of the loop."""
+        """Whether the checkpoints still list logs that ``forget_missing`` dropped in this iteration of the loop."""
         self._opening: Task | None = None
         self._opened = False
 
     @property
     def offline(self) -> bool:
-        """It has failed, and is not used any more."""
+        """Whether the directory has failed and is no longer used."""
         return self._volume.error is not None
 
     def fail(self, error: StorageError) -> None:
         """Take the directory offline."""
         self._volume.fail(error)
 
-    # ---- life
+    # ---- opening and closing
 
     def open(self, done: Callable[[StorageError | None], None]) -> None:
-        """Recover all logs. ``done`` is called when they can be used."""
+        """Load and recover all logs. ``done`` is called when they are ready."""
         self._opening = self._volume.run(self._open(done))
 
     def _open(self, done: Callable[[StorageError | None], None]) -> Steps:
@@ -163,7 +166,7 @@ class LogDirectory:
         names = disk.list("")
         epoch = read_clean_shutdown(disk)
         self.broker_epoch = -1 if epoch is None else epoch
-        # from here on no other start may believe in that clean stop
+        # Remove the marker first, so that no later start trusts that clean shutdown.
         yield volume.submit(
             Remove(CLEAN_SHUTDOWN), *[Remove(name) for name in names if name.endswith(TEMPORARY)], Sync("")
         )
@@ -204,13 +207,13 @@ class LogDirectory:
             return {}
         found = unpack_offsets(disk.read(name))
         if found is None:
-            log.warning("%s is damaged, and is taken for empty", name)
+            log.warning("%s is damaged, and is treated as empty", name)
         return found or {}
 
     def close(self, broker_epoch: int, done: Callable[[StorageError | None], None]) -> None:
-        """Write and sync everything, and leave ``.kafka_cleanshutdown``. Nothing may be appended any more.
+        """Write and sync everything, and create ``.kafka_cleanshutdown``. Nothing may be appended after this call.
 
-        Before all logs are open it writes nothing: what was not looked at is not clean.
+        If the logs are still loading, nothing is written, because a log that was not checked is not clean.
         """
         if self._opened:
             self._opened = False
@@ -242,7 +245,7 @@ class LogDirectory:
     # ---- logs
 
     def create(self, topic: str, partition: int, topic_id: bytes) -> PartitionLog:
-        """The log may be used at once. Raises KafkaError."""
+        """Create a log, which can be used at once. Raises KafkaError."""
         volume = self._volume
         if volume.error is not None:
             raise volume.failure()
@@ -270,20 +273,20 @@ class LogDirectory:
         return made
 
     def confirm_topic_id(self, partition: PartitionLog) -> None:
-        """The metadata has this log's topic id. The checkpoints keep a copy, which outlasts the loss of the folder."""
+        """Record that the metadata has this log's topic id. The checkpointed copy survives the loss of the folder."""
         self._topic_ids[partition.topic, partition.partition] = int.from_bytes(partition.topic_id)
 
     def is_missing(self, key: tuple[str, int], topic_id: bytes) -> bool:
-        """Whether the partition is in ``missing``, and its log was not of another topic id."""
+        """Return whether the partition is in ``missing``, unless its log is known to have had another topic id."""
         number = int.from_bytes(topic_id)
         return key in self.missing and self._topic_ids.get(key, number) == number
 
     def delete(self, partition: PartitionLog) -> None:
-        """The log is gone at once, its files after ``file.delete.delay.ms``."""
+        """Remove the log at once, and delete its files after ``file.delete.delay.ms``."""
         self._retire(partition, DELETE)
 
     def set_aside(self, partition: PartitionLog, reason: str) -> None:
-        """The log is gone at once. Its folder is renamed to ``TOPIC-N.ID-stray``, as Kafka does, and is kept."""
+        """Remove the log at once, but keep its folder under the name ``TOPIC-N.ID-stray``, as Kafka does."""
         name = self._retire(partition, STRAY)
         if name and not self.offline:
             if partition.high_watermark > 0:
@@ -294,13 +297,13 @@ class LogDirectory:
             )
 
     def forget_missing(self, key: tuple[str, int]) -> None:
-        """The loss of the partition's log was dealt with. A new log of that name must not get the old checkpoint."""
+        """Record that the loss of a log was handled. A new log with this name must not inherit the old checkpoint."""
         if self.missing.pop(key, None) is not None and not self._outdated:
             self._outdated = True
             self._env.call_soon(self._delete)
 
     def _retire(self, partition: PartitionLog, ending: str) -> str:
-        """Returns the new name of the log's folder; empty if the log is not in this directory."""
+        """Remove the log, and return its folder's new name. Return an empty string if it is not in this directory."""
         key = (partition.topic, partition.partition)
         if self.logs.get(key) is not partition:
             return ""
@@ -313,7 +316,10 @@ class LogDirectory:
         return name
 
     def _delete(self) -> None:
-        """Checkpoints forget the deleted logs before others of the same name can be made: they would be taken for the old ones."""
+        """Drop the deleted logs from the checkpoints, and rename their folders.
+
+        This must happen before a log with the same name is created, which would otherwise be mistaken for the old one.
+        """
         deleted, self._deleted = self._deleted, []
         volume = self._volume
         outdated, self._outdated = self._outdated, False
@@ -374,7 +380,7 @@ class LogDirectory:
             ]
         )
 
-    # ---- from time to time
+    # ---- background jobs
 
     def _repeat(self, work: Callable[[], None], first_ms: int, interval_ms: int) -> Steps:
         yield self._volume.sleep(first_ms)
@@ -383,9 +389,10 @@ class LogDirectory:
             yield self._volume.sleep(interval_ms)
 
     def _confirmed_time(self) -> Generator[Step, Any, int]:
-        """Wait until the logs' settings are current. Returns the wall time (ms) at which they are known to be so.
+        """Wait until the logs' settings are current, and return the wall time (ms) at which they are known to be so.
 
-        That is the time before the wait: a process that is paused afterwards must not apply them to a later time.
+        That is the time before the wait. A process that is paused afterwards must not apply the settings to a later
+        time.
         """
         now = self._env.wall_ms()
         yield lambda resume: self._confirm(lambda: resume(None))
@@ -398,7 +405,7 @@ class LogDirectory:
             yield self._volume.sleep(self._schedule.retention)
 
     def delete_old(self, done: Callable[[], None]) -> None:
-        """Begin a pass of retention now, outside the schedule. ``done`` is called after it, which needs a quorum."""
+        """Start an unscheduled retention pass, and call ``done`` after it. The pass needs a controller quorum."""
 
         def work() -> Steps:
             if self._active:

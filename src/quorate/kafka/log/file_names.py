@@ -1,4 +1,4 @@
-"""Names of folders and files, as Kafka has them."""
+"""The names of the folders and files in a log directory (Kafka's ``LogFileUtils``)."""
 
 import re
 from typing import Final
@@ -11,21 +11,25 @@ SNAPSHOT: Final = ".snapshot"
 SEGMENT_FILES: Final = (LOG, INDEX, TIME_INDEX, ABORTED)
 
 DELETED: Final = ".deleted"
-"""To be removed: nothing needs the file any more, but for who reads it just now."""
+"""The suffix of a file that awaits deletion. Only reads in progress still need it."""
 REPLACED: Final = ".old" + DELETED
-"""As ``DELETED``, for a segment that was compacted or truncated. Only retention leaves ``.log.deleted``."""
+"""The same for a segment that was compacted or truncated. Only retention creates ``.log.deleted`` files."""
 CLEANED: Final = ".cleaned"
-"""Written by a compaction that has not ended."""
+"""The suffix of the output of an unfinished compaction."""
 SWAP: Final = ".swap"
-"""A whole compacted segment, about to take the place of the segments it was made from."""
+"""The suffix of a complete cleaned segment that is about to replace its source segments."""
 TEMPORARY: Final = ".tmp"
 
 EPOCHS: Final = "leader-epoch-checkpoint"
 METADATA: Final = "partition.metadata"
 MANIFEST: Final = "quorate-manifest" + DELETED
-"""Apache Kafka removes files with this suffix when it opens a log. So a manifest never outlives Kafka's changes."""
+"""The manifest. Apache Kafka deletes files with this suffix when it opens a log, so it never outlives Kafka's
+changes.
+"""
 WRITTEN_EPOCH: Final = "quorate-epoch" + DELETED
-"""Evidence for the fields of a batch that no CRC covers: the last leader epoch, and the end of the last gap."""
+"""The file with evidence for the batch fields that no CRC covers: the last leader epoch, and the end of the last
+gap.
+"""
 
 CLEAN_SHUTDOWN: Final = ".kafka_cleanshutdown"
 HIGH_WATERMARKS: Final = "replication-offset-checkpoint"
@@ -33,14 +37,14 @@ RECOVERY_POINTS: Final = "recovery-point-offset-checkpoint"
 START_OFFSETS: Final = "log-start-offset-checkpoint"
 CLEANED_OFFSETS: Final = "cleaner-offset-checkpoint"
 METADATA_OFFSET: Final = "quorate-metadata-offset"
-"""Not one of Kafka's files: the highest offset of the cluster's metadata that was applied to the directory's logs."""
+"""A file that only Quorate has: the highest metadata offset that was applied to the directory's logs."""
 TOPIC_IDS: Final = "quorate-topic-ids"
-"""Not one of Kafka's files: the topic id to which each entry of the other checkpoints belongs."""
+"""A file that only Quorate has: the topic id for each entry of the other checkpoints."""
 
 DELETE: Final = "-delete"
-"""Ends the name of a partition's folder that is to be removed."""
+"""The suffix of a partition folder that awaits deletion."""
 STRAY: Final = "-stray"
-"""Ends the name of a partition's folder that is set aside. Only the operator removes it."""
+"""The suffix of a partition folder that is set aside. Only the operator deletes it."""
 _DELETED_FOLDER: Final = re.compile(rf".+-\d+\.[0-9a-f]{{32}}{DELETE}")
 
 
@@ -49,7 +53,7 @@ def folder_of(topic: str, partition: int) -> str:
 
 
 def retired_folder(folder: str, unique: str, ending: str) -> str:
-    """As long as a file name may be: the topic's name gives way (a name has 249 characters at most)."""
+    """Return the name for a deleted or stray folder. The topic (up to 249 characters) is shortened to fit into 255."""
     topic, _, partition = folder.rpartition("-")
     suffix = f"-{partition}.{unique}{ending}"
     return f"{topic[: 255 - len(suffix)]}{suffix}"
@@ -60,7 +64,7 @@ def is_deleted(folder: str) -> bool:
 
 
 def parse_folder(folder: str) -> tuple[str, int] | None:
-    """Topic and partition; None if it is no partition's folder."""
+    """Return the topic and partition in a folder name, or None if it is not a partition folder."""
     topic, _, partition = folder.rpartition("-")
     if not topic or not partition.isascii() or not partition.isdigit() or partition != str(int(partition)):
         return None
@@ -72,11 +76,11 @@ def path_of(folder: str, base: int, suffix: str) -> str:
 
 
 def damaged_path(path: str, now_ms: int) -> str:
-    """The name under which a segment's file, or a part of it, is set aside."""
+    """Return the name under which a segment file, or a part of it, is set aside."""
     return f"{path}.{now_ms}.damaged"
 
 
 def base_of(name: str) -> int | None:
-    """The offset in a file's name."""
+    """Return the base offset in a file name, or None if it has none."""
     digits = name[:20]
     return int(digits) if len(digits) == 20 and digits.isascii() and digits.isdigit() and name[20:21] == "." else None

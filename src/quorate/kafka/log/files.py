@@ -1,8 +1,11 @@
-"""The files of one partition, while it runs: segments that grow and end, and how far the disk has them.
+"""The files of an open partition log: segment rolls, syncs and the recovery point (Kafka's ``LocalLog``).
 
-The disk tells when the file has what was appended (``written_offset``). Where the topic asks for it, syncs follow, each for all that was written while the one before it was
-under way (``durable_offset``): followers can fetch what is written while the leader still syncs. Elsewhere a segment is synced when the next one begins; recovery after a crash reads
-only what follows the *recovery point*, up to which everything is synced, indexes and all.
+``written_offset`` advances when the disk confirms an append. If the topic requires it, a sync follows and advances
+``durable_offset``. Each sync covers everything that was written during the previous one (group commit). Followers can
+fetch written records while the leader is still syncing them.
+
+For other topics, a segment is synced when the next one is rolled. Everything before the *recovery point* is synced,
+including the indexes, so crash recovery reads only what follows it.
 """
 
 from bisect import bisect_left, bisect_right
@@ -37,7 +40,10 @@ logger = getLogger(__name__)
 
 
 class LogFiles:
-    """``folder``: of the partition. ``segments``: at least one; the last one is appended to."""
+    """The segments and offsets of a log.
+
+    ``folder`` is the partition's folder. ``segments`` is never empty, and its last element is the active segment.
+    """
 
     __slots__ = (
         "_aged_to",
@@ -110,77 +116,93 @@ class LogFiles:
         self.folder = folder
         self.segments = segments
         self.active_segment = segments[-1]
-        """The one that is appended to."""
+        """The segment that receives appends."""
         self.start_offset = start_offset
         """The log start offset."""
         self.end_offset = end_offset
-        """The next offset to be given."""
+        """The log end offset, which the next record gets."""
         self.high_watermark = high_watermark
-        """Set by the replica, for retention, compaction and the checkpoint; what the checkpoint had when the log was opened."""
+        """The high watermark, for retention, compaction and the checkpoint.
+
+        It starts at the checkpointed value, and the replica updates it.
+        """
         self.written_offset = end_offset
-        """Everything before it can be read from the file, and outlives the process."""
+        """All records before this offset can be read from the file, and survive a crash of the process."""
         self.durable_offset = end_offset
-        """Everything before it outlives the machine; equals ``written_offset`` unless ``flush.messages`` is 1. A replica's offset counts for the high watermark when it is durable."""
+        """All records before this offset are as durable as the topic requires, and count towards the high watermark.
+
+        If ``flush.messages`` is 1, they survive a power loss. Otherwise this equals ``written_offset``.
+        """
         self.recovery_point = recovery_point
         self.epochs = epochs
         self.producers = producers
         self.snapshots = snapshots
-        """Offsets of the producer snapshots that there are."""
+        """The offsets of the existing producer snapshots."""
         self.on_change: Callable[[], None] = lambda: None
-        """Set by the replica. Called, never from within a call to the log, when ``written_offset`` or ``durable_offset`` has grown."""
+        """The replica's callback for when ``written_offset`` or ``durable_offset`` has advanced.
+
+        It is never called from within a call to the log.
+        """
         self.flushed_at = 0
-        """When ``flush.ms`` made it sync last."""
+        """The time of the last sync that ``flush.ms`` triggered."""
         self.modified = True
-        """Whether the files lack something that a clean stop leaves."""
+        """Whether a clean shutdown has anything to write or sync."""
         self.generation = 0
-        """Grows when positions in files become other ones, so that who looked them up has to do so again."""
+        """A counter that increases when file positions become invalid. A reader must then repeat its lookup."""
         self.swapping: LogSegment | None = None
-        """This compacted segment is taking the place of others: until that is done, files cannot be told by their names."""
+        """The cleaned segment that is being swapped in. Until that completes, file names do not identify segments."""
         self.compacting = False
-        """Its segments are being read for a compaction, and none must be deleted because of its age."""
+        """Whether the cleaner is reading the segments. Retention must not delete any meanwhile."""
         self.deleted = False
-        """It was deleted, and its folder has another name."""
+        """Whether the log was deleted, and its folder renamed."""
         self.closing = False
         self.cleaned_offset = -1
-        """The log is compacted up to this offset; -1 if it never was."""
+        """The log is compacted up to this offset, or -1 if it was never compacted."""
         self.written_from = 0
         """Quorate wrote the log from this offset on. Before it, Kafka's cleaner may have left gaps between segments."""
         self.epochs_from = 0
-        """The leader epochs of batches before this offset are not verified, and later ones may be lower."""
+        """The leader epochs of batches before this offset are not verified, and later batches may have lower ones."""
         self.rewriting = False
         """Set before a segment is replaced by its copy, and cleared when all such replacements are durable."""
         self.written_epoch = -1
-        """The leader epoch of the last batch that was written; -1 if that is not known."""
+        """The leader epoch of the last written batch, or -1 if it is unknown."""
         self.written_epoch_start = 0
         """The first offset of that epoch."""
         self.gaps_end = 0
-        """From this offset on, batches have no gaps. Compaction and salvage leave gaps, and followers copy them."""
+        """There are no gaps between batches from this offset on.
+
+        Compaction and salvage leave gaps, and followers copy them.
+        """
         self._credible_epoch: int | None = None
-        """Set if the newest leader epochs are damage: the last one before them."""
+        """The last valid leader epoch if the newer ones are corrupt, or None."""
         self.damage: Damage | None = None
         """The known damage with the lowest offset."""
         self.expected_end = -1
-        """If not -1, records were lost from the end, and offsets before this one must not be given to new records."""
+        """If not -1, records were lost from the end, and offsets before this one must not be assigned again."""
         self.unresolved: Damage | None = None
-        """The offsets whose transactions may have had their markers in a damaged range."""
+        """The offset range of the transactions whose markers may have been in a damaged range."""
         self.on_damage: Callable[[], None] = lambda: None
-        """Set by the replica. Called, never from within a call to the log, when ``damage`` has changed."""
+        """The replica's callback for when ``damage`` has changed. It is never called from within a call to the log."""
         self.set_aside: list[SetAsideSegments] = []
-        """The segments that repairs have set aside since this process began."""
+        """The segments that repairs have set aside since this process started."""
         self.truncation: Task | None = None
-        """Set while a truncation or a repair reads the files. Nothing else may append meanwhile."""
+        """The truncation or repair that is reading the files, if any. Nothing else may append meanwhile."""
         self.manifest = CheckpointFile(volume, f"{folder}/{MANIFEST}", self.run)
         self._reported: set[tuple[str, int]] = set()
         self._aged_to = 0
         self._tasks: list[Task] = []
-        """What writes to the folder beside appends."""
+        """The background tasks that write to the folder."""
         self._pending_ends: deque[int] = deque()
-        """Of the appends that the disk has not confirmed: where the log ends after each."""
+        """The log end offset after each append that the disk has not confirmed yet."""
         self._empty = not any(segment.size for segment in segments)
-        """It has no records yet. Its names are not synced before the first ones come, as thousands of idle partitions would keep the disk busy."""
-        # a process that was killed may not have synced the evidence for its batches
+        """Whether the log has no records yet.
+
+        Its folder and files are not synced before the first append, or thousands of idle partitions would keep the disk
+        busy.
+        """
+        # A killed process may not have synced the evidence for its batches.
         self._unsynced_paths = self._auxiliary_paths(end_offset) if self._empty else [(0, f"{folder}/{WRITTEN_EPOCH}")]
-        """Files and folders that have to be synced before the log is durable beyond an offset."""
+        """Pairs of an offset and a file or folder that must be synced before the log is durable past that offset."""
         self._syncing = False
         self._flushing = False
         self._flush_to = recovery_point
@@ -190,7 +212,7 @@ class LogFiles:
 
     @property
     def settings(self) -> LogConfig:
-        """May be replaced by others while running."""
+        """The topic's settings, which can be replaced while the log is open."""
         return self._settings
 
     @settings.setter
@@ -201,7 +223,7 @@ class LogFiles:
         self._settings = settings
         self.segment_bytes = settings.segment_bytes
         if settings.flush_messages == 1 and not self.syncs_each_append:
-            # a broker that does not know its topics yet opens their logs with other settings
+            # A broker that does not know its topics yet opens their logs with other settings.
             self.durable_offset = min(self.durable_offset, self.recovery_point)
             self._unsynced_paths += self._auxiliary_paths(self.durable_offset)
             if not self._syncing:
@@ -209,22 +231,22 @@ class LogFiles:
                 self.run(self._sync())
         self.syncs_each_append = settings.flush_messages == 1
         self._next_flush = self.end_offset + settings.flush_messages
-        """A topic that asks for a sync now and then, and waits for none, gets the next one at this offset."""
+        """The offset that triggers the next background sync, for a topic with ``flush.messages`` above 1."""
         self.active_segment.roll_time = UNKNOWN
         for segment in self.segments:
             segment.index_interval = settings.index_interval_bytes
 
     @property
     def size(self) -> int:
-        """Bytes in segments."""
+        """The total size of the segments in bytes."""
         return sum([segment.size for segment in self.segments])
 
     def segment_of(self, offset: int) -> int:
-        """Index of the segment that has the offset."""
+        """Return the index of the segment that contains the offset."""
         return max(bisect_right(self.segments, offset, key=_base) - 1, 0)
 
     def next_base_offset(self, segment: LogSegment) -> int:
-        """The first offset of the next segment; for the last segment, the end of the log."""
+        """Return the base offset of the next segment, or the log end offset for the last segment."""
         number = self.segment_of(segment.base_offset) + 1
         return self.segments[number].base_offset if number < len(self.segments) else self.end_offset
 
@@ -248,12 +270,12 @@ class LogFiles:
 
     @property
     def damaged(self) -> bool:
-        """Whether the log lacks records that it had, anywhere."""
+        """Whether the log has lost records, at any offset."""
         return self.damage is not None or self.expected_end >= 0
 
     @property
     def last_epoch(self) -> int:
-        """The newest leader epoch that is not damage; -1 if there is none."""
+        """The newest leader epoch that is not corrupt, or -1 if there is none."""
         return self.epochs.latest if self._credible_epoch is None or self.damage is None else self._credible_epoch
 
     @property
@@ -264,7 +286,8 @@ class LogFiles:
     def repair_offset(self) -> int:
         """The offset from which a repair fetches the leader's records again.
 
-        A compacted log is fetched in full: the leader may have dropped the tombstone of a record that we would keep.
+        A compacted log is fetched in full, because the leader may have dropped the tombstone of a record that this
+        replica would keep.
         """
         if self.damage is None:
             return self.end_offset
@@ -273,7 +296,7 @@ class LogFiles:
         return max(self.segments[self.segment_of(self.damage.offset)].base_offset, self.start_offset)
 
     def report(self, damage: Damage) -> None:
-        """Record damage that a reader has found. Each place is logged once."""
+        """Record damage that a reader has found. Each location is logged once."""
         if damage.end <= self.start_offset:
             return
         if (damage.path, damage.position) not in self._reported:
@@ -305,20 +328,20 @@ class LogFiles:
         self.expected_end = max(expected_end, self.end_offset)
 
     def repaired(self) -> None:
-        """The log is a valid prefix of what it had, and this replica no longer counts as in sync."""
+        """Clear the damage: the log is now a valid prefix of its former self, and this replica is out of the ISR."""
         self.damage, self.unresolved, self.expected_end = None, None, -1
         self._credible_epoch = None
         self._reported.clear()
         self.save_manifest()
 
     def cancel_truncation(self) -> None:
-        """Give up a truncation that is still reading. It has changed nothing yet."""
+        """Cancel a truncation that is still reading. It has not changed anything yet."""
         if self.truncation is not None:
             self.truncation.stop()
             self.truncation = None
 
     def save_manifest(self) -> None:
-        """Write the manifest in the background; ``manifest.saved`` waits for it."""
+        """Write the manifest in the background. The step ``manifest.saved`` waits for that."""
         self.manifest.save(self._pack_manifest())
 
     def _pack_manifest(self) -> bytes:
@@ -337,16 +360,16 @@ class LogFiles:
             )
         )
 
-    # ---- work beside appends
+    # ---- background tasks
 
     def run(self, steps: Steps) -> Task:
-        """Take steps that write to the folder: they end when the log is deleted."""
-        begun = self.volume.run(steps)  # which may run others
-        self._tasks = [work for work in (*self._tasks, begun) if not work.done]
-        return begun
+        """Start a task that writes to the folder. It is stopped when the log is deleted."""
+        started = self.volume.run(steps)  # this may start other tasks
+        self._tasks = [work for work in (*self._tasks, started) if not work.done]
+        return started
 
     def run_as_step(self, steps: Generator[Step, Any, Result]) -> Step:
-        """A step: as ``run``, with the result of the steps; None if the log was deleted."""
+        """Return a step that runs ``steps`` as ``run`` does. Its result is theirs, or None if the log was deleted."""
 
         def report_result(resume: Callable[[Any], None]) -> Steps:
             result: Result | None = None
@@ -361,7 +384,7 @@ class LogFiles:
         return begin
 
     def retire(self) -> None:
-        """The log is deleted: nothing must be written to its folder any more."""
+        """Mark the log as deleted, and stop all tasks that write to its folder."""
         self.deleted = True
         self.on_change = self.on_damage = lambda: None
         for work in self._tasks:
@@ -370,7 +393,7 @@ class LogFiles:
     # ---- writing
 
     def create(self, metadata: bytes) -> None:
-        """Make the folder and its first files."""
+        """Create the folder and its first files."""
         self.volume.disk.submit(
             [
                 MakeFolder(self.folder),
@@ -381,7 +404,7 @@ class LogFiles:
         )
 
     def write(self, path: str, position: int, *content: Piece) -> None:
-        """Write batches up to the present ``end_offset``."""
+        """Submit the write of the batches up to the current ``end_offset``."""
         self.modified = True
         self._pending_ends.append(self.end_offset)
         if self.epochs.latest != self.written_epoch:
@@ -389,12 +412,12 @@ class LogFiles:
         self.volume.disk.submit([Write(path, position, content)], self._written)
         if self._empty:
             self._empty = False
-            # an empty manifest says that the log is ours
+            # An empty manifest shows that Quorate wrote this log.
             self.volume.disk.submit([Allocate(f"{self.folder}/{MANIFEST}", 0)], self.volume.check)
             self.run(self._sync_new_paths())
 
     def record_evidence(self) -> None:
-        """Write a new epoch or gap ahead of its batch, so that recovery can tell it from a flipped bit."""
+        """Write a new epoch or gap before its batch, so that recovery can distinguish it from a flipped bit."""
         self.written_epoch, self.written_epoch_start = self.epochs.latest, self.epochs.latest_start
         path = f"{self.folder}/{WRITTEN_EPOCH}"
         self.volume.disk.submit([Write(path, 0, [self._pack_evidence()])], self.volume.check)
@@ -403,7 +426,7 @@ class LogFiles:
             self.run(self._sync_new_paths())
 
     def allow_rewrite(self, end: int) -> Steps:
-        """Make it durable that neither gaps before the offset ``end`` nor changed segment sizes are damage."""
+        """Record durably that gaps before the offset ``end`` and changed segment sizes are not damage."""
         if not self.rewriting:
             self.rewriting = True
             self.save_manifest()
@@ -417,7 +440,7 @@ class LogFiles:
         return pack_evidence(self.written_epoch, self.written_epoch_start, self.gaps_end)
 
     def _sync_new_paths(self) -> Steps:
-        # without its topic's id a log is removed, with all that it has got since
+        # A log without its topic id would be removed, with all records that it has received since.
         yield from self._sync_paths(self.end_offset + 1)
 
     def _written(self, error: StorageError | None) -> None:
@@ -448,7 +471,7 @@ class LogFiles:
         self._syncing = False
 
     def flush_written(self) -> None:
-        """Sync what is in the file, beside other work."""
+        """Sync the active segment in the background."""
         self._next_flush = self.written_offset + self._settings.flush_messages
         self.run(self._flush_written())
 
@@ -456,18 +479,18 @@ class LogFiles:
         yield self.volume.flush(self.active_segment.path)
 
     def _auxiliary_paths(self, offset: int) -> list[tuple[int, str]]:
-        """All that the log needs beside its segments."""
+        """Return the paths other than segments that must be durable, as entries for ``_unsynced_paths``."""
         paths = (f"{self.folder}/{METADATA}", f"{self.folder}/{WRITTEN_EPOCH}", self.folder, "")
         return [(offset, path) for path in paths]
 
     def _sync_paths(self, end: int) -> Steps:
-        """Make the names durable that the log needs before ``end``."""
+        """Sync the pending paths that the offsets before ``end`` depend on."""
         unsynced = [name for name in self._unsynced_paths if name[0] < end]
         if unsynced:
-            yield self.volume.submit()  # a flush does not wait for the queue, where these names may still be
+            yield self.volume.submit()  # a flush bypasses the queue, which may still have to create these paths
         for _, path in unsynced:
             yield self.volume.flush(path)
-        # the same name may have come again, for what was made meanwhile
+        # Compare by identity: the same path may have been added again for newer changes.
         self._unsynced_paths = [
             name for name in self._unsynced_paths if not any(name is synced_path for synced_path in unsynced)
         ]
@@ -475,7 +498,10 @@ class LogFiles:
     # ---- segments
 
     def maybe_roll(self, write_barrier: int, last: int, size: int, time: int) -> LogSegment:
-        """The segment for the next batch, if it is not plain that the present one has room: offsets, bytes, highest time in ms."""
+        """Return the segment for the next batch, and roll a new one if the active segment has no room or is too old.
+
+        The arguments are the batch's first and last offset, its size in bytes, and its maximum timestamp in ms.
+        """
         segment = self.active_segment
         while True:
             if segment.size == 0:
@@ -490,7 +516,7 @@ class LogFiles:
                 segment.size == 0 or (segment.size + size <= self.segment_bytes and time <= segment.roll_time)
             ):
                 return segment
-            # without a gap to the segment before, also where the leader's log has one: recovery takes gaps for damage
+            # Leave no gap after the previous segment, even if the leader's log has one: recovery treats gaps as damage.
             if last - self.end_offset <= RELATIVE_OFFSET_MAX:
                 segment = self.roll(self.end_offset)
             else:
@@ -498,9 +524,10 @@ class LogFiles:
                 segment = self.roll(write_barrier)
 
     def largest_time(self, segment: LogSegment) -> int:
-        """The segment's highest timestamp (ms) or, if no batch has one, the modification time of its file.
+        """Return the segment's maximum timestamp (ms), or its file's modification time if no batch has a timestamp.
 
-        This is LogSegment.largestTimestamp. A file that cannot be examined counts as new, so nothing expires by it.
+        This is Kafka's ``LogSegment.largestTimestamp``. A file that cannot be examined counts as new, so it never
+        expires.
         """
         newest, _ = segment.highest_time()
         try:
@@ -509,7 +536,7 @@ class LogFiles:
             return self.volume.env.wall_ms()
 
     def roll(self, base: int) -> LogSegment:
-        """Begin a new segment; what is in the others gets synced."""
+        """Start a new segment, and sync the previous ones in the background."""
         self.modified = True
         operations = self.active_segment.finish()
         segment = LogSegment(self.folder, base, self._settings.index_interval_bytes)
@@ -523,7 +550,7 @@ class LogFiles:
         return segment
 
     def snapshot(self, offset: int) -> list[Operation]:
-        """Writes the producers' states as of ``offset``."""
+        """Return the operations that write a producer snapshot for ``offset``."""
         path = path_of(self.folder, offset, SNAPSHOT)
         if offset in self.snapshots:
             return []
@@ -531,7 +558,10 @@ class LogFiles:
         return [Remove(path), Write(path, 0, [self.producers.pack()])]
 
     def index_recent(self) -> None:
-        """The present segment knows many recent batches. Those that the disk has not confirmed stay recent: they cannot be looked for in the file."""
+        """Move the older half of the active segment's recent batches to its indexes.
+
+        Batches that the disk has not confirmed stay recent, because they cannot be looked up in the file yet.
+        """
         segment = self.active_segment
         lasts = segment.last_offsets
         segment.index_oldest(min(len(lasts) // 2, bisect_left(lasts, self.written_offset)))
@@ -543,8 +573,11 @@ class LogFiles:
             self.volume.disk.submit(segment.save(), self.volume.check)
 
     def age(self) -> None:
-        """Called every few seconds. Batches from before the last call are no longer recent, so reads verify them."""
-        self.producers.last_stable_offset(self.high_watermark)  # a follower forgets its finished transactions here
+        """Move the batches from before the previous call to the indexes, so that reads verify them.
+
+        The directory calls this every few seconds.
+        """
+        self.producers.last_stable_offset(self.high_watermark)  # a follower drops its completed transactions here
         segment = self.active_segment
         if segment.last_offsets:
             segment.index_oldest(bisect_left(segment.last_offsets, min(self._aged_to, self.written_offset)))
@@ -552,10 +585,10 @@ class LogFiles:
                 self.volume.disk.submit(segment.save(), self.volume.check)
         self._aged_to = self.written_offset
 
-    # ---- cut
+    # ---- truncation
 
     def end_truncated(self, end: int) -> list[Operation]:
-        """The last segment has been cut: the log ends at ``end``. Operations that must come before the cut."""
+        """Update the state after a truncation to ``end``. Return the operations that must precede it on disk."""
         self.modified = True
         self.active_segment = self.segments[-1]
         self.end_offset = end
@@ -564,8 +597,8 @@ class LogFiles:
         self._pending_ends = deque([min(each, end) for each in self._pending_ends])
         self.high_watermark = min(self.high_watermark, end)
         if self.written_epoch_start >= end:
-            self.written_epoch = -1  # the next write records where its epoch begins now
-        # if the cut were lost with the power, a later segment would not continue the log
+            self.written_epoch = -1  # the next write records the new start of its epoch
+        # If a power loss undid the truncation, a later segment would not continue the log.
         self._unsynced_paths = [
             (min(offset, end), path) for offset, path in self._unsynced_paths if path != self.active_segment.path
         ]
@@ -589,7 +622,7 @@ class LogFiles:
         ]
 
     def fully_truncated(self, start: int) -> list[Operation]:
-        """There is one empty segment. Operations that must come before that."""
+        """Reset the state for a log with one empty segment. Return the operations that must precede that on disk."""
         self.modified = True
         self.active_segment = self.segments[-1]
         self.end_offset = self.written_offset = self.durable_offset = start
@@ -603,7 +636,7 @@ class LogFiles:
         return self._checkpoint_barrier()
 
     def _checkpoint_barrier(self) -> list[Operation]:
-        """Corrects the manifest and the checkpoints, before a cut makes them promise more than the log has."""
+        """Return operations that update the manifest and checkpoints, which would overstate a truncated log."""
         return self.volume.checkpoint_barrier() + write_barrier(
             [self.manifest.supersede(self._pack_manifest())], self.folder
         )
@@ -611,14 +644,14 @@ class LogFiles:
     # ---- the recovery point
 
     def flush_to(self, offset: int) -> None:
-        """Sync everything before ``offset``, beside other work, and move the recovery point there."""
+        """Sync everything before ``offset`` in the background, and then move the recovery point there."""
         self._flush_to = max(self._flush_to, offset)
         if not self._flushing:
             self._flushing = True
             self.run(self._flush())
 
     def wait_flushed(self, offset: int, resume: Callable[[Any], None]) -> None:
-        """A step: as ``flush_to``, until that is done."""
+        """Call ``flush_to`` and wait until it completes. With ``offset`` bound, this method is a step."""
         self._wait_for_flush.append(resume)
         self.flush_to(offset)
 
@@ -636,7 +669,7 @@ class LogFiles:
             failed = error
             self.volume.fail(error)
         finally:
-            # also if the log was deleted meanwhile
+            # This also runs if the log was deleted meanwhile.
             self._flushing = False
             waiting, self._wait_for_flush = self._wait_for_flush, []
             for resume in waiting:
@@ -644,7 +677,7 @@ class LogFiles:
 
     def _flush_before(self, target: int) -> Steps:
         volume = self.volume
-        yield volume.submit()  # so all that was handed over is carried out
+        yield volume.submit()  # wait for all submitted operations
         for segment in self.segments[self.segment_of(self.recovery_point) :]:
             if segment.base_offset < target:
                 for suffix in SEGMENT_FILES:
@@ -655,7 +688,7 @@ class LogFiles:
         yield from self._sync_paths(target)
 
     def flush_all(self) -> Steps:
-        """Sync all that was appended so far, while the log goes on."""
+        """Sync everything that was appended so far. Appends may continue meanwhile."""
         yield partial(self.wait_flushed, self.active_segment.base_offset)
         yield self.volume.submit()
         yield self.volume.flush(self.active_segment.path)
@@ -663,12 +696,13 @@ class LogFiles:
         yield from self._sync_paths(self.end_offset + 1)
 
     def save_epochs(self) -> Steps:
+        """Write ``leader-epoch-checkpoint`` if it is out of date."""
         if not self.epochs.saved:
             self.epochs.saved = True
             yield from replace(self.volume, f"{self.folder}/{EPOCHS}", pack_epochs(self.epochs.entries()))
 
     def close(self) -> Steps:
-        """Make everything durable, and the indexes whole, so that the next start has nothing to recover."""
+        """Complete the indexes and sync everything, so that the next start needs no recovery."""
         self.closing = True
         self.cancel_truncation()
         if not self.modified or not (self.end_offset or self.generation):

@@ -1,12 +1,13 @@
-"""Which leader epoch began at which offset of a partition's log."""
+"""The start offset of each leader epoch in a partition's log (Kafka's ``LeaderEpochFileCache``)."""
 
 from bisect import bisect_right
 
 
 class LeaderEpochCache:
-    """Epochs and their first offsets both grow. Kept in ``leader-epoch-checkpoint``.
+    """The leader epochs and their start offsets, both in ascending order.
 
-    ``saved``: whether the file has them as they are. It need not: what it lacks is in the batches that recovery reads.
+    ``saved`` says whether ``leader-epoch-checkpoint`` is up to date. The file may lag, because recovery finds the
+    missing epochs in the batches that it reads.
     """
 
     __slots__ = ("_epochs", "_starts", "latest", "saved")
@@ -15,22 +16,23 @@ class LeaderEpochCache:
         self._epochs = [epoch for epoch, _ in entries or ()]
         self._starts = [start for _, start in entries or ()]
         self.latest = self._epochs[-1] if self._epochs else -1
-        """The newest epoch, -1 if there is none."""
+        """The newest epoch, or -1 if there is none."""
         self.saved = True
 
     @property
     def latest_start(self) -> int:
-        """The first offset of the newest epoch; 0 if there is none."""
+        """The start offset of the newest epoch, or 0 if there is none."""
         return self._starts[-1] if self._starts else 0
 
     def entries(self) -> list[tuple[int, int]]:
-        """Pairs of epoch and first offset."""
+        """Return the pairs of epoch and start offset."""
         return list(zip(self._epochs, self._starts, strict=True))
 
     def assign(self, epoch: int, start_offset: int) -> None:
-        """``epoch`` begins at ``start_offset``; nothing changes if it had begun already. The log does it by itself for each appended batch; a new leader does it at once.
+        """Record that ``epoch`` starts at ``start_offset``, unless it has already started.
 
-        Entries that it contradicts go, such as one that has no records and begins at the same offset.
+        The log calls this for appended batches, and a new leader calls it at once. Conflicting entries are removed,
+        such as an epoch without records that starts at the same offset.
         """
         if epoch == self.latest and start_offset >= self._starts[-1]:
             return
@@ -43,10 +45,11 @@ class LeaderEpochCache:
         self.saved = False
 
     def end_of(self, epoch: int, log_end: int) -> tuple[int, int]:
-        """(the largest epoch that is not above ``epoch``, where it ended), or (-1, -1) if that is not known.
+        """Return the largest epoch that is not above ``epoch`` and its end offset, or (-1, -1) if that is unknown.
 
-        ``log_end``: the end offset of the log, which is the end of the latest epoch. As LeaderEpochFileCache.endOffsetFor has it (KIP-101, KIP-279): an epoch before all
-        that are known ended where the first of them began, because its records are no longer there.
+        ``log_end`` is the log end offset, at which the latest epoch ends. This follows
+        ``LeaderEpochFileCache.endOffsetFor`` (KIP-101, KIP-279): an epoch older than all known ones ends where the
+        first known one starts, because its records no longer exist.
         """
         if epoch == -1 or epoch > self.latest:
             return -1, -1
@@ -56,17 +59,17 @@ class LeaderEpochCache:
         return (self._epochs[above - 1] if above else epoch), self._starts[above]
 
     def epoch_of(self, offset: int) -> int:
-        """The leader epoch of the batch at ``offset``, -1 if that is not known."""
+        """Return the leader epoch of the batch at ``offset``, or -1 if it is unknown."""
         at = bisect_right(self._starts, offset)
         return self._epochs[at - 1] if at else -1
 
     def next_start(self, offset: int, default: int) -> int:
-        """Where the first epoch that begins after ``offset`` does so; ``default`` if there is none."""
+        """Return the start of the first epoch that starts after ``offset``, or ``default`` if there is none."""
         at = bisect_right(self._starts, offset)
         return self._starts[at] if at < len(self._starts) else default
 
     def truncate_from_end(self, end: int) -> None:
-        """The log ends at ``end`` now: epochs that begin there or later are gone."""
+        """Remove the epochs that start at or after ``end``."""
         while self._starts and self._starts[-1] >= end:
             self._epochs.pop()
             self._starts.pop()
@@ -74,7 +77,7 @@ class LeaderEpochCache:
         self.latest = self._epochs[-1] if self._epochs else -1
 
     def truncate_from_start(self, start: int) -> None:
-        """The log starts at ``start`` now; the epoch of that offset begins there."""
+        """Remove the epochs before the new log start offset, and let the epoch of that offset start there."""
         gone = bisect_right(self._starts, start) - 1
         if gone >= 0 and (gone or self._starts[0] != start):
             del self._epochs[:gone], self._starts[:gone]

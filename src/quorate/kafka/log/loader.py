@@ -1,12 +1,12 @@
-"""Opens one partition's folder, as Kafka's LogLoader does: ours, or one that Kafka wrote.
+"""The loader of one partition's folder, written by Quorate or by Kafka (Kafka's ``LogLoader``).
 
-1. A compaction or a deletion that was interrupted is completed or undone (``.deleted``, ``.cleaned``, ``.swap``).
+1. An interrupted compaction or deletion is completed or undone (``.deleted``, ``.cleaned``, ``.swap``).
 2. Synced segments are compared with the manifest, or trusted if the folder has none.
 3. From the first segment that is not synced or does not match, ``recovery`` reads every batch.
-4. The end of the log is compared with all evidence of where it was. A shorter log is *incomplete*.
+4. The log end offset is compared with all evidence of its previous value. A shorter log is *incomplete*.
 
-Leader epochs behind the recovery point are taken from the batches alone. Kafka keeps those of the checkpoint file,
-which may be of batches that were lost.
+Leader epochs after the recovery point are taken only from the batches. Kafka keeps those of the checkpoint file, which
+may belong to lost batches.
 """
 
 from collections.abc import Generator
@@ -60,12 +60,12 @@ class CheckpointedState(NamedTuple):
     """A log's entries in the directory's checkpoints. These have no checksums, so the manifest takes precedence."""
 
     clean: bool
-    """The log was closed cleanly in this directory."""
+    """Whether the log was closed cleanly in this directory."""
     recovery_point: int
     start_offset: int
     high_watermark: int
     cleaned: int
-    """The log was compacted up to this offset; -1 for never."""
+    """The log was compacted up to this offset, or -1 if it was never compacted."""
 
 
 def load(
@@ -116,12 +116,12 @@ def load(
     if operations:
         yield volume.submit(*operations)
     if settings.flush_messages == 1:
-        # a process that was killed leaves what it wrote, but maybe not synced
+        # The writes of a killed process are in the files, but may not be synced.
         small = (f"{folder}/{METADATA}", f"{folder}/{WRITTEN_EPOCH}")
         for path in (*(segment.path for segment in segments[trusted:]), *small, folder, ""):
             yield volume.flush(path)
     if 0 <= (yield from first_time(volume, segments[0])) < volume.env.wall_ms() - volume.producer_expiration_ms:
-        recovery.producers.forgotten = True  # one that was silent since then would be in no snapshot
+        recovery.producers.forgotten = True  # no snapshot has a producer that has been idle since then
     start = max(start, segments[0].base_offset)
     epochs.truncate_from_end(end)
     epochs.truncate_from_start(start)
@@ -160,17 +160,17 @@ def _bases(names: list[str], suffix: str) -> list[int]:
 def _start_offset(
     volume: Volume, folder: str, manifest: Manifest, known: CheckpointedState, names: list[str], bases: list[int]
 ) -> Generator[Step, Any, int]:
-    """The log start offset. If the first segments are lost, an empty one takes their place in ``bases``.
+    """Return the log start offset. If the first segments are lost, insert an empty one into ``bases``.
 
     The loss is then a gap like any other. As a higher start offset, it would spread to the followers.
     """
     if not bases:
         return manifest.start_offset
     start = max(manifest.start_offset, known.start_offset if known.start_offset <= bases[0] else 0)
-    # a manifest from before the first roll lists no segment
+    # A manifest from before the first roll lists no segment.
     listed = [summary.base for summary in manifest.segments] or [manifest.written_from]
     first = max([base for base in listed if base <= start], default=min(listed))
-    # retention had passed the start offset, and the crash came before the manifest was saved
+    # Retention may have deleted segments past the start offset, with a crash before the manifest was saved.
     deleted = any(first <= base < bases[0] for base in _bases(names, LOG + DELETED))
     if max(start, first) < bases[0] and not deleted:
         bases.insert(0, max(start, first))
@@ -181,10 +181,10 @@ def _start_offset(
 def _with_gaps_checked(
     volume: Volume, manifest: Manifest, known: CheckpointedState, segments: list[LogSegment]
 ) -> Manifest:
-    """Lower ``written_from`` to the first listed segment that is missing or short, or it would pass for a gap.
+    """Lower ``written_from`` to the first listed segment that is missing or short, or it would pass as a normal gap.
 
-    The cleaner also removes segments, but it rewrites the one before them. After a crash during a pass of the
-    cleaner, the manifest may be older than its last work.
+    The cleaner also removes segments, but it rewrites the one before them. After a crash during a cleaner pass, the
+    manifest may be older than the cleaner's last change.
     """
     sizes_hold = known.clean or not manifest.rewriting
     summaries = {summary.base: summary for summary in manifest.segments}
@@ -193,7 +193,7 @@ def _with_gaps_checked(
         if size and summary is not None:
             lost = size == summary.size and summary.end in summaries and summary.end < following.base_offset
             lost = lost or (sizes_hold and size < summary.size)
-        else:  # ``_start_offset`` puts an empty file in the place of a lost first segment
+        else:  # ``_start_offset`` replaces a lost first segment with an empty file
             lost = not size and any(
                 each.size and each.base <= segment.base_offset < each.end for each in manifest.segments
             )
@@ -206,7 +206,7 @@ def _with_gaps_checked(
 def _open_synced(
     volume: Volume, segments: list[LogSegment], manifest: Manifest | None, synced: int
 ) -> Generator[Step, Any, int]:
-    """Open segments from their indexes, up to the first one that has to be read in full. Returns its number."""
+    """Open segments from their indexes, and return the index of the first one that must be read in full."""
     summaries = {summary.base: summary for summary in manifest.segments} if manifest else {}
     for number, segment in enumerate(segments):
         following = segments[number + 1].base_offset if number + 1 < len(segments) else _UNBOUNDED
@@ -219,7 +219,7 @@ def _open_synced(
             problem = "the next segment is missing"
         if problem or (manifest is not None and summary is None):
             if problem and opened.size:
-                # after a crash, the cleaner may have replaced the segment just before
+                # After a crash this is expected: the cleaner may have just replaced the segment.
                 level = WARNING if synced == _UNBOUNDED else INFO
                 log.log(level, "%s: %s; the log is read from this segment on", segment.path, problem)
             return number
@@ -230,7 +230,7 @@ def _open_synced(
 def _open_segment(
     volume: Volume, segment: LogSegment, following: int, summary: SegmentSummary | None
 ) -> Generator[Step, Any, str]:
-    """Fill in a new ``segment`` without reading all of it. Returns why it cannot be trusted; empty if it can."""
+    """Initialize ``segment`` without reading all of it. Return why it cannot be trusted, or an empty string."""
     folder, base = segment.folder, segment.base_offset
     segment.size = size = volume.disk.size(segment.path)
     if not all(volume.disk.exists(path_of(folder, base, suffix)) for suffix in (INDEX, TIME_INDEX)):
@@ -273,7 +273,7 @@ def _open_segment(
 def _remove_unused(
     folder: str, names: list[str], bases: list[int], segments: list[LogSegment], snapshots: list[int]
 ) -> list[Operation]:
-    """Removes indexes without a segment, and the snapshots that no later start needs."""
+    """Return operations that remove orphaned indexes, and the producer snapshots that no later start needs."""
     operations: list[Operation] = []
     present = set(bases)
     for name in names:
@@ -290,13 +290,13 @@ def _remove_unused(
 
 
 def _report(loaded: PartitionLog, manifest: Manifest, known: CheckpointedState, recovery: LogRecovery) -> None:
-    """Tell the log of its damage, and whether it is shorter than it was."""
+    """Report to the log any damage, and whether it is shorter than it was."""
     for damage in recovery.damages:
         loaded.report(damage)
     for segment, following in pairwise(loaded.segments):
         if loaded.written_from <= segment.end < following.base_offset:
             loaded.report(missing(segment, segment.end, following.base_offset))
-    # valid batches prove nothing here: a copy from before a compaction has records whose tombstones are gone
+    # Valid batches prove nothing here: a copy from before a compaction has records whose tombstones are gone.
     synced = _UNBOUNDED if known.clean else 0 if manifest.rewriting else manifest.recovery_point
     summaries = {summary.base: summary for summary in manifest.segments if summary.base < synced}
     for segment in loaded.segments:
@@ -310,7 +310,7 @@ def _report(loaded: PartitionLog, manifest: Manifest, known: CheckpointedState, 
     durable = 0
     if manifest.segments:
         durable = manifest.segments[-1].end if known.clean else manifest.recovery_point
-    # A loss of power takes records that were never synced, and their offsets are used again, as in Kafka.
+    # A power loss drops records that were never synced, and their offsets are reused, as in Kafka.
     expected = max(durable, manifest.expected_end, known.high_watermark if recovery.tail_damaged else 0)
     reached = max(expected, known.high_watermark)
     if loaded.end_offset < reached:
@@ -320,7 +320,7 @@ def _report(loaded: PartitionLog, manifest: Manifest, known: CheckpointedState, 
 
 
 def _finish_load(loaded: PartitionLog, manifest: Manifest, adopted: bool, names: list[str]) -> Steps:
-    """Save in the manifest what this start has found. Only then remove the files of deleted segments."""
+    """Save the findings of this start in the manifest. Only then remove the files of deleted segments."""
     volume = loaded.volume
     if loaded.recovery_point < loaded.active_segment.base_offset:
         yield partial(loaded.wait_flushed, loaded.active_segment.base_offset)
@@ -337,7 +337,7 @@ def _finish_load(loaded: PartitionLog, manifest: Manifest, adopted: bool, names:
 
 
 def _complete_interrupted_swaps(volume: Volume, folder: str, names: list[str]) -> Steps:
-    """Remove what was to be removed. Compacted segments that were whole take their place, and those they were made of go."""
+    """Remove unfinished temporary files, and let complete cleaned segments replace their source segments."""
     unfinished = min([base_of(name) or 0 for name in names if name.endswith(CLEANED)], default=None)
     swaps = []
     operations: list[Operation] = []
@@ -367,29 +367,29 @@ def _complete_interrupted_swaps(volume: Volume, folder: str, names: list[str]) -
 
 
 def _read_epochs(volume: Volume, folder: str) -> list[tuple[int, int]] | None:
-    """None if the file is missing or damaged."""
+    """Return the entries of ``leader-epoch-checkpoint``, or None if it is missing or damaged."""
     path = f"{folder}/{EPOCHS}"
     return unpack_epochs(volume.disk.read(path)) if volume.disk.exists(path) else None
 
 
 def _read_manifest(volume: Volume, folder: str) -> Manifest | None:
-    """None if Apache Kafka has used the folder last, or if the file is damaged."""
+    """Return the manifest, or None if it is damaged or Apache Kafka was the last to use the folder."""
     path = f"{folder}/{MANIFEST}"
     if not volume.disk.exists(path):
         return None
     manifest = unpack_manifest(volume.disk.read(path))
     if manifest is None:
-        log.warning("%s is damaged, and is written anew", path)
+        log.warning("%s is damaged, and will be rewritten", path)
     return manifest
 
 
 def pack_topic_id(topic_id: bytes) -> bytes:
-    """The content of ``partition.metadata``, which ends without a newline."""
+    """Return the content of ``partition.metadata``, which has no final newline."""
     return f"version: 0\ntopic_id: {id_text(topic_id)}".encode()
 
 
 def _read_topic_id(volume: Volume, folder: str) -> bytes:
-    """Zeros if it is not there, as after a loss of power right after the partition was made."""
+    """Return the topic id, or zeros if it is missing, as after a power loss right after the partition's creation."""
     path = f"{folder}/{METADATA}"
     if volume.disk.exists(path):
         _, found, text = volume.disk.read(path).decode("ascii", "replace").partition("topic_id: ")
@@ -397,5 +397,5 @@ def _read_topic_id(volume: Volume, folder: str) -> bytes:
             try:
                 return id_from(text.strip())
             except ValueError:
-                log.warning("%s makes no sense", path)
+                log.warning("%s has an invalid topic id", path)
     return bytes(16)

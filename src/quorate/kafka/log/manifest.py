@@ -17,7 +17,7 @@ _EVIDENCE: Final = Struct(">iqq")
 
 
 class SegmentSummary(NamedTuple):
-    """One segment. ``size`` is in bytes, ``end`` is the offset after its last batch, ``max_time`` is in ms."""
+    """The summary of one segment. ``size`` is in bytes, ``end`` follows its last batch, and ``max_time`` is in ms."""
 
     base: int
     size: int
@@ -30,26 +30,26 @@ class SegmentSummary(NamedTuple):
 
 
 class Manifest(NamedTuple):
-    """The defaults describe a new log, for which the file is empty."""
+    """The content of the manifest. The field names are JSON keys. An empty file means the defaults: a new log."""
 
     start_offset: int = 0
     recovery_point: int = 0
     """The segments before this offset are synced."""
     cleaned_offset: int = -1
-    """The log is compacted up to this offset; -1 if it never was."""
+    """The log is compacted up to this offset, or -1 if it was never compacted."""
     written_from: int = 0
-    """Quorate wrote the log from this offset on: there, each segment ends where the next one begins."""
+    """Quorate wrote the log from this offset on, so each segment from there ends where the next one starts."""
     expected_end: int = -1
     """If not -1, records were lost from the end of the log, which reached at least this offset."""
     unresolved: tuple[int, int] = (0, 0)
-    """From the first offset up to the second, the outcome of transactions is unknown: their markers may be lost."""
+    """The offset range in which the outcome of transactions is unknown, because their markers may be lost."""
     epochs: tuple[tuple[int, int], ...] = ()
-    """Leader epochs, each with its first offset."""
+    """The leader epochs, each with its start offset."""
     segments: tuple[SegmentSummary, ...] = ()
     epochs_from: int = 0
-    """The leader epochs of batches before this offset are not verified, and later ones may be lower."""
+    """The leader epochs of batches before this offset are not verified, and later batches may have lower ones."""
     rewriting: bool = False
-    """Compaction or salvage may have replaced segments since, so their sizes may differ from ``segments``."""
+    """Whether compaction or salvage may have replaced segments since, so that sizes may differ from ``segments``."""
 
 
 def summarize(segment: LogSegment) -> SegmentSummary:
@@ -70,19 +70,19 @@ def pack_manifest(manifest: Manifest) -> bytes:
 
 
 def pack_evidence(written_epoch: int, epoch_start: int, gaps_end: int) -> bytes:
-    """The content of the file ``WRITTEN_EPOCH``."""
+    """Return the content of the file ``WRITTEN_EPOCH``."""
     body = _EVIDENCE.pack(written_epoch, epoch_start, gaps_end)
     return body + crc32c(body).to_bytes(4)
 
 
 def unpack_evidence(content: bytes) -> tuple[int, int, int] | None:
-    """Returns None if the file is damaged."""
+    """Decode the file ``WRITTEN_EPOCH``, or return None if it is damaged."""
     body, crc = content[:-4], content[-4:]
     return _EVIDENCE.unpack(body) if len(body) == _EVIDENCE.size and crc == crc32c(body).to_bytes(4) else None
 
 
 def unpack_manifest(content: bytes) -> Manifest | None:
-    """Returns None if the file is damaged or has another version."""
+    """Decode a manifest, or return None if it is damaged or has another version."""
     if not content:
         return Manifest()
     crc, _, body = content.partition(b"\n")

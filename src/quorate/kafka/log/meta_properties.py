@@ -1,4 +1,4 @@
-"""What a log directory says of itself: ``meta.properties``, and ``.kafka_cleanshutdown`` after a clean stop."""
+"""A log directory's ``meta.properties``, and the ``.kafka_cleanshutdown`` file that a clean shutdown leaves."""
 
 import json
 from base64 import urlsafe_b64decode, urlsafe_b64encode
@@ -13,7 +13,11 @@ PROPERTIES: Final = "meta.properties"
 
 
 class MetaProperties:
-    """``cluster_id``: text, as in the file. ``directory_id``: 16 bytes (the file has them as 22 characters of URL-safe Base64)."""
+    """The identity of a log directory.
+
+    ``cluster_id`` is the text from the file. ``directory_id`` has 16 bytes, which the file holds as 22 characters of
+    URL-safe Base64.
+    """
 
     __slots__ = ("cluster_id", "directory_id", "node_id")
 
@@ -24,7 +28,12 @@ class MetaProperties:
 
 
 def read_meta_properties(disk: Disk) -> MetaProperties | None:
-    """None if the directory was never formatted. Raises StorageError, UsageError for a file that makes no sense."""
+    """Read ``meta.properties``, or return None if the directory was never formatted.
+
+    Raises:
+        StorageError: The file cannot be read.
+        UsageError: The file is malformed.
+    """
     if not disk.exists(PROPERTIES):
         return None
     values: dict[str, str] = {}
@@ -54,20 +63,23 @@ def pack_meta_properties(identity: MetaProperties, now_ms: int) -> bytes:
 
 
 def id_text(value: bytes) -> str:
-    """16 bytes as Kafka writes them."""
+    """Format a 16-byte id as Kafka's ``Uuid`` does."""
     return urlsafe_b64encode(value)[:22].decode()
 
 
 def id_from(text: str) -> bytes:
-    """Raises ValueError."""
+    """Parse an id in the format of ``id_text``. Raises ValueError."""
     value = urlsafe_b64decode(f"{text}==") if len(text) == 22 else b""
     if len(value) != 16:
-        raise ValueError(f"'{text}' is no id of 22 characters")
+        raise ValueError(f"'{text}' is not a valid id, expected 22 characters of Base64")
     return value
 
 
 def read_clean_shutdown(disk: Disk) -> int | None:
-    """The broker epoch of the clean stop that ended the life before this one, -1 if it is not told; None after any other end. Raises StorageError."""
+    """Return the broker epoch of the previous shutdown, or None if that was not clean. Raises StorageError.
+
+    The result is -1 if the file does not contain an epoch.
+    """
     if not disk.exists(CLEAN_SHUTDOWN):
         return None
     try:

@@ -1,6 +1,7 @@
-"""One partition's log: what a leader and a follower append, and what others read.
+"""One partition's log: appends by the leader and by followers, reads and truncation (Kafka's ``UnifiedLog``).
 
-An append changes everything in memory at once and hands the disk one write. Batches are opaque: their header is read, their CRC checked, and their place set.
+An append updates all in-memory state at once, and submits one write to the disk. This module treats batches as opaque:
+it reads the header, checks the CRC, and sets the base offset and leader epoch.
 """
 
 from bisect import bisect_left, bisect_right
@@ -45,8 +46,11 @@ _pack_log_fields: Final = LOG_FIELDS.pack
 
 
 class LogAppendInfo:
-    """Offsets given to appended batches. ``log_append_time``: milliseconds, -1 if the topic keeps the clients' times. ``duplicate``: they had been
-    appended before, and the offsets are those of then."""
+    """The result of an append.
+
+    ``log_append_time`` is in milliseconds, or -1 if the topic keeps the clients' timestamps. ``duplicate`` means that
+    the batch was appended earlier, and the offsets are those of that append.
+    """
 
     __slots__ = ("duplicate", "first_offset", "last_offset", "log_append_time", "log_start_offset")
 
@@ -61,10 +65,13 @@ class LogAppendInfo:
 
 
 class PartitionLog(LogFiles):
-    """Made by :class:`LogDirectory`. Whatever raises KafkaError raises KAFKA_STORAGE_ERROR once the directory has failed.
+    """The log of one partition, which :class:`LogDirectory` creates.
 
-    Changes take effect at once for the caller: ``end_offset``, ``epochs`` and ``producers`` include an append when it returns. The file follows, and
-    ``written_offset`` and ``durable_offset`` tell how far. ``settings`` may be replaced by others while running.
+    Changes take effect at once for the caller: ``end_offset``, ``epochs`` and ``producers`` include an append when it
+    returns. The file is written later, and ``written_offset`` and ``durable_offset`` show the progress. ``settings``
+    can be replaced while the log is open.
+
+    After the directory has failed, every method that can raise KafkaError raises KAFKA_STORAGE_ERROR.
     """
 
     __slots__ = ("_refilled_at", "moving", "partition", "topic", "topic_id", "uncleanable")
@@ -88,12 +95,15 @@ class PartitionLog(LogFiles):
         self.topic = topic
         self.partition = partition
         self.topic_id = topic_id
-        """16 bytes."""
+        """The topic id, 16 bytes."""
         self._refilled_at = -1
         self.uncleanable = False
-        """Compaction has met a batch that it cannot open."""
+        """Whether the cleaner has found a batch that it cannot read."""
         self.moving = False
-        """It is being copied to another log directory. Compaction waits, or the copy could miss tombstones and markers."""
+        """Whether the log is being copied to another directory.
+
+        Compaction waits meanwhile, or the copy could miss tombstones and markers.
+        """
         super().__init__(
             volume,
             folder_of(topic, partition),
@@ -118,10 +128,14 @@ class PartitionLog(LogFiles):
     def append_as_leader(
         self, data: Data | ClientBatch, leader_epoch: int, now_ms: int, *, client: bool = True
     ) -> LogAppendInfo:
-        """Validate batches, give them offsets and append them.
+        """Validate batches, assign their offsets and append them.
 
-        ``client``: they are a producer's, one batch, validated as Kafka does; else the broker's own, which may be control batches, and are only numbered.
-        Raises KafkaError, and nothing is appended: ``validation.RefusedRecords`` where Kafka names single records.
+        Args:
+            client: True for a producer's single batch, which is validated as in Kafka. False for the broker's own
+                batches, which may be control batches and only get their offsets.
+
+        Raises:
+            KafkaError: Nothing was appended. It is a ``RecordValidationError`` where Kafka reports single records.
         """
         if self.volume.error is not None:
             raise self.volume.failure()
@@ -184,10 +198,13 @@ class PartitionLog(LogFiles):
         return LogAppendInfo(first, following - 1, -1, self.start_offset)
 
     def append_as_follower(self, data: Data, leader_epoch: int) -> None:
-        """Append batches of the leader, which have their offsets. Offsets that compaction has left out may be missing.
+        """Append the leader's batches, which already have offsets. Offsets that compaction removed may be missing.
 
-        ``leader_epoch``: that of the fetch they answer. Batches of a later one are left out, because the answer is from a leader that was deposed while it was sent
-        (KAFKA-18723); so is a batch that is cut off at the end of ``data``. Raises KafkaError for a damaged batch, or offsets that are invalid or there already, and nothing is appended.
+        ``leader_epoch`` is that of the fetch request. Batches with a later epoch are dropped, because the leader was
+        deposed while it sent the response (KAFKA-18723). A truncated batch at the end of ``data`` is also dropped.
+
+        Raises:
+            KafkaError: A batch is corrupt, or its offsets are invalid or already in the log. Nothing was appended.
         """
         if self.volume.error is not None:
             raise self.volume.failure()
@@ -199,7 +216,7 @@ class PartitionLog(LogFiles):
             check_crc(data, at, batch)
             check_offset("last offset of a batch", batch.last_offset, batch.base_offset, self.volume.env.wall_ms)
             if batch.control:
-                read_marker(data, at, batch)  # it must not fail when the batches before it are half stored
+                read_marker(data, at, batch)  # fail now, not after earlier batches are partly stored
             if batch.base_offset < following and (
                 found or batch.base_offset < 0 or self.start_offset < following or batch.last_offset < following
             ):
@@ -212,14 +229,14 @@ class PartitionLog(LogFiles):
         if not found:
             return
         if found[0][1].base_offset < self.end_offset:
-            # DeleteRecords has put the leader's start in the middle of a batch, and our log, which is empty, begins there
+            # DeleteRecords moved the leader's start offset into the middle of a batch, and this empty log starts there.
             start = self.start_offset
             truncation.truncate_fully(self, found[0][1].base_offset)
             self.increment_start_offset(start)
         self._store(data, found)
 
     def _store(self, data: Data, found: list[tuple[int, BatchHeader]]) -> None:
-        """Append batches that have their places; those that go to one segment are written at once."""
+        """Append batches that already have offsets. Batches for the same segment are written together."""
         view = memoryview(data)
         begin = end = found[0][0]
         writing: LogSegment | None = None
@@ -233,7 +250,7 @@ class PartitionLog(LogFiles):
                 or last - segment.base_offset > RELATIVE_OFFSET_MAX
             ):
                 if writing is not None:
-                    # before a segment ends all of it must be on its way, because it is synced then
+                    # A roll syncs the segment, so all of its writes must be submitted first.
                     self.write(writing.path, position, view[begin:end])
                     writing = None
                 segment = self.maybe_roll(batch.base_offset, last, size, time)
@@ -245,7 +262,7 @@ class PartitionLog(LogFiles):
             if writing is None:
                 writing, begin, position = segment, at, segment.size
             if batch.leader_epoch != self.epochs.latest and batch.leader_epoch >= 0:
-                # the leader's log may start in a gap, and its first epoch with it
+                # The leader's log, and with it its first epoch, may start in a gap.
                 start = batch.base_offset if self.epochs.latest >= 0 else self.end_offset
                 self.epochs.assign(batch.leader_epoch, start)
             aborted = self.producers.add_batch(data, at, batch)
@@ -270,10 +287,14 @@ class PartitionLog(LogFiles):
         *,
         at_least_one: bool = True,
     ) -> None:
-        """Find whole batches from the one that contains ``offset`` on, all below the offset ``below``, of ``max_bytes`` at most.
+        """Locate complete batches, starting with the one that contains ``offset``.
 
-        ``at_least_one``: the first batch comes even if it is larger. ``done`` is called once, at once if nothing has to be read for it.
-        OFFSET_OUT_OF_RANGE before the log's start and behind its end.
+        Args:
+            max_bytes: The maximum total size.
+            below: Only batches before this offset are returned.
+            done: Called once with the result, immediately if no disk read is needed. It gets OFFSET_OUT_OF_RANGE for
+                an offset before the log start offset or after the log end offset.
+            at_least_one: Whether the first batch is returned even if it exceeds ``max_bytes``.
         """
         if self.volume.error is not None:
             done(self.volume.failure())
@@ -311,49 +332,47 @@ class PartitionLog(LogFiles):
             done(FileSlice(file, position, stop - position, segment.end_before(stop)))
 
     def offset_for_time(self, timestamp: int, done: Callable[[TimestampAndOffset | KafkaError], None]) -> None:
-        """The first record whose time is ``timestamp`` or later."""
+        """Find the first record whose timestamp is at least ``timestamp``."""
         self.volume.run(search(self, lambda: first_since(self, timestamp, self.start_offset), done))
 
     def max_timestamp(self, done: Callable[[TimestampAndOffset | KafkaError], None]) -> None:
-        """The record with the highest time."""
+        """Find the record with the highest timestamp."""
         self.volume.run(search(self, lambda: highest(self), done))
 
-    # ---- cutting
+    # ---- truncation and repair
 
     def truncate(self, offset: int) -> None:
-        """Remove what is at ``offset`` and behind. A batch that contains it goes as a whole. Raises KafkaError.
+        """Remove all records from ``offset`` on, including the whole batch that contains it. Raises KafkaError.
 
-        If ``truncating`` is true afterwards, the log is unchanged so far, and ``changed`` is called when it is cut.
+        If ``truncating`` is true afterwards, the log is still unchanged, and ``on_change`` is called on completion.
         """
         if self.volume.error is not None:
             raise self.volume.failure()
         self.cancel_truncation()
         if offset >= self.end_offset:
-            self.epochs.truncate_from_end(
-                self.end_offset
-            )  # an epoch that began here as a leader, but without any record
+            self.epochs.truncate_from_end(self.end_offset)  # drop an epoch that this replica led without any record
         elif offset < self.segments[0].base_offset:
             self.truncate_fully(offset)
         else:
             truncation.truncate(self, offset)
 
     def repair(self) -> None:
-        """Truncate a damaged log to ``repair_offset`` or before, and set the rest aside. Otherwise as ``truncate``."""
+        """Truncate a damaged log to ``repair_offset`` or earlier, as ``truncate`` does, and set the rest aside."""
         if self.volume.error is not None:
             raise self.volume.failure()
         truncation.repair(self)
 
     def check_epochs(self, current: int, *, replicated: bool) -> None:
-        """After a start: report batches whose leader epoch is above the ``current`` one, or not the one written.
+        """Report batches whose leader epoch is above ``current`` or contradicts the recorded one. Call it at start.
 
         Recovery takes epochs from the batches, where a flipped bit can hide that a log has diverged. A log without
-        other replicas is served as it is: the cluster may run on older metadata.
+        other replicas is served as it is, because the cluster may be running on older metadata.
         """
         highest = current if self.written_epoch < 0 else min(current, self.written_epoch)
         first = max(self.written_epoch_start, self.start_offset)
         epoch, offset = next((entry for entry in self.epochs.entries() if entry[0] > highest), (-1, self.end_offset))
         credible = self.epochs.epoch_of(offset - 1)
-        # in earlier segments, compaction may have removed the batch that began the epoch
+        # In earlier segments, compaction may have removed the batch that started the epoch.
         if (
             self.active_segment.base_offset <= first < offset
             and self.epochs.epoch_of(first) < self.written_epoch <= current
@@ -370,9 +389,9 @@ class PartitionLog(LogFiles):
             self.save_manifest()
 
     def refill(self, leader_epoch: int) -> None:
-        """The leader's copy of our next batch is damaged: take it from the files that ``repair`` has set aside.
+        """Append the next batches from the files that ``repair`` set aside, because the leader's copy is damaged.
 
-        ``truncating`` is true meanwhile. The next fetch shows by its epoch whether the leader has the same history.
+        ``truncating`` is true meanwhile. The epoch of the next fetch shows whether the leader has the same history.
         """
         if self.set_aside and self.truncation is None and self._refilled_at != self.end_offset:
             self.truncation = self.run(self._refill(leader_epoch))
@@ -391,7 +410,7 @@ class PartitionLog(LogFiles):
         self.on_change()
 
     def discard_set_aside(self) -> None:
-        """The replica is in sync again: delete the files that ``repair`` has set aside, if it has their records."""
+        """Delete the files that ``repair`` set aside if the log has their records. Call it once back in the ISR."""
         repairs, self.set_aside = self.set_aside, []
         for each in repairs:
             paths, last = [segment.path for segment in each.segments], each.end - 1
@@ -405,9 +424,9 @@ class PartitionLog(LogFiles):
                 )
 
     def accept_loss(self) -> None:
-        """No replica has the records that this incomplete log lost: continue without them.
+        """Continue without the records that this incomplete log has lost, because no replica has them.
 
-        If their offsets are known, they stay unused, so that consumers get an error there and not other records.
+        If their offsets are known, they stay unused, so that consumers get an error there instead of other records.
         """
         end, expected = self.end_offset, self.expected_end
         self.expected_end = -1
@@ -422,15 +441,18 @@ class PartitionLog(LogFiles):
         self.save_manifest()
 
     def truncate_fully(self, start: int) -> None:
-        """Remove everything; the log goes on at ``start``. Raises KafkaError."""
+        """Remove all records, and continue the log at ``start``. Raises KafkaError."""
         if self.volume.error is not None:
             raise self.volume.failure()
         truncation.truncate_fully(self, start)
 
     def delete_before(self, offset: int) -> None:
-        """DeleteRecords, or a follower that learns its leader's start: nothing before ``offset`` is served any more. An offset before the present start changes nothing.
+        """Raise the log start offset, for DeleteRecords or for a follower that learns its leader's start offset.
 
-        Raises KafkaError: OFFSET_OUT_OF_RANGE beyond the high watermark.
+        An offset before the current start changes nothing.
+
+        Raises:
+            KafkaError: OFFSET_OUT_OF_RANGE if ``offset`` is above the high watermark.
         """
         if self.volume.error is not None:
             raise self.volume.failure()

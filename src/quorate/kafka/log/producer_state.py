@@ -1,7 +1,8 @@
-"""What a partition's log knows of the producers that wrote to it: duplicates, gaps, old epochs, open transactions.
+"""The state of the producers of a partition: duplicates, sequence gaps, fenced epochs and open transactions.
 
-A producer numbers its records. The log keeps the last five batches of each, which is as many as a producer may have under way, and so recognizes a batch that it already has.
-The rules are those of Kafka's ProducerStateManager and ProducerAppendInfo. ``.snapshot`` files hold the states at the beginning of each segment.
+A producer numbers its records. The log keeps each producer's last five batches, which is as many as it may have in
+flight, and so recognizes a retry. The rules are those of Kafka's ``ProducerStateManager`` and ``ProducerAppendInfo``. A
+``.snapshot`` file holds the state at the start of each segment.
 """
 
 from collections import deque
@@ -15,18 +16,21 @@ from quorate.kafka.protocol.checksum import crc32c
 from quorate.kafka.protocol.varints import Data
 
 EXPIRATION_MS: Final = DEFAULT_SCHEDULE.producer_expiration
-"""The default of producer.id.expiration.ms: a producer that was silent for so long is forgotten."""
+"""The default of ``producer.id.expiration.ms``. A producer that is idle for this long expires."""
 PRODUCERS_RETAINED: Final = 1000
-"""So many producers, those that wrote last, outlive a restart whatever the clocks say. Kafka forgets them all when a broker's clock is set a day ahead, and then takes their batches twice."""
+"""This many of the most recent producers survive a restart, regardless of the clock.
+
+Kafka expires all of them when a broker's clock is set a day ahead, and then accepts their batches twice.
+"""
 
 _BATCHES_RETAINED: Final = 5
 _HALF: Final = 1 << 30
-"""Sequence numbers go round; of two, the one that is less than so many steps behind comes first."""
+"""Sequence numbers wrap around. One precedes another if it is less than this far behind."""
 _HEAD: Final = Struct(">hIi")
-"""Version, CRC of what follows it, count."""
+"""Version, CRC of the following bytes, number of entries."""
 _CRC_END: Final = 6
 _ENTRY: Final = Struct(">qhiqiqiq")
-"""Producer, epoch, last sequence, last offset, offset delta, timestamp, coordinator epoch, first offset of the open transaction."""
+"""Producer id, epoch, last sequence, last offset, offset delta, timestamp, coordinator epoch, transaction start."""
 _MARKER: Final = Struct(">hh")
 _COORDINATOR: Final = Struct(">hi")
 _ABORT: Final = 0
@@ -34,11 +38,14 @@ _COMMIT: Final = 1
 
 
 BatchMetadata = tuple[int, int, int, int, int]
-"""One batch of a producer: first and last sequence number, first and last offset, its highest timestamp (ms)."""
+"""A producer's batch: first and last sequence number, first and last offset, and maximum timestamp (ms)."""
 
 
 class AbortedTxn(NamedTuple):
-    """An aborted transaction, as the transaction index has it. ``last_offset``: of its marker. ``last_stable_offset``: at that moment."""
+    """An entry of the transaction index.
+
+    ``last_offset`` is the offset of the abort marker, and ``last_stable_offset`` is the value at the time of the abort.
+    """
 
     producer_id: int
     first_offset: int
@@ -47,7 +54,7 @@ class AbortedTxn(NamedTuple):
 
 
 class EndTxnMarker(NamedTuple):
-    """The end of a transaction, as its control batch has it."""
+    """The content of the control batch that ends a transaction."""
 
     abort: bool
     coordinator_epoch: int
@@ -55,7 +62,7 @@ class EndTxnMarker(NamedTuple):
 
 
 def read_marker(data: Data, at: int, batch: BatchHeader) -> EndTxnMarker | None:
-    """None if the control batch at ``at`` is of another kind, or compaction has emptied it."""
+    """Return the marker in the control batch at ``at``, or None if it has another type or compaction emptied it."""
     record = next(records(data, at, batch, batch.size), None)
     if record is None or record.key is None or len(record.key) < _MARKER.size:
         return None
@@ -66,7 +73,11 @@ def read_marker(data: Data, at: int, batch: BatchHeader) -> EndTxnMarker | None:
 
 
 class ProducerStateEntry:
-    """``next_sequence``: the only one that follows. ``transaction``: first offset of the open transaction, -1 if there is none."""
+    """The state of one producer.
+
+    ``next_sequence`` is the sequence number that its next batch must have. ``txn_first_offset`` is the first offset of
+    its open transaction, or -1.
+    """
 
     __slots__ = (
         "batches",
@@ -84,19 +95,19 @@ class ProducerStateEntry:
         self.epoch = epoch
         self.next_sequence = 0
         self.contiguous_from = 0
-        """From this sequence number on the log got every batch; the ones before it may never have come."""
+        """The log has received every batch from this sequence number on. Earlier batches may never have arrived."""
         self.batches: deque[BatchMetadata] = deque(maxlen=_BATCHES_RETAINED)
         self.timestamp = -1
-        """Of its last batch or marker: a client's or a coordinator's time."""
+        """The timestamp of the last batch or marker, from the client's or the coordinator's clock."""
         self.idle_since = -1
-        """When it was first seen to have written nothing since the look before; -1: it may have."""
+        """The time of the first expiration check after the producer's last write, or -1 if there was none yet."""
         self.coordinator_epoch = -1
         self.last_marker_offset = -1
-        """The offset of its last marker; -1 if this process has seen none."""
+        """The offset of the producer's last marker, or -1 if this process has seen none."""
         self.txn_first_offset = -1
 
     def may_be_outdated(self, gaps_end: int, expired_ms: int) -> bool:
-        """Whether compaction may have removed its later batches, which it does once the producer has expired.
+        """Return whether compaction may have removed later batches of the producer, as it does after expiration.
 
         The log has no gaps from the offset ``gaps_end`` on. Timestamps up to ``expired_ms`` count as expired.
         """
@@ -111,35 +122,42 @@ class ProducerStateEntry:
 
 
 class ProducerStateManager:
-    """``states``: by producer id."""
+    """The states of all producers of a log. ``states`` is keyed by producer id."""
 
     __slots__ = ("_completed", "_open", "forgotten", "last_marker", "states")
 
     def __init__(self) -> None:
         self.forgotten = False
-        """Whether producers may be missing: they expired here, or the leader compacted their batches away."""
+        """Whether producers may be missing, because they expired here or the leader compacted their batches away."""
         self.last_marker = -1
-        """No transaction marker is behind this offset; -1 if none is known."""
+        """No transaction marker comes after this offset. It is -1 if no marker is known."""
         self.states: dict[int, ProducerStateEntry] = {}
         self._open: dict[int, int] = {}
-        """First offset of each open transaction, in their order: its producer."""
+        """The producer of each open transaction, keyed and ordered by the transaction's first offset."""
         self._completed: dict[int, int] = {}
-        """First offset of each transaction whose marker may not be committed yet: offset of the marker."""
+        """The marker offset of each transaction whose marker may be above the high watermark, by first offset."""
 
     # ---- appending
 
     def check(
         self, producer_id: int, epoch: int, first: int, last: int, log_start: int, *, outdated: bool = False
     ) -> BatchMetadata | None:
-        """A client sends a batch with sequence numbers ``first`` to ``last``: the batch of the log that it repeats, None if it is new.
+        """Check a client's batch with the sequence numbers ``first`` to ``last``.
 
-        A producer that is not known may begin anywhere if it can have been forgotten, with its records or for its silence. Else its first batch is missing, which was
-        refused or is still on its way. Kafka takes the second batch all the same, and then never the first.
-        A known producer may skip sequence numbers only if its state may be ``outdated``.
+        An unknown producer may start at any sequence number if its state may have been lost, by the deletion of its
+        records or by expiration. Otherwise its first batch is missing: it was rejected, or is still in flight. Kafka
+        accepts the second batch anyway, and then never accepts the first. A known producer may skip sequence numbers
+        only if its state may be ``outdated``.
 
-        A batch older than those that are known is in the log all the same: after a restart only the last one is known. DUPLICATE_SEQUENCE_NUMBER tells that to clients, who take it for
-        success. Kafka answers OUT_OF_ORDER_SEQUENCE_NUMBER, after which they write the batch a second time under another epoch.
-        Raises KafkaError: INVALID_PRODUCER_EPOCH, OUT_OF_ORDER_SEQUENCE_NUMBER, DUPLICATE_SEQUENCE_NUMBER.
+        A batch that is older than the retained ones is still in the log: after a restart, only the last batch is
+        retained. The error is DUPLICATE_SEQUENCE_NUMBER, which clients treat as success. Kafka returns
+        OUT_OF_ORDER_SEQUENCE_NUMBER, after which clients write the batch a second time with a new epoch.
+
+        Returns:
+            The batch in the log that this one duplicates, or None if it is new.
+
+        Raises:
+            KafkaError: INVALID_PRODUCER_EPOCH, OUT_OF_ORDER_SEQUENCE_NUMBER or DUPLICATE_SEQUENCE_NUMBER.
         """
         state = self.states.get(producer_id)
         if state is None:
@@ -174,7 +192,7 @@ class ProducerStateManager:
         timestamp: int,
         transactional: bool,
     ) -> None:
-        """A batch of data was appended."""
+        """Record that a data batch was appended."""
         state = self.states.get(producer_id)
         if state is None:
             state = self.states[producer_id] = ProducerStateEntry(epoch)
@@ -192,7 +210,7 @@ class ProducerStateManager:
             self._open[first_offset] = producer_id
 
     def add_batch(self, data: Data, at: int, batch: BatchHeader) -> AbortedTxn | None:
-        """A batch that is in the log already, as followers and recovery see it: an aborted transaction that it ends."""
+        """Record a batch that a follower or recovery reads. Return the transaction that it aborts, if any."""
         if batch.producer_id < 0:
             return None
         if batch.control:
@@ -235,21 +253,24 @@ class ProducerStateManager:
     # ---- transactions
 
     def first_open(self, end: int) -> int:
-        """The first offset of the oldest open transaction; ``end`` if none is open."""
+        """Return the first offset of the oldest open transaction, or ``end`` if none is open."""
         return next(iter(self._open), end)
 
     def last_stable_offset(self, high_watermark: int) -> int:
-        """What consumers with isolation level read_committed may read: everything before the first transaction that is open, or whose end is not committed."""
+        """Return the offset up to which read_committed consumers may read.
+
+        It is the start of the first transaction that is open, or whose marker is not below the high watermark.
+        """
         if not self._open and not self._completed:
             return high_watermark
         for first in [first for first, marker in self._completed.items() if marker < high_watermark]:
             del self._completed[first]
         return min(self.first_open(high_watermark), min(self._completed, default=high_watermark), high_watermark)
 
-    # ---- the log was cut, or time has passed
+    # ---- truncation and expiration
 
     def close_before(self, offset: int) -> None:
-        """Forget the open transactions whose batches are all before ``offset``: their markers will never come."""
+        """Drop the open transactions whose batches are all before ``offset``, because their markers will never come."""
         for first, producer_id in [*self._open.items()]:
             state = self.states[producer_id]
             if first < offset and not (state.batches and state.batches[-1][3] >= offset):
@@ -257,18 +278,18 @@ class ProducerStateManager:
                 state.txn_first_offset = -1
 
     def restored(self, offset: int) -> None:
-        """These states are those of the snapshot at ``offset``, which does not say where the markers are."""
+        """Record that this state comes from the snapshot at ``offset``, which does not say where the markers are."""
         if any(state.coordinator_epoch >= 0 or not state.batches for state in self.states.values()):
             self.last_marker = offset - 1
 
     def can_truncate(self, end: int) -> bool:
-        """Whether the states at the offset ``end`` follow from these. If not, they must be read from the files."""
+        """Return whether the state at the offset ``end`` can be derived in memory, without reading the files."""
         return self.last_marker < end and all(
             not state.batches or state.batches[0][3] < end for state in self.states.values()
         )
 
     def truncate_from_end(self, end: int) -> None:
-        """The log ends at ``end`` now, and ``can_cut`` has allowed that."""
+        """Roll the state back to the offset ``end``. ``can_truncate`` must have returned True."""
         for state in self.states.values():
             batches = state.batches
             if batches and batches[-1][3] >= end:
@@ -281,17 +302,17 @@ class ProducerStateManager:
                     state.txn_first_offset = -1
 
     def expire(self, now_ms: int, expiration_ms: int = EXPIRATION_MS) -> None:
-        """Forget who is silent for too long; to be called from time to time. ``now_ms``: of a clock that nobody sets."""
-        silent = []
+        """Remove the producers that have been idle for too long. Call it periodically, with a monotonic ``now_ms``."""
+        idle = []
         for producer_id, state in self.states.items():
             if state.idle_since < 0:
                 state.idle_since = now_ms
             elif state.idle_since <= now_ms - expiration_ms and state.txn_first_offset < 0:
-                silent.append(producer_id)
-        self._forget(silent)
+                idle.append(producer_id)
+        self._forget(idle)
 
     def expire_restored(self, wall_ms: int, expiration_ms: int) -> None:
-        """Forget who was silent for too long before a restart, if more than ``PRODUCERS_RETAINED`` have written since."""
+        """Remove the producers that expired before a restart, except for the ``PRODUCERS_RETAINED`` most recent."""
         if len(self.states) <= PRODUCERS_RETAINED:
             return
         newest = sorted(
@@ -306,18 +327,19 @@ class ProducerStateManager:
             ]
         )
 
-    def _forget(self, silent: list[int]) -> None:
-        for producer_id in silent:
+    def _forget(self, idle: list[int]) -> None:
+        for producer_id in idle:
             del self.states[producer_id]
             self.forgotten = True
 
     # ---- snapshots
 
     def pack(self) -> bytes:
-        """The content of a ``.snapshot`` file.
+        """Return the content of a ``.snapshot`` file.
 
-        Kafka's format has no field for ``begun``. It is the sequence number of an extra entry without offset and time, before the producer's own. Kafka drops that entry as expired.
-        Such an entry for the producer id -1 stands for ``forgotten``.
+        Kafka's format has no field for ``contiguous_from``. It is stored as the sequence number of an extra entry
+        without offset and timestamp, before the producer's own entry. Kafka drops that entry as expired. Such an entry
+        with the producer id -1 represents ``forgotten``.
         """
         entries = [_ENTRY.pack(-1, -1, -1, -1, 0, -1, -1, -1)] if self.forgotten else []
         for producer_id, state in self.states.items():
@@ -338,7 +360,7 @@ class ProducerStateManager:
 
 
 def unpack_producers(content: bytes, now_ms: int, expiration_ms: int = EXPIRATION_MS) -> ProducerStateManager | None:
-    """The producers that were not silent for too long; None if the file is damaged."""
+    """Decode a ``.snapshot`` file without its expired producers, or return None if it is damaged."""
     if len(content) < _HEAD.size:
         return None
     version, crc, count = _HEAD.unpack_from(content)

@@ -1,4 +1,7 @@
-"""Reading for consumers with isolation level read_committed: they get all batches up to the last stable offset, and are told which transactions in them were aborted."""
+"""Reads at isolation level read_committed.
+
+Consumers get all batches up to the last stable offset, and a list of the aborted transactions among them.
+"""
 
 from collections.abc import Callable, Generator
 from functools import partial
@@ -12,7 +15,7 @@ from quorate.kafka.log.volume import Step, Steps
 from quorate.kafka.protocol import KafkaError
 
 AbortedTransactions = list[tuple[int, int]]
-"""Producer id and first offset."""
+"""Pairs of producer id and first offset."""
 
 
 def read_committed(
@@ -25,7 +28,10 @@ def read_committed(
     *,
     at_least_one: bool = True,
 ) -> None:
-    """As ``PartitionLog.read``. Before ``done`` is called, ``aborted`` gets every aborted transaction to which the batches may belong; maybe later ones, too."""
+    """Read as ``PartitionLog.read`` does, and add the aborted transactions to ``aborted`` before calling ``done``.
+
+    The list gets every aborted transaction that the batches may belong to, and possibly later ones.
+    """
 
     def found(part: FileSlice | KafkaError) -> None:
         segments = log.segments[log.segment_of(offset) :]
@@ -69,7 +75,7 @@ def _collect_aborted(log: PartitionLog, offset: int, end: int) -> Generator[Step
                 return
             if entry.first_offset < end:
                 found.append((entry.producer_id, entry.first_offset))
-            # a transaction that was aborted later began behind what is read
+            # Any transaction that was aborted later started after the range that is read.
             complete = entry.last_stable_offset >= end
 
     for segment in log.segments[log.segment_of(offset) :]:

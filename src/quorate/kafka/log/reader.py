@@ -1,7 +1,8 @@
-"""Finds batches in the files of a running log.
+"""The lookup of batches in the files of an open log.
 
-Recent batches are found in memory (``segment``). For older ones, the index says where to begin, and a ``SegmentScanner``
-verifies every batch before it is handed out. Index entries are hints: each is compared with the log before use.
+Recent batches are found in memory (``segment``). For older ones, the index gives a starting position, and a
+``SegmentScanner`` verifies every batch before it is served. Index entries are only hints: each is compared with the log
+before use.
 """
 
 from array import array
@@ -26,16 +27,16 @@ logger = getLogger(__name__)
 
 _EMPTY: Final = array("i")
 _FAR: Final = 1 << 14
-"""Bytes between two index entries beyond which it pays to try the later one first."""
+"""If two index entries are more bytes apart than this, it is worth trying the later one first."""
 _ATTEMPTS: Final = 3
-"""Index entries that are tried before a search starts at the beginning of the segment."""
+"""The number of index entries that are tried before a search starts at the beginning of the segment."""
 _ABORTED_CHUNK: Final = 4096 * ENTRY_SIZE
 
 
 class FileSlice:
-    """Whole batches as they are in ``file``, ``length`` bytes from ``position``. ``end`` is the offset after them.
+    """Complete batches in ``file``: ``length`` bytes from ``position``. ``end`` is the offset after them.
 
-    If ``length`` is 0, there are none, and ``file`` is not to be used.
+    If ``length`` is 0, the slice is empty, and ``file`` must not be used.
     """
 
     __slots__ = ("end", "file", "length", "position")
@@ -49,7 +50,7 @@ class FileSlice:
 
 class _NoFile:
     def read(self, offset: int, length: int, done: ReadDone) -> None:
-        raise AssertionError("nothing is to be read of an empty slice")
+        raise AssertionError("an empty slice cannot be read")
 
     def peek(self, offset: int, length: int) -> None:
         return None
@@ -61,16 +62,16 @@ EMPTY_SLICE: Final = FileSlice(_NoFile(), 0, 0)
 def retry_until_stable(
     log: LogFiles, attempt: Callable[[], Generator[Step, Any, Result]]
 ) -> Generator[Step, Any, Result]:
-    """Repeat a search in the files until no segment was cut, compacted or deleted during it.
+    """Repeat ``attempt`` until no segment was truncated, compacted or deleted while it ran.
 
     Raises:
-        KafkaError: a DamageError has been reported to the log.
+        KafkaError: The attempt failed. A DamageError has already been reported to the log.
     """
     while not log.deleted:
         generation = log.generation
         try:
             if log.swapping:
-                yield log.volume.submit()  # comes back when what was submitted before is done
+                yield log.volume.submit()  # wait for all submitted operations
                 continue
             found = yield from attempt()
         except (StorageError, KafkaError) as error:
@@ -95,7 +96,7 @@ def find(
     done: Callable[[FileSlice | KafkaError], None],
     at_least_one: bool,
 ) -> Steps:
-    """As PartitionLog.read, for batches that are not recent."""
+    """Do the work of ``PartitionLog.read`` for batches that are not recent."""
     found: FileSlice | KafkaError
     try:
         found = yield from retry_until_stable(log, lambda: read_verified(log, offset, max_bytes, below, at_least_one))
@@ -107,7 +108,7 @@ def find(
 def read_verified(
     log: LogFiles, offset: int, max_bytes: int, below: int, at_least_one: bool
 ) -> Generator[Step, Any, FileSlice]:
-    """Verified batches as for PartitionLog.read. They end before any damage.
+    """Return verified batches for ``PartitionLog.read``. They end before any damage.
 
     Raises:
         DamageError: ``offset`` is in a damaged or missing part of the log.
@@ -130,7 +131,7 @@ def read_verified(
             yield from scan.advance(below, position + max_bytes)
             stop = scan.position
         except DamageError as error:
-            stop = error.damage.position  # the next read begins there, and reports it
+            stop = error.damage.position  # the next read starts there, and reports the damage
         if stop <= position:
             break
         return FileSlice(log.volume.disk.file(segment.path), position, stop - position, scan.next_offset)
@@ -138,7 +139,7 @@ def read_verified(
 
 
 def scan_of(log: LogFiles, segment: LogSegment) -> SegmentScanner:
-    """A scan from the beginning of one of the log's segments, which checks batches against all that the log knows."""
+    """Return a scanner at the start of a segment that checks batches against the log's epochs and known gaps."""
     scan = SegmentScanner(log.volume, segment, limit=log.next_base_offset(segment))
     scan.epochs, scan.written_from = log.epochs, max(log.written_from, log.epochs_from)
     scan.dense_from = max(log.gaps_end, log.written_from, log.cleaned_offset)
@@ -146,35 +147,36 @@ def scan_of(log: LogFiles, segment: LogSegment) -> SegmentScanner:
 
 
 def check_end(log: LogFiles, segment: LogSegment, scan: SegmentScanner) -> None:
-    """Raises DamageError if records are missing after a scan that has reached the end of its segment."""
+    """Raise DamageError if records are missing after a scanner that has reached the end of its segment."""
     if log.written_from <= scan.next_offset < scan.limit > log.start_offset and segment is not log.active_segment:
         raise DamageError(missing(segment, scan.next_offset, scan.limit))
 
 
 def missing(segment: LogSegment, offset: int, end: int) -> Damage:
+    """Return the damage for offsets that are missing after a segment."""
     return Damage(segment.path, segment.size, offset, end, f"offsets {offset} to {end - 1} are missing")
 
 
 def seek(log: LogFiles, segment: LogSegment, offset: int, wanted: int = 0) -> Generator[Step, Any, SegmentScanner]:
-    """A scan whose ``batch`` is the first one of the segment that reaches ``offset``; None if there is none.
+    """Return a scanner at the segment's first batch that reaches ``offset``. Its ``batch`` is None if there is none.
 
-    That batch must be written. ``wanted`` is how many bytes the caller will read from there.
+    That batch must already be written. ``wanted`` is the number of bytes that the caller will read from there.
 
     Raises:
-        DamageError: the offset is in a damaged part. Damage before it is reported, and skipped.
+        DamageError: The offset is in a damaged part. Damage before it is reported and skipped.
     """
     generation = log.generation
     try:
         offsets, positions = yield from _index(log, segment, offset - segment.base_offset)
     except StorageError:
-        offsets = positions = _EMPTY  # if the whole directory has failed, the scan finds that out
+        offsets = positions = _EMPTY  # if the whole directory has failed, the scan detects that
     scan = scan_of(log, segment)
     scan.chunk = min(scan.chunk + wanted, CHUNK)
     at = bisect_left(offsets, offset - segment.base_offset)
     entries = [(positions[each], segment.base_offset + offsets[each]) for each in range(max(at - _ATTEMPTS, 0), at)]
     entries = [entry for entry in entries if entry[1] < offset]  # a damaged index is not sorted
     if at < len(offsets) and positions[at] - (entries[-1][0] if entries else 0) > _FAR:
-        # a large batch has an entry of its own
+        # A large batch has its own index entry.
         near = scan_of(log, segment)
         if (yield from near.begin_at(positions[at], segment.base_offset + offsets[at])) and near.next_offset <= offset:
             near.chunk, scan, entries = scan.chunk, near, []
@@ -198,7 +200,7 @@ def seek(log: LogFiles, segment: LogSegment, offset: int, wanted: int = 0) -> Ge
 def _index(
     log: LogFiles, segment: LogSegment, relative: int
 ) -> Generator[Step, Any, tuple["array[int]", "array[int]"]]:
-    """Offsets and positions of index entries, of which one is near the offset."""
+    """Return the relative offsets and the positions of index entries, including one near ``relative``."""
     volume = log.volume
     while segment.pending_rewrites:
         yield volume.submit()
@@ -210,7 +212,7 @@ def _index(
         return found
     path = path_of(segment.folder, segment.base_offset, INDEX)
     if not volume.disk.exists(path):
-        return _EMPTY, _EMPTY  # its first entries are still to be carried out
+        return _EMPTY, _EMPTY  # the write of its first entries is still queued
     content = yield volume.read(path, 0, segment.saved_entries * INDEX_ENTRY.size)
     found = unpack_index(content)
     if found[0] and not segment.pending_rewrites:
@@ -219,7 +221,7 @@ def _index(
 
 
 def index_mismatch(log: LogFiles, segment: LogSegment, suffix: str, offset: int) -> None:
-    """An index entry disagrees with the log: rebuild the segment's offset and time indexes in the background."""
+    """Rebuild the segment's offset and time indexes in the background, because an entry disagrees with the log."""
     if not segment.reindexed:
         segment.reindexed = True
         path = path_of(segment.folder, segment.base_offset, suffix)
@@ -265,15 +267,15 @@ def _reindex(log: LogFiles, segment: LogSegment) -> Steps:
 
 
 def read_aborted(log: LogFiles, segment: LogSegment, take: Callable[[bytes], object]) -> Steps:
-    """Call ``take`` with the segment's transaction index, in pieces of whole entries.
+    """Call ``take`` with the segment's transaction index, in chunks of whole entries.
 
     Raises:
-        DamageError: the file fails its checksum. What ``take`` got must not be used.
+        DamageError: The file fails its checksum. The chunks that ``take`` received must not be used.
     """
     volume, path = log.volume, path_of(segment.folder, segment.base_offset, ABORTED)
     size, expected = segment.aborted * ENTRY_SIZE, segment.aborted_crc
     if size and (segment.pending_rewrites or not volume.disk.exists(path) or volume.disk.size(path) < size):
-        yield volume.submit()  # the last entries may be on their way
+        yield volume.submit()  # the write of the last entries may still be queued
     crc = 0
     for position in range(0, size if volume.disk.exists(path) else 0, _ABORTED_CHUNK):
         content = yield volume.read(path, position, min(_ABORTED_CHUNK, size - position))

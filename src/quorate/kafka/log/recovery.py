@@ -1,8 +1,8 @@
-"""Log recovery: reads the segments that cannot be trusted at start-up, and rebuilds their indexes.
+"""Log recovery, which reads the segments that cannot be trusted at start-up and rebuilds their indexes.
 
-An invalid batch is a *torn tail* only where a crash explains it: the data were not synced, and either nothing valid
-follows in the file or a whole sector was never written. The log ends there. Any other invalid batch is *damage*: it
-stays in place, is reported, and recovery continues behind it. Valid batches behind a torn tail are set aside.
+An invalid batch is a *torn tail* only if a crash explains it: the data was not synced, and either nothing valid follows
+in the file or a whole sector was never written. The log ends there, and valid batches after it are set aside. Any other
+invalid batch is *damage*: it stays in place and is reported, and recovery continues after it.
 """
 
 from collections.abc import Generator
@@ -26,11 +26,13 @@ _SECTOR: Final = 512
 
 
 class LogRecovery:
-    """The recovery of one log. It changes ``segments``, ``snapshots`` and ``epochs`` in place.
+    """The recovery of one log. It modifies ``segments``, ``snapshots`` and ``epochs`` in place.
 
-    ``synced``: the data before this offset were durable, so no crash explains a fault in them. ``written_from``: from
-    this offset on, a gap between two segments means lost records. ``dense_from``: from this offset on, each batch
-    must begin where the one before it ends. ``epochs_from``: up to this offset, leader epochs may decrease.
+    Args:
+        synced: The data before this offset was durable, so a crash cannot explain a fault in it.
+        written_from: From this offset on, a gap between two segments means lost records.
+        dense_from: From this offset on, each batch must start where the previous one ends.
+        epochs_from: Up to this offset, leader epochs may decrease.
     """
 
     def __init__(
@@ -59,14 +61,14 @@ class LogRecovery:
         """The changes to the files, for the caller to submit."""
         self.damages: list[Damage] = []
         self.unresolved: list[tuple[int, int]] = []
-        """For each damaged range with an open transaction before it: where that begins, and where the range ends."""
+        """For each damaged range with an open transaction before it: the transaction's start, and the range's end."""
         self.lost = False
-        """Whether the log ends before data that were more than an interrupted write."""
+        """Whether recovery cut off data that was more than an interrupted write."""
         self.tail_damaged = False
-        """Whether the log ends before a batch whose state no crash explains."""
+        """Whether recovery cut off an invalid batch that no crash explains."""
 
     def run(self, first: int) -> Steps:
-        """Read the segments from the number ``first`` on."""
+        """Read the segments from the index ``first`` on."""
         segments, snapshots = self._segments, self._snapshots
         base, folder = segments[first].base_offset, segments[first].folder
         self._epochs.truncate_from_end(base)
@@ -94,7 +96,7 @@ class LogRecovery:
             self.operations += segment.finish()
 
     def _begin(self, segment: LogSegment) -> Steps:
-        """Continue with the segment's snapshot if that was synced: compaction or damage may have removed batches."""
+        """Continue from the segment's producer snapshot if it was synced: compaction or damage may remove batches."""
         folder, base = segment.folder, segment.base_offset
         saved = (yield from read_snapshot(self._volume, folder, base)) if base in self._snapshots else None
         if saved is not None:
@@ -106,9 +108,9 @@ class LogRecovery:
         self.operations += Remove(path), Write(path, 0, [self.producers.pack()])
 
     def _continues(self, before: LogSegment, segment: LogSegment) -> Generator[Step, Any, bool]:
-        """Whether an unsynced segment belongs behind the one before it.
+        """Return whether an unsynced segment continues the previous one.
 
-        A loss of power can take the end of the earlier segment, or bring back a segment that was truncated away.
+        A power loss can drop the end of the earlier segment, or bring back a segment that a truncation removed.
         """
         if (
             segment.base_offset < before.end
@@ -119,7 +121,7 @@ class LogRecovery:
         return len(header) < HEADER_SIZE or not 0 <= LOG_FIELDS.unpack_from(header)[2] < self._epochs.latest
 
     def _read(self, number: int) -> Generator[Step, Any, bool]:
-        """Read one segment. Returns False if the log ends in it."""
+        """Read one segment. Return False if the log ends in it."""
         segment, last = self._segments[number], number + 1 == len(self._segments)
         size = self._volume.disk.size(segment.path)
         bounded = not last and self._segments[number + 1].base_offset <= self._synced
@@ -138,7 +140,7 @@ class LogRecovery:
             if (batch := scan.batch) is not None:
                 skips = scan.position == segment.size and batch.base_offset > scan.next_offset >= self._dense_from
                 if skips:
-                    # no later batch contradicts this offset, so the scan could not tell that it is wrong
+                    # No later batch contradicts this offset, so the scanner could not detect that it is wrong.
                     reason = f"the batch claims offset {batch.base_offset}"
                     log.error("%s", Damage(segment.path, scan.position, scan.next_offset, batch.next_offset, reason))
                     self.tail_damaged = True
@@ -158,7 +160,7 @@ class LogRecovery:
         return whole
 
     def _skipped(self, end: int) -> None:
-        """The batches before ``end`` could not be read. They may have included markers."""
+        """Record that the batches before ``end`` were unreadable. They may have included transaction markers."""
         if (first := self.producers.first_open(end)) < end:
             self.unresolved.append((first, end))
 
@@ -170,7 +172,8 @@ class LogRecovery:
         if epoch > epochs.latest or (epoch >= 0 and batch.base_offset <= self._epochs_from):
             epochs.assign(epoch, batch.base_offset if epochs.latest >= 0 else scan.next_offset)
             return
-        # the CRC does not cover the epoch: either this batch has a wrong one, or the only batch of the latest
+        # The CRC does not cover the epoch. The wrong one is either this batch's, or that of the latest epoch's only
+        # batch.
         offset, reason = batch.base_offset, f"leader epoch {epoch} follows epoch {epochs.latest}"
         if was_new and epoch >= max(epochs.epoch_of(epochs.latest_start - 1), 0):
             offset = epochs.latest_start
@@ -179,7 +182,7 @@ class LogRecovery:
         self.damages.append(Damage(scan.path, scan.position, offset, batch.next_offset, reason))
 
     def _handle_invalid(self, damage: Damage, scan: SegmentScanner, last: bool) -> Generator[Step, Any, bool]:
-        """Handle an invalid batch; ``scan`` is at the next valid one. Returns whether recovery continues."""
+        """Handle an invalid batch, with ``scan`` at the next valid one. Return whether recovery continues."""
         final = scan.position == scan.end
         start = damage.position
         length = min(scan.position - start, CHUNK) + _SECTOR
@@ -200,7 +203,7 @@ class LogRecovery:
         return False
 
     def _truncate(self, path: str, start: int, end: int, *, keep: bool) -> Steps:
-        """End the file at the byte ``start``. With ``keep``, the bytes up to ``end`` are set aside."""
+        """Truncate the file at the byte ``start``. With ``keep``, the bytes up to ``end`` are set aside."""
         self.operations.append(Truncate(path, start))
         if not keep:
             return
@@ -214,7 +217,7 @@ class LogRecovery:
         yield volume.flush(target)
 
     def drop(self, number: int) -> None:
-        """End the log before the segment ``number``. The segments from there on are set aside."""
+        """End the log before the segment with index ``number``, and set the segments from there on aside."""
         for segment in self._segments[number:]:
             self.operations += [
                 Remove(path_of(segment.folder, segment.base_offset, x)) for x in (INDEX, TIME_INDEX, ABORTED)
@@ -230,7 +233,7 @@ class LogRecovery:
 
 
 def _has_blank_sector(data: bytes, position: int) -> bool:
-    """Whether the bytes at ``position`` hold only zeros in a sector, or in the rest of their first sector."""
+    """Return whether the data from ``position`` is all zeros in a whole sector, or in the rest of its first sector."""
     first = _SECTOR - position % _SECTOR
     sectors = [data[:first], *(data[at : at + _SECTOR] for at in range(first, len(data) - _SECTOR + 1, _SECTOR))]
     return any(not sector.strip(b"\0") for sector in sectors)

@@ -1,4 +1,4 @@
-"""Deleting the oldest segments of a log, as UnifiedLog.deleteOldSegments does it: whole segments, and none beyond the high watermark."""
+"""Retention, as in ``UnifiedLog.deleteOldSegments``: only whole segments below the high watermark are deleted."""
 
 from collections.abc import Callable
 from logging import getLogger
@@ -12,7 +12,10 @@ log = getLogger(__name__)
 
 
 def delete_old_segments(partition: PartitionLog, now_ms: int) -> None:
-    """What lies before the log's start goes always; what is too old, or too much, where ``cleanup.policy`` is known to have ``delete``."""
+    """Delete the segments before the log start offset, and those that exceed the retention time or size.
+
+    Time and size apply only if ``cleanup.policy`` is known to include ``delete``.
+    """
     _delete(
         partition,
         lambda segment, following: following <= partition.start_offset and segment is not partition.active_segment,
@@ -35,7 +38,9 @@ def delete_old_segments(partition: PartitionLog, now_ms: int) -> None:
 
 
 def _newest(partition: PartitionLog, segment: LogSegment, following: int) -> int:
-    """The highest timestamp (ms) before ``following``. Lost records count as being as new as the next segment."""
+    """Return the maximum timestamp (ms) before ``following``. Lost records count as being as new as the next
+    segment.
+    """
     newest = partition.largest_time(segment)
     if segment.end < following:
         return max(newest, partition.largest_time(partition.segments[partition.segment_of(following)]))
@@ -43,7 +48,7 @@ def _newest(partition: PartitionLog, segment: LogSegment, following: int) -> int
 
 
 def _delete(partition: PartitionLog, wanted: Callable[[LogSegment, int], bool]) -> None:
-    """``wanted`` is asked of each segment and the offset that follows it, from the oldest on, until it says no."""
+    """Delete the oldest segments for as long as ``wanted(segment, next base offset)`` returns True."""
     segments = partition.segments
     gone: list[LogSegment] = []
     for number, segment in enumerate(segments):

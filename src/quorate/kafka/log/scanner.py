@@ -1,4 +1,4 @@
-"""Reads a segment's file batch by batch, and verifies each one. All code that reads old batches uses ``SegmentScanner``."""
+"""Reading and verifying a segment file batch by batch. All code that reads old batches uses ``SegmentScanner``."""
 
 import re
 from bisect import bisect_left
@@ -20,7 +20,7 @@ from quorate.kafka.protocol.checksum import crc32c
 log = getLogger(__name__)
 
 CHUNK: Final = 1 << 20
-"""The most bytes that one step reads and verifies."""
+"""The maximum number of bytes that one step reads and verifies."""
 _FIRST_CHUNK: Final = 8192
 _SEARCH_CHUNK: Final = 1 << 16
 _CANDIDATE: Final = re.compile(rb"\x02(?<=\x00.{16})", re.DOTALL)
@@ -28,14 +28,15 @@ _CANDIDATE: Final = re.compile(rb"\x02(?<=\x00.{16})", re.DOTALL)
 
 
 class SegmentScanner:
-    """Goes through a segment from ``position`` to ``end`` (bytes).
+    """A cursor over the batches of a segment, from the byte ``position`` to the byte ``end``.
 
     After each ``yield from next()``, ``batch`` is the header of the batch at ``at`` in ``data``, and ``position`` is
-    its place in the file. ``batch`` is None at the end. Of a large batch, ``data`` may have only the beginning.
+    its position in the file. ``batch`` is None at the end. For a large batch, ``data`` may hold only the beginning.
 
-    A batch's CRC does not cover its offset, length and leader epoch. So offsets must also grow, from ``following`` on,
-    and stay below ``limit``. If ``epochs`` is set, each batch from the offset ``written_from`` on must have the leader
-    epoch that it names. From the offset ``dense_from`` on, a gap before a batch is damage.
+    A batch's CRC does not cover its offset, length and leader epoch. The scanner therefore also requires offsets to
+    increase from ``next_offset`` and to stay below ``limit``. If ``epochs`` is set, each batch from the offset
+    ``written_from`` on must have the leader epoch recorded there. From the offset ``dense_from`` on, a gap before a
+    batch is damage.
     """
 
     __slots__ = (
@@ -66,16 +67,16 @@ class SegmentScanner:
         self.written_from = 0
         self.dense_from = self.limit
         self.chunk = _FIRST_CHUNK
-        """Bytes that the next read asks for."""
+        """The size of the next read in bytes."""
         self.data = b""
         self.at = 0
         self.batch: BatchHeader | None = None
 
     def next(self, stop: int | None = None) -> Steps:
-        """Go to the next batch. A batch that ends beyond the byte ``stop`` is not read, and ``batch`` is None.
+        """Move to the next batch. A batch that ends after the byte ``stop`` is not read, and ``batch`` is None.
 
         Raises:
-            DamageError: no valid batch begins here. The next call continues after the damage.
+            DamageError: No valid batch starts here. The next call continues after the damage.
         """
         self._skip_batch()
         if self.position >= self.end:
@@ -105,7 +106,7 @@ class SegmentScanner:
         self.batch = batch
 
     def next_from(self, start: int) -> Steps:
-        """As ``next``, but damage before the offset ``start`` is skipped: those records are deleted."""
+        """Move on as ``next`` does, but skip damage before the offset ``start``, whose records are deleted."""
         while True:
             try:
                 return (yield from self.next())
@@ -135,7 +136,7 @@ class SegmentScanner:
             self.batch = None
 
     def _skip_contiguous(self, epoch: int, below: int, stop: int) -> None:
-        """Verify the buffered batches that continue the offsets and the epoch, without an object for each."""
+        """Verify the buffered batches that continue the offsets and the epoch, without creating an object for each."""
         if self.epochs is not None:
             below = min(below, self.epochs.next_start(self.next_offset - 1, below))
         below = min(below, self.limit)
@@ -154,7 +155,7 @@ class SegmentScanner:
         self.at, self.next_offset = at, following
 
     def _read(self, position: int, length: int) -> Generator[Step, Any, bytes]:
-        """While the log runs, a segment that cannot be read in a folder that still exists is damage."""
+        """Read from the file. In an open log, an unreadable segment in a folder that still exists is damage."""
         try:
             data: bytes = yield self._volume.read(self.path, position, length)
         except StorageError as error:
@@ -183,7 +184,9 @@ class SegmentScanner:
         return ""
 
     def _crc_matches(self, batch: BatchHeader) -> Generator[Step, Any, bool]:
-        """Whether its CRC is right. A wrong length must not make us take memory for it."""
+        """Return whether the batch's CRC is correct. It is read in chunks, so a corrupt length cannot exhaust
+        memory.
+        """
         if self.at + batch.size > len(self.data) and (self.at or len(self.data) < CHUNK):
             yield from self._fill(batch.size)
         buffered = memoryview(self.data)[self.at + CRC_FROM : self.at + batch.size]
@@ -191,7 +194,7 @@ class SegmentScanner:
         return (yield from self._crc(start, self.position + batch.size, crc32c(buffered))) == batch.crc
 
     def _crc(self, position: int, stop: int, crc: int) -> Generator[Step, Any, int]:
-        """Continue ``crc`` over a part of the file. Returns -1 if the file ends before ``stop``."""
+        """Continue ``crc`` over a range of the file. Return -1 if the file ends before ``stop``."""
         while position < stop:
             data = yield from self._read(position, min(CHUNK, stop - position))
             if not data:
@@ -201,7 +204,7 @@ class SegmentScanner:
         return crc
 
     def _overlaps_next(self, batch: BatchHeader) -> Generator[Step, Any, bool]:
-        """Compaction leaves gaps between batches. After a damaged offset, the next batch is inside the gap."""
+        """Distinguish a corrupt offset from a gap left by compaction: with the former, the next batch is in the gap."""
         after = self.at + batch.size
         header = self.data[after : after + HEADER_SIZE]
         if len(header) < HEADER_SIZE <= self.end - self.position - batch.size:
@@ -215,7 +218,7 @@ class SegmentScanner:
         position = self.position
         found = None
         if size >= HEADER_SIZE and (yield from self._batch_at(position + size)) == self.next_offset + self._count():
-            found = position + size  # only the content is damaged, so nothing inside it is taken for a batch
+            found = position + size  # only the content is damaged, so do not search for batches inside it
         start = position + 1
         while found is None and start + HEADER_SIZE <= self.end:
             data = yield from self._read(start, min(_SEARCH_CHUNK, self.end - start))
@@ -232,11 +235,11 @@ class SegmentScanner:
         raise DamageError(Damage(self.path, position, self.next_offset, end, reason))
 
     def _count(self) -> int:
-        """How many offsets the header at ``position`` claims."""
+        """Return the number of offsets that the header at ``position`` claims."""
         return _header(self.data, self.at).last_offset_delta + 1
 
     def _batch_at(self, position: int) -> Generator[Step, Any, int]:
-        """The first offset of the valid batch that begins at ``position``; -1 if there is none."""
+        """Return the base offset of the valid batch at ``position``, or -1 if there is none."""
         if position + HEADER_SIZE > self.end:
             return -1
         header = yield from self._read(position, HEADER_SIZE)
@@ -255,7 +258,7 @@ class SegmentScanner:
         if len(data) < HEADER_SIZE or self._header_problem(data, 0, position):
             return False
         batch = _header(data, 0)
-        # before version 4, Kafka's followers made one entry for several batches, with the last offset of them all
+        # Before Kafka 4, followers wrote one entry for several batches, with the last offset of all of them.
         if batch.last_offset > last_offset or (
             batch.last_offset < last_offset and batch.base_offset >= self.written_from
         ):
@@ -270,7 +273,7 @@ def _header(data: bytes, at: int) -> BatchHeader:
 
 
 def index_batch(segment: LogSegment, position: int, batch: BatchHeader) -> None:
-    """Add a batch of the file to the segment's indexes. Damaged bytes may lie between it and the batch before."""
+    """Add a batch of the file to the segment's indexes. Damaged bytes may lie between it and the previous batch."""
     if position != segment.size:
         segment.index_oldest(len(segment.last_offsets))
         segment.size = position
@@ -282,9 +285,9 @@ def index_batch(segment: LogSegment, position: int, batch: BatchHeader) -> None:
 
 
 def read_set_aside(volume: Volume, old: SetAsideSegments, offset: int) -> Generator[Step, Any, bytes]:
-    """Some valid batches that begin exactly at ``offset`` and have no gap; empty if there are none.
+    """Return valid, contiguous batches from set-aside segments that start exactly at ``offset``, or no bytes.
 
-    Nothing is taken from a compacted log: it may have records whose tombstones or markers the leader has dropped.
+    Nothing is taken from a compacted log, which may have records whose tombstones or markers the leader has dropped.
     """
     segment = next((segment for segment in reversed(old.segments) if segment.base_offset <= offset), None)
     if segment is None or old.compacted or offset >= old.end:
@@ -304,7 +307,7 @@ def read_set_aside(volume: Volume, old: SetAsideSegments, offset: int) -> Genera
 
 
 def read_snapshot(volume: Volume, folder: str, offset: int) -> Generator[Step, Any, ProducerStateManager | None]:
-    """The producers' states at ``offset``; None if the snapshot is missing or damaged."""
+    """Return the producer state at ``offset``, or None if the snapshot is missing or damaged."""
     path = path_of(folder, offset, SNAPSHOT)
     if not volume.disk.exists(path):
         return None
@@ -320,7 +323,7 @@ def read_snapshot(volume: Volume, folder: str, offset: int) -> Generator[Step, A
 def restore_producers(
     volume: Volume, segments: list[LogSegment], snapshots: Iterable[int], end: int, damages: list[Damage]
 ) -> Generator[Step, Any, ProducerStateManager]:
-    """The producers' states at the offset ``end``, from the newest of ``snapshots`` up to there and the batches since.
+    """Rebuild the producer state at the offset ``end`` from the newest snapshot up to there and the later batches.
 
     Damaged batches are skipped, and appended to ``damages``.
     """
@@ -346,9 +349,9 @@ def restore_producers(
 
 
 def reopen(volume: Volume, segment: LogSegment, size: int, start: int = 0) -> Steps:
-    """Make a new ``segment`` ready for appends, from its index files and the end of its first ``size`` bytes.
+    """Prepare a new ``segment`` object for appends, from its index files and the end of its first ``size`` bytes.
 
-    Index entries beyond ``size`` do not count. Raises DamageError for damage from the offset ``start`` on.
+    Index entries past ``size`` are ignored. Raises DamageError for damage from the offset ``start`` on.
     """
     offsets, positions = unpack_index((yield from _read_all(volume, segment, INDEX)))
     saved = bisect_left(positions, size)
@@ -370,18 +373,18 @@ def reopen(volume: Volume, segment: LogSegment, size: int, start: int = 0) -> St
         index_batch(segment, scan.position, scan.batch)
         yield from scan.next_from(start)
     if saved and segment.last_offsets:
-        segment.index_oldest(1)  # a gap may precede the indexed batch, so ``recent_from`` is exact only behind it
+        segment.index_oldest(1)  # a gap may precede the indexed batch, so ``recent_from`` is exact only after it
     segment.first_time = yield from first_time(volume, segment)
 
 
 def first_time(volume: Volume, segment: LogSegment) -> Generator[Step, Any, int]:
-    """The highest timestamp (ms) in the header of the segment's first batch; -1 if there is none."""
+    """Return the maximum timestamp (ms) in the header of the segment's first batch, or -1 if there is none."""
     header = yield volume.read(segment.path, 0, min(HEADER_SIZE, segment.size))
     return _header(header, 0).max_timestamp if len(header) == HEADER_SIZE else -1
 
 
 def file_size(volume: Volume, segment: LogSegment, suffix: str) -> int:
-    """Bytes in one of the segment's files; 0 if it is missing."""
+    """Return the size of one of the segment's files in bytes, or 0 if it is missing."""
     path = path_of(segment.folder, segment.base_offset, suffix)
     return volume.disk.size(path) if volume.disk.exists(path) else 0
 

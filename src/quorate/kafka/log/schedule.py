@@ -1,14 +1,14 @@
-"""When the background jobs of a log directory run."""
+"""The intervals of a log directory's background jobs."""
 
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
 
 class Schedule(NamedTuple):
-    """Milliseconds. ``schedule_of`` names the broker setting behind each field; the defaults are Kafka's."""
+    """Intervals in milliseconds, with Kafka's defaults. ``schedule_of`` shows the broker setting for each field."""
 
     initial_delay: int = 30_000
-    """Before the first run of retention and of the cleaner."""
+    """The delay before the first run of retention and of the cleaner."""
     retention: int = 300_000
     cleaner_backoff: int = 15_000
     high_watermarks: int = 5_000
@@ -17,17 +17,17 @@ class Schedule(NamedTuple):
     producer_check: int = 600_000
     producer_expiration: int = 86_400_000
     scrub_interval: int = 3_600_000
-    """Between the end of one pass of the scrubber and the next."""
+    """The pause between two passes of the scrubber."""
     scrub_rate: int = 4 << 20
-    """Bytes per second; 0 turns the scrubber off."""
+    """The scrubber's read rate in bytes per second. 0 disables the scrubber."""
 
 
 def schedule_of(get: Callable[[str], Any]) -> Schedule:
-    """The schedule that a broker's settings ask for. ``get`` is ``ServerConfig.get``."""
+    """Return the schedule for a broker's settings. ``get`` is ``ServerConfig.get``."""
     return Schedule(
         initial_delay=get("log.initial.task.delay.ms"),
         retention=get("log.retention.check.interval.ms"),
-        # Kafka allows 0 for these four, which would be a busy loop here
+        # Kafka allows 0 for these four, which would cause a busy loop here.
         cleaner_backoff=max(1, get("log.cleaner.backoff.ms")),
         high_watermarks=max(1, get("replica.high.watermark.checkpoint.interval.ms")),
         recovery_points=max(1, get("log.flush.offset.checkpoint.interval.ms")),

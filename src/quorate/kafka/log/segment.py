@@ -1,12 +1,15 @@
-"""One segment of a partition's log: its file of batches, and where in it which offsets and times are.
+"""One segment of a partition's log, with its offset and time indexes (Kafka's ``LogSegment``).
 
-What is known of batches, from the newest to the oldest:
+Batches are indexed at three levels, from the newest to the oldest:
 
-1. *Recent* ones are known each by itself: last offset, position, highest time. So a reader at the end of the log, the high watermark and a follower's position are found at once.
-2. Of older ones one is known every ``index.interval.bytes``, as in Kafka's ``.index`` and ``.timeindex``. New entries wait in memory until some are written together.
-3. Older entries are only in those files.
+1. Each *recent* batch has its last offset, position and maximum timestamp in memory. A tailing reader, the high
+   watermark and a follower's position are therefore found without I/O.
+2. Older batches have one entry every ``index.interval.bytes``, as in Kafka's ``.index`` and ``.timeindex``. New
+   entries are buffered in memory, and written in groups.
+3. The oldest entries are only in those files.
 
-An entry of the offset index is (last offset of a batch, position of that batch); one of the time index is (highest time so far, last offset of the batch that has it).
+An offset index entry is (last offset of a batch, position of that batch). A time index entry is (maximum timestamp so
+far, last offset of the batch that has it).
 """
 
 import sys
@@ -21,11 +24,11 @@ from quorate.kafka.log.transaction_index import ENTRY_SIZE as ABORTED_ENTRY_SIZE
 from quorate.kafka.protocol.checksum import crc32c
 
 RECENT: Final = 512
-"""Batches known each by itself, at most. When there are more, half of them go."""
+"""The maximum number of recent batches. When there are more, half of them move to the indexes."""
 UNSAVED: Final = 512
-"""Index entries that may wait in memory."""
+"""The maximum number of index entries that are buffered in memory."""
 RELATIVE_OFFSET_MAX: Final = 0x7FFFFFFF
-"""Indexes have offsets as int32, relative to the segment's first."""
+"""The indexes store offsets as int32, relative to the segment's base offset."""
 UNKNOWN: Final = -1
 FULL: Final = -2
 INDEX_ENTRY: Final = Struct(">ii")
@@ -33,7 +36,13 @@ TIME_ENTRY: Final = Struct(">qi")
 
 
 class LogSegment:
-    """``base``: no offset in it is lower. ``folder``: of the partition. ``interval``: bytes between index entries. Positions and sizes are bytes of the ``.log`` file."""
+    """The in-memory state of a segment. Positions and sizes are bytes of the ``.log`` file.
+
+    Args:
+        folder: The partition's folder.
+        base: The base offset. No offset in the segment is lower.
+        interval: The number of bytes between index entries.
+    """
 
     __slots__ = (
         "_indexed",
@@ -69,68 +78,71 @@ class LogSegment:
         self.index_interval = interval
         self.size = 0
         self.first_time = -1
-        """The highest time (ms) of the first batch, -1 if it has none."""
+        """The maximum timestamp (ms) of the first batch, or -1 if it has none."""
         self.roll_time = UNKNOWN
-        """A batch with a later time (ms) begins a new segment; UNKNOWN while that is to be computed, FULL if any batch does."""
+        """A batch with a later timestamp (ms) rolls the log. UNKNOWN until computed, and FULL if any batch does."""
         self.last_offsets = array("q")
-        """Of each recent batch the last offset; ``positions`` and ``times`` likewise."""
+        """The last offset of each recent batch. ``positions`` and ``times`` are parallel arrays."""
         self.positions = array("q")
         self.times = array("q")
         self.recent_from = base
-        """All batches with this offset or later ones are recent."""
+        """All batches from this offset on are recent."""
         self.index_offsets = array("i")
-        """Of index entries that are not saved yet, relative to ``base``; ``spots`` has their positions."""
+        """The relative offsets of the unsaved index entries. ``index_positions`` has their positions."""
         self.index_positions = array("i")
         self.unsaved_times: list[bytes] = []
-        """Time index entries that are not saved yet."""
+        """The unsaved time index entries."""
         self.saved_entries = 0
-        """Entries in the index file."""
+        """The number of entries in the offset index file."""
         self.saved_times = 0
         self.pending_rewrites = 0
-        """Submissions that cut or replace its files and are not carried out yet."""
+        """The number of queued submissions that truncate or replace the segment's files."""
         self.reindexed = False
-        """Whether this process has found a wrong index entry, and has begun to rebuild the indexes."""
+        """Whether this process has found a wrong index entry, and has started to rebuild the indexes."""
         self.aborted = 0
-        """Entries in the index of aborted transactions."""
+        """The number of entries in the transaction index."""
         self.aborted_crc = 0
         """The CRC-32C of these entries."""
         self._indexed = 0
-        """Position of the newest index entry."""
+        """The position in the newest offset index entry."""
         self._last_time = -1
-        """Time of the newest time index entry."""
+        """The timestamp in the newest time index entry."""
         self.max_time = -1
-        """The highest time (ms) of all batches that are not recent, -1 if there is none."""
+        """The maximum timestamp (ms) of all batches that are not recent, or -1."""
         self.max_time_offset = base
 
     @property
     def end(self) -> int:
-        """The offset after its last batch."""
+        """The offset after the last batch."""
         return self.last_offsets[-1] + 1 if self.last_offsets else self.recent_from
 
     def end_before(self, position: int) -> int:
-        """The offset after the batches before ``position``, where a recent batch begins or the file ends."""
+        """Return the offset after the batches before ``position``, which starts a recent batch or ends the file."""
         at = bisect_left(self.positions, position)
         return self.last_offsets[at - 1] + 1 if at else self.recent_from
 
     def add(self, last: int, size: int, time: int) -> None:
-        """A batch is at the end of the file now."""
+        """Record a batch that was appended to the file."""
         self.last_offsets.append(last)
         self.positions.append(self.size)
         self.times.append(time)
         self.size += size
 
     def find(self, offset: int) -> int:
-        """Position of the batch that has ``offset``, or of the next one, which may be the end of the file. ``offset`` is not below ``recent_from``."""
+        """Return the position of the batch that contains ``offset``, or else of the next batch or the end of the file.
+
+        ``offset`` must not be below ``recent_from``.
+        """
         at = bisect_left(self.last_offsets, offset)
         return self.positions[at] if at < len(self.positions) else self.size
 
     def find_end(self, position: int) -> int:
-        """Where the recent batch at ``position`` ends."""
+        """Return the position at which the recent batch at ``position`` ends."""
         at = bisect_right(self.positions, position)
         return self.positions[at] if at < len(self.positions) else self.size
 
     def highest_time(self) -> tuple[int, int]:
-        """(highest time in ms, last offset of the first batch that has it); (-1, base) if no batch has a time."""
+        """Return the maximum timestamp (ms) and the last offset of the first batch with it, or (-1, base offset)."""
         if self.times:
             recent = max(self.times)
             if recent > self.max_time:
@@ -138,7 +150,7 @@ class LogSegment:
         return self.max_time, self.max_time_offset
 
     def truncate(self, position: int) -> None:
-        """The file ends at ``position`` now, where a recent batch began."""
+        """Record that the file was truncated at ``position``, where a recent batch started."""
         at = bisect_left(self.positions, position)
         del self.last_offsets[at:], self.positions[at:], self.times[at:]
         self.size = position
@@ -146,7 +158,7 @@ class LogSegment:
     # ---- indexes
 
     def index_oldest(self, count: int) -> None:
-        """The oldest ``count`` recent batches are recent no more; the indexes get their entries."""
+        """Move the oldest ``count`` recent batches to the sparse indexes."""
         if not count:
             return
         lasts, positions, times = self.last_offsets, self.positions, self.times
@@ -170,7 +182,7 @@ class LogSegment:
             self.unsaved_times.append(TIME_ENTRY.pack(self.max_time, self.max_time_offset - self.base_offset))
 
     def save(self) -> list[Operation]:
-        """Writes of the index entries that wait in memory."""
+        """Return the writes for the buffered index entries."""
         operations: list[Operation] = []
         if self.index_offsets:
             content = pack_index(self.index_offsets, self.index_positions)
@@ -187,17 +199,20 @@ class LogSegment:
         return operations
 
     def add_aborted(self, entries: bytes) -> Operation:
-        """Count packed entries of the transaction index. Returns the write that appends them."""
+        """Account for encoded entries of the transaction index, and return the write that appends them."""
         position = self.aborted * ABORTED_ENTRY_SIZE
         self.aborted += len(entries) // ABORTED_ENTRY_SIZE
         self.aborted_crc = crc32c(entries, self.aborted_crc)
         return Write(path_of(self.folder, self.base_offset, ABORTED), position, [entries])
 
     def finish(self) -> list[Operation]:
-        """Nothing is appended any more: writes that make its indexes whole. The last time entry has the highest time of all."""
+        """Return the writes that complete the indexes after the last append.
+
+        The last time index entry then has the segment's maximum timestamp.
+        """
         self.index_oldest(len(self.last_offsets))
         self._add_time()
-        # a segment without entries needs the files, too: Kafka reads it again in whole if they are missing
+        # A segment without entries needs the files too: Kafka rereads the whole segment if they are missing.
         return [
             Allocate(path_of(self.folder, self.base_offset, INDEX), 0),
             Allocate(path_of(self.folder, self.base_offset, TIME_INDEX), 0),
@@ -205,7 +220,7 @@ class LogSegment:
         ]
 
     def restore(self, saved: int, indexed: int, times: int, max_time: int, max_time_offset: int) -> None:
-        """What the index files hold: numbers of entries, position of the last entry, and the last time entry."""
+        """Set the state of the index files: the entry counts, the last entry's position, and the last time entry."""
         self.saved_entries = saved
         self._indexed = indexed
         self.saved_times = times
@@ -213,7 +228,7 @@ class LogSegment:
         self.max_time_offset = max_time_offset
 
     def restore_times(self, times: int) -> None:
-        """The time index has so many entries, and its last one has the highest time of all batches."""
+        """Record that the time index has ``times`` entries, the last with the maximum timestamp of all batches."""
         self.saved_times = times
         self.unsaved_times = []
         self._last_time = self.max_time
@@ -227,7 +242,7 @@ def pack_index(offsets: "array[int]", positions: "array[int]") -> bytes:
 
 
 def unpack_index(content: bytes) -> "tuple[array[int], array[int]]":
-    """Offsets relative to the segment's first, and positions."""
+    """Return the relative offsets and the positions in an offset index."""
     pairs = array("i")
     pairs.frombytes(content[: len(content) // INDEX_ENTRY.size * INDEX_ENTRY.size])
     _big_endian(pairs)

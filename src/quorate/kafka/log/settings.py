@@ -1,4 +1,4 @@
-"""The topic settings that a partition's log obeys."""
+"""The topic settings that govern a partition's log (Kafka's ``LogConfig``)."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -8,7 +8,10 @@ _JAVA_ARRAY_MAX: Final = (1 << 31) - 9
 
 
 class LogConfig:
-    """Each field is Kafka's topic setting of that name, with ``_`` for ``.``: milliseconds, bytes. ``retention_ms`` and ``retention_bytes``: -1 for no limit."""
+    """A topic's log settings. Fields have the names and units of Kafka's settings, with ``_`` in place of ``.``.
+
+    ``retention_ms`` and ``retention_bytes`` are -1 for no limit.
+    """
 
     __slots__ = (
         "compact",
@@ -37,9 +40,9 @@ class LogConfig:
     )
 
     def __init__(self, values: Mapping[str, Any] | None = None, known: bool = True) -> None:
-        """``values``: typed values by Kafka's names of topic settings (``segment.bytes``); what is missing has Kafka's default, other names are ignored."""
+        """Take parsed values by Kafka's names. Missing ones get Kafka's defaults, and unknown ones are ignored."""
         self.known = known
-        """False while the cluster's metadata are not there yet: then the topic may have other settings."""
+        """False until the cluster metadata has arrived. Until then, the topic may have other settings."""
         get = (values or {}).get
         policy = get("cleanup.policy", "delete")
         policies = policy.split(",") if isinstance(policy, str) else policy
@@ -48,15 +51,18 @@ class LogConfig:
         self.delete_retention_ms: int = get("delete.retention.ms", 86_400_000)
         self.file_delete_delay_ms: int = get("file.delete.delay.ms", 60_000)
         self.flush_messages: int = get("flush.messages", FOREVER)
-        """1: each batch is synced, and ``durable_offset`` tells how far (group commit). With more, a sync follows so many records, and nothing waits for it."""
+        """With 1, every batch is synced (group commit), and ``durable_offset`` shows the progress.
+
+        With a higher value, a sync starts after that many records, and nothing waits for it.
+        """
         self.flush_ms: int = get("flush.ms", FOREVER)
         self.index_interval_bytes: int = get("index.interval.bytes", 4096)
         self.log_append_time: bool = get("message.timestamp.type", "CreateTime") == "LogAppendTime"
         self.max_compaction_lag_ms: int = get("max.compaction.lag.ms", FOREVER)
         self.max_decompressed_message_bytes: int = get("max.decompressed.message.bytes", _JAVA_ARRAY_MAX)
-        """Limits each record of a compressed batch."""
+        """The size limit for each record of a compressed batch."""
         self.reads_records = self.compact or self.max_decompressed_message_bytes < _JAVA_ARRAY_MAX
-        """These settings cannot be enforced from a batch's header alone."""
+        """Whether these settings cannot be enforced from a batch's header alone."""
         self.max_message_bytes: int = get("max.message.bytes", 1_048_588)
         self.message_timestamp_after_max_ms: int = get("message.timestamp.after.max.ms", 3_600_000)
         self.message_timestamp_before_max_ms: int = get("message.timestamp.before.max.ms", FOREVER)

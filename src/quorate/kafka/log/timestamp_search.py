@@ -1,4 +1,4 @@
-"""Finding records by their time. This opens batches, also compressed ones, but only those that must have the record."""
+"""The lookup of records by timestamp. Only batches that should contain the record are decompressed and parsed."""
 
 from bisect import bisect_left
 from collections.abc import Callable, Generator
@@ -16,7 +16,7 @@ from quorate.kafka.protocol.batches import records
 
 
 class TimestampAndOffset:
-    """A record found by its time (ms); -1 for each if there is none."""
+    """The result of a timestamp search. The timestamp is in ms. All fields are -1 if no record was found."""
 
     __slots__ = ("leader_epoch", "offset", "timestamp")
 
@@ -32,7 +32,7 @@ TimestampSearch = Generator[Step, Any, TimestampAndOffset | None]
 def search(
     log: LogFiles, attempt: Callable[[], TimestampSearch], done: Callable[[TimestampAndOffset | KafkaError], None]
 ) -> Steps:
-    """Tell ``done`` what ``attempt`` has found."""
+    """Run ``attempt`` on a stable log, and pass its result or error to ``done``."""
     result: TimestampAndOffset | KafkaError
     try:
         result = (yield from retry_until_stable(log, attempt)) or TimestampAndOffset(-1, -1, -1)
@@ -42,7 +42,7 @@ def search(
 
 
 def first_since(log: LogFiles, timestamp: int, start: int) -> TimestampSearch:
-    """The first record at the offset ``start`` or later whose time is ``timestamp`` or later."""
+    """Find the first record from the offset ``start`` on whose timestamp is at least ``timestamp``."""
     found = None
     for segment in log.segments[log.segment_of(start) :]:
         if segment.highest_time()[0] >= timestamp:
@@ -50,7 +50,7 @@ def first_since(log: LogFiles, timestamp: int, start: int) -> TimestampSearch:
             found = yield from _record(log, segment, offset, timestamp, start)
             if found is not None:
                 break
-    # the times of lost records are unknown, so they may be the ones that were asked for
+    # The timestamps of lost records are unknown, so the requested record may be among them.
     damage = log.damage
     if damage is not None and damage.end > start and found is not None and found.offset == damage.end:
         raise DamageError(damage)
@@ -58,14 +58,14 @@ def first_since(log: LogFiles, timestamp: int, start: int) -> TimestampSearch:
 
 
 def highest(log: LogFiles) -> TimestampSearch:
-    """The first record with the highest time of all."""
+    """Find the first record with the log's maximum timestamp."""
     segment = max(log.segments, key=lambda segment: segment.highest_time()[0])
     timestamp, offset = segment.highest_time()
     return None if timestamp < 0 else (yield from _record(log, segment, offset, timestamp, 0))
 
 
 def _before(log: LogFiles, segment: LogSegment, timestamp: int) -> Generator[Step, Any, int]:
-    """An offset of the segment before which no record is that late."""
+    """Return an offset in the segment before which all records are older than ``timestamp``."""
     while segment.pending_rewrites:
         yield log.volume.submit()
     generation, entries = log.generation, b"".join(segment.unsaved_times)
@@ -91,7 +91,7 @@ def _before(log: LogFiles, segment: LogSegment, timestamp: int) -> Generator[Ste
 
 
 def _record(log: LogFiles, segment: LogSegment, offset: int, timestamp: int, start: int) -> TimestampSearch:
-    """The first record at ``start`` or later with that time or a later one; batches before ``offset`` have none."""
+    """Find the first record from ``start`` on with at least this timestamp, skipping batches before ``offset``."""
     written = log.written_offset
     if max(offset, start) >= written:
         return None
@@ -100,7 +100,7 @@ def _record(log: LogFiles, segment: LogSegment, offset: int, timestamp: int, sta
         if batch.max_timestamp >= timestamp:
             data = yield log.volume.read(segment.path, scan.position, batch.size)
             if len(data) < batch.size:
-                return None  # it was cut meanwhile
+                return None  # the segment was truncated meanwhile
             for record in records(data, 0, batch, DECOMPRESSED_MAX):
                 if record.timestamp >= timestamp and record.offset >= start:
                     return TimestampAndOffset(record.offset, record.timestamp, batch.leader_epoch)

@@ -1,7 +1,7 @@
-"""``.txnindex``: the transactions that were aborted in a segment, in the order of their markers.
+"""The ``.txnindex`` file: the aborted transactions of a segment, in marker order (Kafka's ``TransactionIndex``).
 
-Consumers with isolation level read_committed need them to skip aborted records. The file has no checksum of its own,
-so the segment keeps one, and the manifest stores it.
+Consumers with isolation level read_committed need them to skip aborted records. The file has no checksum of its own, so
+the segment keeps one, and the manifest stores it.
 """
 
 from bisect import bisect_left
@@ -20,12 +20,12 @@ def pack_aborted(entries: Iterable[AbortedTxn]) -> bytes:
 
 
 def count_before(content: bytes, offset: int) -> int:
-    """How many of the entries have their marker before ``offset``."""
+    """Return the number of entries whose marker is before ``offset``."""
     entries = range(len(content) // ENTRY_SIZE)
     return bisect_left(entries, offset, key=lambda number: _ENTRY.unpack_from(content, number * ENTRY_SIZE)[3])
 
 
 def unpack_aborted(content: bytes, offset: int = 0) -> Iterator[AbortedTxn]:
-    """The entries whose marker is at ``offset`` or later. A partial entry at the end is left out."""
+    """Return the entries whose marker is at or after ``offset``. A partial entry at the end is skipped."""
     whole = memoryview(content)[count_before(content, offset) * ENTRY_SIZE : len(content) // ENTRY_SIZE * ENTRY_SIZE]
     return (AbortedTxn(*entry) for _, *entry in _ENTRY.iter_unpack(whole))

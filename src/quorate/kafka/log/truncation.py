@@ -1,4 +1,4 @@
-"""Removes the beginning, the end, or all of a running log."""
+"""The removal of the start, the end, or all of an open log."""
 
 from collections.abc import Generator, Iterable
 from functools import partial
@@ -23,7 +23,10 @@ logger = getLogger(__name__)
 
 
 class _Plan(NamedTuple):
-    """``kept`` takes the place of the segment ``number``. ``producers`` is None if the log's own can be cut."""
+    """A prepared truncation. ``kept`` replaces the segment with index ``number``.
+
+    ``producers`` is None if the log's producer state can be truncated in memory.
+    """
 
     number: int
     kept: LogSegment
@@ -31,10 +34,10 @@ class _Plan(NamedTuple):
 
 
 def truncate(log: LogFiles, offset: int) -> None:
-    """Remove the batch that has ``offset``, and all behind it.
+    """Remove the batch that contains ``offset``, and all later ones.
 
-    Usually that is among the recent batches, and takes effect at once. Otherwise ``log.truncation`` is set while the
-    files are read in steps, and nothing changes until the last of them.
+    That batch is usually recent, and the truncation then takes effect at once. Otherwise ``log.truncation`` is set
+    while a task reads the files, and nothing changes until its last step.
     """
     number = log.segment_of(offset)
     segment = log.segments[number]
@@ -49,7 +52,7 @@ def truncate(log: LogFiles, offset: int) -> None:
 
 
 def repair(log: LogFiles) -> None:
-    """Set aside the segments from ``log.repair_offset`` on, so that the leader's records can take their place."""
+    """Set aside the segments from ``log.repair_offset`` on, so that the leader's records can replace them."""
     if log.damage is None:
         log.repaired()
     else:
@@ -85,7 +88,7 @@ def _truncate(log: LogFiles, offset: int, repair: bool) -> Steps:
 
 
 def _plan(log: LogFiles, offset: int) -> Generator[Step, Any, _Plan]:
-    """Read what the log will need when it ends before ``offset``. Raises DamageError."""
+    """Read the state that the log needs after a truncation to ``offset``. Raises DamageError."""
     volume, number = log.volume, log.segment_of(offset)
     old = log.segments[number]
     kept = LogSegment(log.folder, old.base_offset, old.index_interval)
@@ -107,7 +110,7 @@ def _plan(log: LogFiles, offset: int) -> Generator[Step, Any, _Plan]:
 
 
 def _set_aside(log: LogFiles, number: int) -> list[Operation]:
-    """Rename the files of the segment ``number`` and those behind it, and leave empty ones for ``_apply`` to remove."""
+    """Rename the files of the segments from the index ``number`` on, and leave empty ones for ``_apply`` to remove."""
     operations: list[Operation] = []
     now = log.volume.env.wall_ms()
     kept: list[LogSegment] = []
@@ -149,7 +152,7 @@ def _apply(log: LogFiles, plan: _Plan, operations: list[Operation]) -> None:
 
 
 def _submit(log: LogFiles, operations: list[Operation]) -> None:
-    """Until the operations are carried out, the files of the last segment still have what was cut."""
+    """Submit the operations. Until they complete, the active segment's files still contain the truncated data."""
     last = log.active_segment
     last.pending_rewrites += 1
 
@@ -161,7 +164,7 @@ def _submit(log: LogFiles, operations: list[Operation]) -> None:
 
 
 def truncate_fully(log: LogFiles, start: int) -> None:
-    """Remove everything; the log goes on at ``start``."""
+    """Remove all records, and continue the log at ``start``."""
     log.cancel_truncation()
     operations = remove(log, log.segments[::-1])
     operations += [Remove(path_of(log.folder, snapshot, SNAPSHOT)) for snapshot in log.snapshots]
@@ -175,9 +178,12 @@ def truncate_fully(log: LogFiles, start: int) -> None:
 
 
 def remove(log: LogFiles, segments: Iterable[LogSegment], ending: str = REPLACED) -> list[Operation]:
-    """Take segments out of the log, and their files away in this order. Who reads such a file may go on for ``file.delete.delay.ms``."""
+    """Remove segments from the log, and return the operations that remove their files in the given order.
+
+    Reads in progress may continue for ``file.delete.delay.ms``.
+    """
     operations: list[Operation] = []
-    gone: list[str] = []
+    renamed_paths: list[str] = []
     removed: set[LogSegment] = set()
     snapshots = set(log.snapshots)
     for segment in segments:
@@ -188,29 +194,30 @@ def remove(log: LogFiles, segments: Iterable[LogSegment], ending: str = REPLACED
         operations += [
             Remove(path_of(log.folder, segment.base_offset, suffix)) for suffix in (INDEX, TIME_INDEX, ABORTED)
         ]
-        gone.append(segment.path + ending)
+        renamed_paths.append(segment.path + ending)
         if segment.base_offset in snapshots:
             snapshots.remove(segment.base_offset)
             operations.append(Remove(path_of(log.folder, segment.base_offset, SNAPSHOT)))
         removed.add(segment)
         log.volume.evict_index(segment)
-    if gone:
+    if renamed_paths:
         log.segments[:] = [segment for segment in log.segments if segment not in removed]
         log.snapshots[:] = sorted(snapshots)
         log.generation += 1
-        log.run(_discard_segments(log, gone))
+        log.run(_discard_segments(log, renamed_paths))
     return operations
 
 
 def _discard_segments(log: LogFiles, paths: list[str]) -> Steps:
     yield log.volume.sleep(log.settings.file_delete_delay_ms)
-    # until the manifest has the new start offset, these files are the evidence that the segments were not lost
+    # Until the manifest has the new start offset, these files are the evidence that the segments were not lost.
     yield log.manifest.saved
     yield from discard_later(log.volume, paths, 0)
 
 
 def discard_later(volume: Volume, paths: Iterable[str], delay_ms: int) -> Steps:
+    """Delete files or folders after a delay."""
     yield volume.sleep(delay_ms)
-    yield volume.submit()  # so they have got their new names, however short the time was
+    yield volume.submit()  # wait for their renames, however short the delay was
     for path in paths:
         yield volume.discard(path)

@@ -28,15 +28,15 @@ from quorate.kafka.protocol.compression import ZSTD, decompress
 from quorate.kafka.protocol.varints import Data, pack_varint, read_varint, read_varint32
 
 DECOMPRESSED_MAX: Final = 64 << 20
-"""Bytes that a compressed batch may have after decompression. Our codecs do not stream, unlike Kafka's."""
+"""The maximum size of a decompressed batch in bytes. Unlike Kafka's codecs, ours do not stream."""
 STEP: Final = 2048
-"""Records, or headers of one record, that one step of a validation reads: about a millisecond."""
+"""The number of records, or headers of one record, that one validation step reads. It takes about a millisecond."""
 _COPIED_BELOW: Final = 512
-"""Smaller records, in bytes on average, are read from a copy, because indexing bytes is faster than indexing a view."""
+"""Records with a smaller average size in bytes are read from a copy, because bytes are faster to index than a view."""
 _ERRORS_MAX: Final = 1000
 """The response names at most this many invalid records."""
 _SMALLEST: Final = 14
-"""Bytes that follow the length in the smallest batch of any format."""
+"""The number of bytes after the length field in the smallest batch of any format."""
 _ATTRIBUTES_AT: Final = 21
 _MAX_TIMESTAMP_AT: Final = 35
 _LOW: Final = [-1 << 20 if byte & 1 else (byte & 127) >> 1 for byte in range(256)]
@@ -47,7 +47,7 @@ RecordErrors = list[tuple[int, str | None]]
 
 
 class RecordValidationError(KafkaError):
-    """``record_errors``: pairs of a record's index in its batch and a text."""
+    """A batch has invalid records. ``record_errors`` has pairs of a record's index in the batch and a text."""
 
     def __init__(self, code: ErrorCode, message: str, record_errors: RecordErrors) -> None:
         super().__init__(code, message)
@@ -72,11 +72,11 @@ class ClientBatch:
         self._settings = settings
         self._attributes = 0
         self._max_timestamp: int | None = None
-        """The value that the header must get; None if the header is right."""
+        """The corrected maximum timestamp for the header, or None if the header is correct."""
         self._error: KafkaError | None = None
         self._steps: Generator[bool, None, None] | None = None
         self.decompressed = 0
-        """Bytes of decompressed records that an unfinished validation holds."""
+        """The bytes of decompressed records that an unfinished validation holds."""
         try:
             self._check_header(where, now_ms, trust_header)
         except KafkaError as error:
@@ -86,27 +86,30 @@ class ClientBatch:
         return len(self._view)
 
     def step(self) -> bool:
-        """Validate some more. Returns whether there is more to do; ``result`` raises any error."""
+        """Run one validation step, and return whether more remain. Errors are raised by ``result``."""
         if self._steps is not None:
             try:
                 if next(self._steps, False):
                     return True
             except KafkaError as error:
-                # the traceback would keep the decompressed records alive
+                # The traceback would keep the decompressed records alive.
                 error.__context__ = None
                 self._error = error.with_traceback(None)
             self._steps = None
         return False
 
     def cancel(self) -> None:
-        """Free the decompressed records now, which otherwise only the cycle collector would. ``result`` then fails."""
+        """Free the decompressed records now, instead of leaving them to the cycle collector. ``result`` then fails."""
         self._steps = None
         self._error = KafkaError(ErrorCode.REQUEST_TIMED_OUT)
 
     def result(self, now_ms: int) -> memoryview:
-        """Finish the validation and return the batch to store, which is a copy if its header had to change.
+        """Finish the validation, and return the batch to store. It is a copy if the header had to change.
 
-        ``now_ms`` is the log append time. Raises KafkaError: RefusedRecords where Kafka names single records.
+        ``now_ms`` is the log append time.
+
+        Raises:
+            KafkaError: The batch is invalid. It is a ``RecordValidationError`` where Kafka reports single records.
         """
         while self._steps is not None:
             self.step()
@@ -287,7 +290,8 @@ class ClientBatch:
     def _renumber(self, data: Data, count: int) -> Generator[bool, None, None]:
         """Give the well-formed records in ``data`` consecutive offsets.
 
-        Kafka 4.4 stores such a batch as it is, so consumers see wrong offsets; it refuses the batch if it is compressed.
+        Kafka 4.4 stores such a batch unchanged, so consumers see wrong offsets. It rejects the batch if it is
+        compressed.
         """
         if self._attributes & CODECS:
             raise KafkaError(ErrorCode.INVALID_RECORD, "the offset deltas of the records are not 0, 1, 2 and so on")
@@ -309,7 +313,7 @@ class ClientBatch:
 
 
 def _skip_headers(data: Data, at: int, count: int) -> int:
-    """Returns the position after ``count`` headers. Raises KafkaError, IndexError or RemoteProtocolError."""
+    """Return the position after ``count`` headers. Raises KafkaError, IndexError or RemoteProtocolError."""
     for _ in range(count):
         byte = data[at]
         size, at = (_LOW[byte], at + 1) if byte < 128 else read_varint32(data, at)
@@ -351,7 +355,7 @@ def _only_batch(data: memoryview) -> memoryview:
 
 
 def _size_of_batch(data: memoryview) -> int:
-    """-1 if ``data`` does not begin with a whole batch. Raises KafkaError."""
+    """Return the size of the batch at the start of ``data``, or -1 if it is incomplete. Raises KafkaError."""
     if len(data) <= MAGIC_AT:
         return -1
     length: int = LOG_FIELDS.unpack_from(data)[1]

@@ -1,7 +1,8 @@
-"""The disk of a log directory as its logs share it, and work on it that takes several steps.
+"""The disk that the logs of a directory share, and multi-step tasks on it.
 
-Such work is a generator: it yields a step, and goes on with the step's result. So retention, compaction and checkpoints read as if they waited, and the loop serves requests
-between their steps. A step that fails raises StorageError in the generator; one that lets it out ends the whole directory.
+A task is a generator that yields a step, and resumes with the step's result. Retention, compaction and checkpoints
+therefore read like blocking code, while the event loop serves requests between their steps. A failed step raises
+StorageError in the generator. If the generator does not catch it, the whole directory goes offline.
 """
 
 from collections import OrderedDict
@@ -16,16 +17,19 @@ from quorate.kafka.log.schedule import DEFAULT_SCHEDULE
 from quorate.kafka.protocol import ErrorCode, KafkaError
 
 Step = Callable[[Callable[[Any], None]], None]
-"""Does something, and calls the function it is given with the result, at once or later."""
+"""An asynchronous operation. It calls its argument with the result, immediately or later."""
 Steps = Generator[Step, Any, None]
 Result = TypeVar("Result")
 
 _CACHED_ENTRIES_MAX: Final = 1 << 20
-"""Index entries of segments that are read, over all logs of the directory: 8 MB."""
+"""The maximum number of cached index entries over all logs of the directory, which take 8 MB."""
 
 
 class Volume:
-    """``failed(reason)`` is called once, when the disk has failed. ``error``: what every log answers from then on."""
+    """The disk of a log directory, with its failure state and index cache.
+
+    ``failed(reason)`` is called once when the disk fails. ``error`` is what every log returns from then on.
+    """
 
     __slots__ = (
         "_cached",
@@ -45,53 +49,60 @@ class Volume:
         self.error: KafkaError | None = None
         self._failed = failed
         self.indexes: OrderedDict[object, tuple[Any, Any]] = OrderedDict()
-        """Saved index entries of segments that are read, the least recently used first."""
+        """The cached index entries of recently read segments, least recently used first."""
         self._cached = 0
         self.producer_expiration_ms = DEFAULT_SCHEDULE.producer_expiration
-        """Set by the directory: ``producer.id.expiration.ms``."""
+        """The value of ``producer.id.expiration.ms``, which the directory sets."""
         self.on_start_offset_change: Callable[[], None] = lambda: None
-        """Set by the directory: a log starts later than before."""
+        """The directory's callback for when a log start offset has increased."""
         self.checkpoint_barrier: Callable[[], list[Operation]] = list
-        """Set by the directory: operations after which its checkpoints say of all logs what is so now. Nothing that is submitted behind them is carried out before."""
+        """The directory's callback that returns a write barrier with the current checkpoints of all logs.
+
+        Operations that are submitted after the barrier are not executed before it.
+        """
 
     def close(self) -> None:
-        """Nothing that ends from now on is a failure."""
+        """Close the volume. Operations that fail from now on are not reported as a disk failure."""
         self.error = self.error or KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, "the log directory is closed")
 
     def fail(self, error: StorageError) -> None:
+        """Take the directory offline."""
         if self.error is None:
             self.error = KafkaError(ErrorCode.KAFKA_STORAGE_ERROR, f"the log directory has failed: {error}")
             self._failed(str(error))
 
     def check(self, error: StorageError | None) -> None:
-        """For operations whose end nothing waits for."""
+        """Handle the result of operations that nothing waits for."""
         if error is not None:
             self.fail(error)
 
     def failure(self) -> KafkaError:
-        """``error``, anew for each that is told: an exception keeps where it was raised."""
+        """Return a new copy of ``error``. An exception keeps its traceback, so callers must not share one."""
         assert self.error is not None
         return KafkaError(self.error.code, self.error.message)
 
     # ---- steps
 
     def run(self, steps: Steps) -> "Task":
-        run = Task(self, steps)
-        run.resume(None)
-        return run
+        """Start a task."""
+        task = Task(self, steps)
+        task.resume(None)
+        return task
 
     def submit(self, *operations: Operation) -> Step:
-        """Carry out operations, in order with all others."""
+        """Return a step that executes the operations, in order with all other submitted ones."""
         return lambda resume: self.disk.submit(operations, resume)
 
     def flush(self, path: str) -> Step:
+        """Return a step that syncs a file or folder."""
         return lambda resume: self.disk.flush(path, resume)
 
     def discard(self, path: str) -> Step:
+        """Return a step that deletes a file or folder."""
         return lambda resume: self.disk.discard(path, resume)
 
     def read(self, path: str, offset: int, length: int) -> Step:
-        """The bytes."""
+        """Return a step whose result is the bytes read."""
 
         def read(resume: Callable[[Any], None]) -> None:
             try:
@@ -103,11 +114,14 @@ class Volume:
 
         return read
 
-    def gather(self, works: Iterable[Steps]) -> Step:
-        """Do all of these side by side; the first error ends nothing but this step."""
+    def gather(self, tasks: Iterable[Steps]) -> Step:
+        """Return a step that runs the tasks concurrently. It ends after all of them, and fails with the first error.
+
+        An error affects neither the other tasks nor the directory.
+        """
 
         def start(resume: Callable[[Any], None]) -> None:
-            running = [*works]
+            running = [*tasks]
             left = len(running)
             failed: StorageError | None = None
 
@@ -129,16 +143,18 @@ class Volume:
         return start
 
     def pause(self, resume: Callable[[Any], None]) -> None:
-        """A step: let the loop have a turn."""
+        """Yield to the event loop for one iteration. This method is a step."""
         self.env.call_soon(partial(resume, None))
 
     def sleep(self, milliseconds: int) -> Step:
+        """Return a step that waits."""
+
         def sleep(resume: Callable[[Any], None]) -> None:
             self.env.call_at(self.env.now() + milliseconds * MILLISECOND, partial(resume, None))
 
         return sleep
 
-    # ---- indexes that were read
+    # ---- index cache
 
     def cache_index(self, key: object, offsets: Any, positions: Any) -> None:
         self.evict_index(key)
@@ -155,7 +171,7 @@ class Volume:
 
 
 class Task:
-    """Steps under way. A step that ends at once does not deepen the stack."""
+    """A running generator of steps. A step that completes immediately does not deepen the stack."""
 
     __slots__ = ("_results", "_running", "_steps", "_volume", "done")
 
@@ -167,13 +183,14 @@ class Task:
         self.done = False
 
     def stop(self) -> None:
-        """No further step is taken. The steps may call this themselves: they then end at their next ``yield``."""
+        """Run no further step. The task may call this itself, and then ends at its next ``yield``."""
         if not self.done:
             self.done = True
             if not self._running:
                 self._steps.close()
 
     def resume(self, result: Any) -> None:
+        """Continue the task with the result of its current step."""
         if not self.done:
             self._results.append(result)
             if not self._running:

@@ -1,21 +1,24 @@
-"""Entries of access control lists, and the filters that find them. Numbers are those of Kafka's protocol and of its metadata records."""
+"""ACL entries and ACL filters. The numeric codes are those of Kafka's protocol and metadata records."""
 
 from typing import NamedTuple
 
 from quorate.kafka.protocol import Message
 
 UNKNOWN, ANY = 0, 1
-"""Of all these numbers: what nobody knows, and in filters everything."""
+"""Codes that every enumeration below has: an unknown value, and the filter value that matches everything."""
 
 TOPIC, GROUP, CLUSTER, TRANSACTIONAL_ID = 2, 3, 4, 5
 RESOURCE_TYPES = range(TOPIC, 8)
 CLUSTER_NAME = "kafka-cluster"
-"""The only resource of the type CLUSTER."""
+"""The name of the only resource of type CLUSTER."""
 
 MATCH, LITERAL, PREFIXED = 2, 3, 4
-"""Whether an entry's name is that of one resource, or how the names of several begin; filters with MATCH find what concerns a resource."""
+"""The pattern types. A LITERAL entry names one resource, and a PREFIXED entry gives a prefix of names.
+
+A filter with MATCH finds all entries that apply to a resource.
+"""
 WILDCARD = "*"
-"""As a literal name, a host, and a user's name."""
+"""The wildcard for a literal resource name, a host or a user name."""
 
 ALL, READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE, CLUSTER_ACTION = range(2, 10)
 DESCRIBE_CONFIGS, ALTER_CONFIGS, IDEMPOTENT_WRITE = 10, 11, 12
@@ -27,6 +30,8 @@ WILDCARD_PRINCIPAL = "User:*"
 
 
 class Acl(NamedTuple):
+    """One ACL entry with its resource pattern (Kafka's ``AclBinding``)."""
+
     type: int
     name: str
     pattern: int
@@ -36,14 +41,14 @@ class Acl(NamedTuple):
     permission: int
 
     def matches_resource(self, name: str) -> bool:
-        """Whether it concerns the resource of that name."""
+        """Return whether the entry applies to the resource with this name."""
         if self.pattern == PREFIXED:
             return name.startswith(self.name)
         return self.name in (name, WILDCARD)
 
 
 def acl_of(message: Message, pattern: str = "pattern_type", permission: str = "permission_type") -> Acl:
-    """Of a record, or of a row of CreateAcls."""
+    """Return the entry in a metadata record or in a row of CreateAcls."""
     return Acl(
         message["resource_type"],
         message["resource_name"],
@@ -56,7 +61,7 @@ def acl_of(message: Message, pattern: str = "pattern_type", permission: str = "p
 
 
 def row_of(acl: Acl) -> Message:
-    """As records and answers have it."""
+    """Return the entry's fields as records and responses name them."""
     return {
         "resource_type": acl.type,
         "resource_name": acl.name,
@@ -69,7 +74,7 @@ def row_of(acl: Acl) -> Message:
 
 
 def matches_filter(acl_filter: Message, acl: Acl) -> bool:
-    """``acl_filter``: a request of DescribeAcls, or a filter of DeleteAcls."""
+    """Return whether the entry matches a DescribeAcls request or a filter of DeleteAcls."""
     name, pattern = acl_filter["resource_name_filter"], acl_filter["pattern_type_filter"]
     if pattern == MATCH:
         named = name is None or acl.matches_resource(name)
@@ -86,6 +91,6 @@ def matches_filter(acl_filter: Message, acl: Acl) -> bool:
 
 
 def has_unknown_fields(acl_filter: Message) -> bool:
-    """Whether a filter asks for what nobody knows."""
+    """Return whether any field of a filter has the code UNKNOWN."""
     names = ("resource_type_filter", "pattern_type_filter", "operation", "permission_type")
     return any(acl_filter[name] == UNKNOWN for name in names)

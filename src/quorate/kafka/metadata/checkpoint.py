@@ -1,6 +1,7 @@
-"""An image as a snapshot file of Apache Kafka's ``__cluster_metadata``, from which its controllers go on.
+"""The export of an image as a snapshot file of ``__cluster_metadata``, from which Apache Kafka's controllers can start.
 
-The file's name is its id: the offset behind the last record that it stands for, and the leader epoch of that record. Its content is record batches: a control record that begins it, the image's records, and a control record that ends it.
+The file name is the snapshot id: the offset after the last record that it covers, and that record's leader epoch. The
+file holds record batches: a header control record, the image's records, and a footer control record.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -14,24 +15,30 @@ from quorate.kafka.protocol.batches import CONTROL, Record, build
 from quorate.kafka.protocol.messages import pack, pack_metadata
 
 _HEADER, _FOOTER = 3, 4
-"""Types of control records."""
+"""The types of the two control records."""
 _BATCH_RECORDS = 500
-"""Records in one batch."""
+"""The maximum number of records in a batch."""
 _RANKS = 16
 
 
 def name_of(end: int, epoch: int) -> str:
+    """Return the name of the snapshot file with this end offset and leader epoch."""
     return f"{end:020d}-{epoch:010d}.checkpoint"
 
 
 def epoch_of(ballot: int, sids: Sequence[int]) -> int:
-    """The leader epoch that stands for a ballot. The snapshot with the greatest epoch, and then the greatest offset, is of the log that ours would have adopted."""
+    """Return the leader epoch that represents a Paxos ballot.
+
+    Kafka picks the snapshot with the highest epoch, and then the highest offset. With this mapping, that snapshot comes
+    from the log that Quorate's controllers would have adopted.
+    """
     leader = proposer_of(ballot)
     rank = sids.index(leader) if leader in sids else _RANKS - 1
     return round_of(ballot) * _RANKS + min(rank, _RANKS - 1)
 
 
 def checkpoint(image: MetadataImage, epoch: int, now_ms: int) -> Iterator[bytes]:
+    """Yield the record batches of the snapshot file."""
     offset = 0
 
     def packed(records: Iterable[tuple[bytes | None, bytes]], attributes: int = 0) -> bytes:
@@ -42,7 +49,7 @@ def checkpoint(image: MetadataImage, epoch: int, now_ms: int) -> Iterator[bytes]
         return batch
 
     def control(kind: int, name: str, **fields: int) -> bytes:
-        # these values have no version before them
+        # These values have no version prefix.
         value = pack(name, 0, {"version": 0, **fields})[2:]
         return packed([(bytes(2) + kind.to_bytes(2), value)], CONTROL)
 

@@ -1,7 +1,7 @@
-"""The cluster's metadata as of one index of its log: what every broker acts on.
+"""The cluster's metadata at one offset of the metadata log (Kafka's ``MetadataImage`` and ``MetadataDelta``).
 
-There is one image in a process. The state machine changes it in place and then tells its listeners what has changed; nobody else changes it.
-Between two changes it is whole: what a listener reads agrees with the rest.
+A process has one image. Only the state machine modifies it, in place, and then notifies the listeners of the changes.
+Between two updates the image is consistent.
 """
 
 from typing import Protocol
@@ -14,13 +14,13 @@ BROKER = 4
 BROKER_LOGGER = 8
 CLIENT_METRICS = 16
 GROUP = 32
-"""Types of config resources, as in DescribeConfigs."""
+"""The config resource types of DescribeConfigs."""
 
 NO_LEADER = -1
 
 
 class Endpoint:
-    """Where a broker's listener is reached. ``protocol``: PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL."""
+    """The address of a broker's listener. ``protocol`` is PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL."""
 
     __slots__ = ("host", "port", "protocol")
 
@@ -33,9 +33,14 @@ class Endpoint:
 class BrokerRegistration:
     """A registered broker.
 
-    ``epoch`` is new at every registration; ``incarnation`` (16 bytes) is drawn by the broker's process. ``listeners``: by name, without the
-    controllers'. ``directories``: ids (16 bytes) of its log directories that work. A fenced broker leads nothing and is in no ISR; one that is
-    shutting down may still lead until its partitions have moved.
+    A fenced broker leads no partition and is in no ISR. A broker in controlled shutdown may still lead until its
+    partitions have moved.
+
+    Attributes:
+        epoch: The broker epoch, which is new at every registration.
+        incarnation: 16 random bytes that the broker's process chooses.
+        listeners: The endpoints by listener name, without the controller listeners.
+        directories: The ids (16 bytes each) of the broker's online log directories.
     """
 
     __slots__ = (
@@ -68,14 +73,14 @@ class BrokerRegistration:
         self.rack = rack
         self.directories = directories
         self.cordoned: tuple[bytes, ...] = ()
-        """Of ``directories``, those that get no new replicas."""
+        """The subset of ``directories`` that gets no new replicas."""
         self.features = features
-        """The least and greatest level of each feature that it supports."""
+        """The lowest and highest supported level of each feature."""
         self.fenced = True
         self.shutting_down = False
 
     def copy(self) -> "BrokerRegistration":
-        """For a change: those in an image are never changed."""
+        """Return a copy to modify. A registration in an image is never modified."""
         made = BrokerRegistration(
             self.id, self.epoch, self.incarnation, self.listeners, self.rack, self.directories, self.features
         )
@@ -84,17 +89,17 @@ class BrokerRegistration:
 
     @property
     def active(self) -> bool:
-        """Whether it may join an ISR and lead."""
+        """Whether the broker may join an ISR and become a leader."""
         return not self.fenced and not self.shutting_down
 
     def is_online(self, state: PartitionState) -> bool:
-        """False if its replica of the partition is in a log directory that has failed or is gone."""
+        """Return False if the broker's replica of the partition is in a failed or missing log directory."""
         directory = state.directory_of(self.id)
         return directory in (MIGRATING, UNASSIGNED) or directory in self.directories
 
 
 class TopicImage:
-    """``id``: 16 bytes, never used again. ``partitions``: by their numbers."""
+    """A topic. ``id`` has 16 bytes and is never reused. ``partitions`` is indexed by partition number."""
 
     __slots__ = ("id", "name", "partitions")
 
@@ -105,6 +110,8 @@ class TopicImage:
 
 
 class MetadataImage:
+    """The cluster's metadata."""
+
     __slots__ = (
         "acls",
         "brokers",
@@ -123,26 +130,33 @@ class MetadataImage:
     def __init__(self, cluster_id: str) -> None:
         self.cluster_id = cluster_id
         self.offset = -1
-        """Of the last record of the metadata log that this image contains; -1 for none."""
+        """The offset of the last metadata record that the image contains, or -1."""
         self.brokers: dict[int, BrokerRegistration] = {}
-        """Registered ones, fenced or not."""
+        """All registered brokers, including fenced ones."""
         self.topics: dict[str, TopicImage] = {}
         self.topic_ids: dict[bytes, TopicImage] = {}
         self.configs: dict[tuple[int, str], dict[str, str]] = {}
-        """What was set dynamically, by type and name of the resource (``TOPIC``, ``BROKER``, …). A broker's name is its number; "" stands for all brokers."""
+        """The dynamic settings, by resource type (``TOPIC``, ``BROKER``, …) and name.
+
+        A broker's name is its id. The empty name stands for all brokers.
+        """
         self.features: dict[str, int] = {}
-        """Finalized levels; a level of 0 is left out."""
+        """The finalized feature levels. Features at level 0 are omitted."""
         self.features_epoch = 0
         self.next_producer_id = 0
         self.quotas: dict[tuple[tuple[str, str | None], ...], dict[str, float]] = {}
-        """Of clients, by entity: sorted pairs of type (``user``, ``client-id``, ``ip``) and name, None for the default."""
+        """The client quotas by entity.
+
+        An entity is a sorted tuple of pairs of type (``user``, ``client-id``, ``ip``) and name. None is the default
+        name.
+        """
         self.scram: dict[tuple[str, int], tuple[bytes, bytes, bytes, int]] = {}
-        """By user and mechanism (1: SCRAM-SHA-256, 2: SCRAM-SHA-512): salt, stored key, server key, iterations."""
+        """Salt, stored key, server key and iterations, by user and mechanism (1: SCRAM-SHA-256, 2: SCRAM-SHA-512)."""
         self.acls: dict[bytes, Acl] = {}
-        """By their ids, which only the metadata log knows."""
+        """The ACL entries by id. These ids appear only in the metadata log."""
 
     def copy(self) -> "MetadataImage":
-        """One that can be changed without this one."""
+        """Return a copy that can be modified independently."""
         made = MetadataImage(self.cluster_id)
         made.offset = self.offset
         made.brokers = dict(self.brokers)
@@ -158,7 +172,7 @@ class MetadataImage:
         return made
 
     def replace_with(self, other: "MetadataImage") -> None:
-        """Contain what ``other`` does, which is used no more."""
+        """Take over the contents of ``other``, which must not be used afterwards."""
         for name in self.__slots__:
             setattr(self, name, getattr(other, name))
 
@@ -167,34 +181,37 @@ class MetadataImage:
         return found.partitions[partition] if found is not None and 0 <= partition < len(found.partitions) else None
 
     def config(self, type: int, name: str) -> dict[str, str]:
-        """The dynamic settings of one resource; not to be changed."""
+        """Return the dynamic settings of one resource. The caller must not modify them."""
         return self.configs.get((type, name), {})
 
     def broker_epoch(self, broker: int) -> int | None:
-        """Of a broker that may be in an ISR; None of any other."""
+        """Return the epoch of a broker that may be in an ISR, or None for any other broker."""
         found = self.brokers.get(broker)
         return found.epoch if found is not None and found.active else None
 
 
 class MetadataDelta:
-    """What one batch of entries has changed. ``everything``: the image was replaced by a snapshot, and the rest is not filled in."""
+    """The changes made by one batch of log entries.
+
+    If ``is_snapshot`` is set, a snapshot has replaced the image, and the other fields are not filled in.
+    """
 
     __slots__ = ("acls", "brokers", "configs", "deleted", "features", "is_snapshot", "quotas", "scram", "topics")
 
     def __init__(self) -> None:
         self.is_snapshot = False
         self.topics: dict[str, set[int]] = {}
-        """The partitions that are new or changed, by topic."""
+        """The new and changed partitions, by topic."""
         self.deleted: dict[bytes, TopicImage] = {}
-        """Topics that are gone, by id. A topic of the same name may be in ``topics``: it is another one."""
+        """The deleted topics, by id. A topic with the same name in ``topics`` is a new topic."""
         self.brokers: set[int] = set()
-        """Registered, unregistered, fenced or unfenced ones, and those whose addresses changed."""
+        """The brokers that were registered, unregistered, fenced or unfenced, or whose addresses changed."""
         self.configs: set[tuple[int, str]] = set()
         self.features = False
         self.quotas = False
         self.acls = False
         self.scram: set[str] = set()
-        """Users whose credentials changed."""
+        """The users whose credentials changed."""
 
     def __bool__(self) -> bool:
         return (
@@ -207,5 +224,7 @@ class MetadataDelta:
 
 
 class MetadataListener(Protocol):
+    """A component that is notified of metadata changes (Kafka's ``MetadataPublisher``)."""
+
     def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
-        """Called once for a batch of entries, when all of it is in ``image``."""
+        """Handle a batch of entries. This is called once, after the whole batch is applied to ``image``."""

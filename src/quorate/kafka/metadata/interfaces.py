@@ -1,6 +1,7 @@
-"""This process's copy of the cluster's metadata, and the way to the controller that leads.
+"""The interfaces to this process's copy of the cluster metadata, and to the active controller.
 
-``quorate.kafka.quorum.member`` makes it on a node that is a controller; ``quorate.kafka.quorum.observer`` on one that is only a broker.
+``quorate.kafka.quorum.member`` implements them on a controller, and ``quorate.kafka.quorum.observer`` on a broker-only
+node.
 """
 
 from collections.abc import Callable
@@ -15,36 +16,50 @@ ResponseCallback = Callable[[Message | KafkaError], None]
 
 
 class ControllerClient(Protocol):
-    """The way to the leading controller, here or over the network. ``moved`` is called when the connection to it ended: it may take this node for dead."""
+    """The client of the active controller, which may be local or remote.
+
+    ``moved`` is called when the connection to the controller has closed. The controller may then consider this node
+    dead.
+    """
 
     moved: Callable[[], None]
 
     def request(self, api: Api, message: Message, callback: ResponseCallback, timeout: int) -> None:
-        """Ask the leading controller, and ask again when the lead moves, for ``timeout`` nanoseconds. ``callback`` is called once, on the loop, never within this call.
+        """Send a request to the active controller, and retry after leader changes for ``timeout`` nanoseconds.
 
-        A request that changes something may have been carried out twice when the lead moved in between: then the answer is that of the second time (a topic
-        that exists already). Errors that the answer itself has room for come in the answer; REQUEST_TIMED_OUT and NOT_CONTROLLER come as a KafkaError.
+        ``callback`` is called once, on the event loop, and never from within this call. After a leader change, a write
+        may have been executed twice. The response is then that of the second attempt, for example that the topic
+        already exists. Errors for which the response has a field come in the response. REQUEST_TIMED_OUT and
+        NOT_CONTROLLER come as a KafkaError.
         """
 
 
 class MetadataSource(Protocol):
+    """The source of this process's metadata image."""
+
     image: MetadataImage
-    """Always the same object."""
+    """The image, which is always the same object."""
 
     @property
     def controllers(self) -> ControllerClient: ...
 
     @property
     def leader(self) -> int:
-        """The node that leads the controllers, as far as is known; -1 without one."""
+        """The id of the active controller as far as this node knows, or -1."""
 
     def suspects(self, broker: int) -> bool:
-        """Whether that broker may just have died, which will soon be certain. A client that is told of no leader asks again soon; one that is sent to a dead leader tries for a second."""
+        """Return whether the broker may have just died, which will soon be known for certain.
+
+        A client that gets no leader retries soon, whereas one that is sent to a dead leader keeps trying for a second.
+        """
 
     def listen(self, listener: MetadataListener) -> None:
-        """From now on it is told of changes; first, later and once, of everything that is there (``Delta.everything``). Listeners are told in the order they came."""
+        """Register a listener. Listeners are notified in registration order.
+
+        Its first notification comes after this call, and covers the whole image (``MetadataDelta.is_snapshot``).
+        """
 
     def start(self) -> None:
-        """Raises UsageError if a port is unavailable."""
+        """Start to follow the metadata log. Raises UsageError if a port is unavailable."""
 
     def stop(self) -> None: ...

@@ -1,21 +1,29 @@
-"""What the metadata says of one partition."""
+"""The metadata of one partition (Kafka's ``PartitionRegistration``)."""
 
 MIGRATING = bytes(16)
 UNASSIGNED = bytes(15) + b"\x01"
 LOST = bytes(15) + b"\x02"
-"""Ids of directories that stand for none: before they were known, not chosen yet, gone."""
+"""The reserved directory ids: assigned before directories had ids, not assigned yet, and lost."""
 
 DAMAGED = 2
-"""A ``leader_recovery_state`` of AlterPartition that Kafka does not have: the sender's replica lacks records."""
+"""A ``leader_recovery_state`` of AlterPartition that only Quorate has: the sender's replica has lost records."""
 
 
 class PartitionState:
-    """Numbers of brokers throughout. Never changed once it is in an image: a change makes another object.
+    """A partition's leader, ISR and replicas, as broker ids. A state in an image is never modified, only replaced.
 
-    ``leader`` is -1 without one. ``leader_epoch`` grows with every leader, ``partition_epoch`` with every change. ``replicas``: the preferred
-    leader first; ``adding`` and ``removing`` are of a reassignment under way. ``elr``: eligible leader replicas (KIP-966), which hold everything up to
-    the high watermark although they are in no ISR; ``last_known_elr`` likewise, but after an unclean stop. ``recovering``: the leader was elected uncleanly and has not told yet that it
-    recovered. ``directories``: of each replica, in the order of ``replicas``, the id (16 bytes) of its log directory; zeros if that is not known.
+    Attributes:
+        leader: The leader, or -1 if there is none.
+        leader_epoch: Incremented at every leader change.
+        partition_epoch: Incremented at every change.
+        replicas: The assigned replicas, with the preferred leader first.
+        adding: The replicas that a reassignment in progress adds.
+        removing: The replicas that it removes.
+        elr: The eligible leader replicas (KIP-966). They are not in the ISR, but have all records up to the high
+            watermark.
+        last_known_elr: The replicas that were eligible before an unclean shutdown.
+        recovering: Whether the leader was elected uncleanly and has not yet reported that it has recovered.
+        directories: The log directory id (16 bytes) of each replica, in the order of ``replicas``. Zeros if unknown.
     """
 
     __slots__ = (
@@ -59,7 +67,7 @@ class PartitionState:
         self.directories = directories
 
     def directory_of(self, broker: int) -> bytes:
-        """The id of the log directory that holds the broker's replica; UNASSIGNED if there is none."""
+        """Return the id of the log directory that holds the broker's replica, or UNASSIGNED."""
         return dict(zip(self.replicas, self.directories, strict=False)).get(broker, UNASSIGNED)
 
     def __eq__(self, other: object) -> bool:

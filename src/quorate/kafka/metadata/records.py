@@ -1,4 +1,8 @@
-"""Entries of the metadata log as bytes: records as Apache Kafka writes them into ``__cluster_metadata``, each after its length (u32)."""
+"""The encoding of metadata log entries.
+
+An entry is a sequence of records in the format of Apache Kafka's ``__cluster_metadata``, each prefixed with its length
+(u32).
+"""
 
 from collections.abc import Iterable
 from struct import Struct
@@ -15,7 +19,7 @@ VERSIONS = {
     "PartitionChangeRecord": 2,
     "BrokerRegistrationChangeRecord": 2,
 }
-"""In which we write a record; 0 for the others."""
+"""The version in which each record type is written. Other types use version 0."""
 
 
 def pack_entry(records: Iterable[MetadataRecord]) -> bytes:
@@ -27,7 +31,7 @@ def pack_entry(records: Iterable[MetadataRecord]) -> bytes:
 
 
 def unpack_entry(data: bytes) -> list[MetadataRecord]:
-    """Raises RemoteProtocolError."""
+    """Decode the records of an entry. Raises RemoteProtocolError."""
     found = []
     at, end = 0, len(data)
     while at < end:

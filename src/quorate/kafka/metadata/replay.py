@@ -1,7 +1,8 @@
-"""What each record of the metadata log does to an image.
+"""The replay of metadata records into an image (Kafka's ``MetadataDelta.replay``).
 
-The records are those of Apache Kafka's ``__cluster_metadata`` (``metadata/src/main/resources/common/metadata``). A record says what is from now on, not what was
-asked for: nothing is decided here, so every member gets the same image, whatever its version and configuration.
+The records are those of Apache Kafka's ``__cluster_metadata`` (``metadata/src/main/resources/common/metadata``). A
+record states a result, not a request. Replay makes no decisions, so every node gets the same image, whatever its
+version and configuration.
 """
 
 from collections.abc import Callable, Iterable
@@ -13,17 +14,17 @@ from quorate.kafka.metadata.partition_state import MIGRATING, PartitionState
 from quorate.kafka.protocol import Message
 
 MetadataRecord = tuple[str, Message]
-"""Name of the record's type, as Kafka has it, and its fields."""
+"""Kafka's name of the record type, and the record's fields."""
 
 PROTOCOLS = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
-"""By their numbers in records and requests."""
+"""The security protocols, indexed by their codes in records and requests."""
 
 _KEEP_LEADER = -2
-"""In a PartitionChangeRecord: the leader and its epoch stay."""
+"""The ``leader`` of a PartitionChangeRecord that leaves the leader and its epoch unchanged."""
 
 
 def replay(image: MetadataImage, records: Iterable[MetadataRecord], delta: MetadataDelta) -> None:
-    """Raises RemoteProtocolError for a record that cannot follow what is there."""
+    """Apply records to the image. Raises RemoteProtocolError if a record is unsupported or contradicts the image."""
     for name, message in records:
         image.offset += 1
         apply = _REPLAYS.get(name)
@@ -33,7 +34,7 @@ def replay(image: MetadataImage, records: Iterable[MetadataRecord], delta: Metad
             apply(image, message, delta)
         except KeyError as error:
             raise RemoteProtocolError(
-                f"metadata record {image.offset}, a {name}, is about {error}, which is not there"
+                f"metadata record {image.offset}, a {name}, refers to {error}, which does not exist"
             ) from None
 
 
@@ -87,7 +88,7 @@ def _change_broker(image: MetadataImage, message: Message, delta: MetadataDelta)
 
 
 def _fence(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
-    """Of old metadata versions."""
+    """Replay a FenceBrokerRecord, which only old metadata versions use."""
     _change_broker(image, {"broker_id": message["id"], "fenced": 1}, delta)
 
 
@@ -174,7 +175,10 @@ def _change_partition(image: MetadataImage, message: Message, delta: MetadataDel
 
 
 def _clear_elr(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
-    """Apache Kafka writes this record when ``min.insync.replicas`` changes. An empty name stands for all topics."""
+    """Replay a ClearElrRecord. An empty name means all topics.
+
+    Apache Kafka writes this record when ``min.insync.replicas`` changes.
+    """
     name = message["topic_name"]
     cleared: Message = {"eligible_leader_replicas": [], "last_known_elr": []}
     for topic in [topic for topic in image.topics.values() if name in ("", topic.name)]:
@@ -184,7 +188,7 @@ def _clear_elr(image: MetadataImage, message: Message, delta: MetadataDelta) -> 
 
 
 def partition_record(topic_id: bytes, number: int, state: PartitionState) -> MetadataRecord:
-    """The whole of a partition."""
+    """Return the PartitionRecord with the complete state of a partition."""
     return "PartitionRecord", {
         "partition_id": number,
         "topic_id": topic_id,
@@ -214,7 +218,7 @@ _CHANGES = (
 
 
 def change_record(topic_id: bytes, number: int, old: PartitionState, new: PartitionState) -> MetadataRecord:
-    """What makes ``new`` of ``old``."""
+    """Return the PartitionChangeRecord that turns ``old`` into ``new``."""
     message: Message = {"partition_id": number, "topic_id": topic_id}
     for field, name in _CHANGES:
         if getattr(old, name) != getattr(new, name):
@@ -226,7 +230,7 @@ def change_record(topic_id: bytes, number: int, old: PartitionState, new: Partit
     return "PartitionChangeRecord", message
 
 
-# ---- the rest
+# ---- configs, features, producer ids, quotas, credentials and ACLs
 
 
 def _config(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
@@ -292,7 +296,7 @@ def _remove_acl(image: MetadataImage, message: Message, delta: MetadataDelta) ->
 
 
 def _ignore(image: MetadataImage, message: Message, delta: MetadataDelta) -> None:
-    """Records about Kafka's own controllers, and those that only move the log on."""
+    """Skip a record that concerns Kafka's own controllers, or that only advances the log."""
 
 
 _REPLAYS: dict[str, Callable[[MetadataImage, Message, MetadataDelta], None]] = {
@@ -321,5 +325,5 @@ _REPLAYS: dict[str, Callable[[MetadataImage, Message, MetadataDelta], None]] = {
 
 
 def is_known(name: str) -> bool:
-    """Whether records of this type can be replayed."""
+    """Return whether records of this type can be replayed."""
     return name in _REPLAYS

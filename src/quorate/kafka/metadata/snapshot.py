@@ -1,6 +1,7 @@
-"""An image as records that make it anew, for snapshots of the metadata log.
+"""Snapshots of the metadata log: an image as the records that rebuild it.
 
-A snapshot is one record of what no record tells (``u8 version, i64 offset, i64 offset of the last change of features``), and then entries as in the log.
+A snapshot starts with a header for the state that no record holds (``u8 version, i64 offset, i64 offset of the last
+feature change``). Entries in the format of the log follow.
 """
 
 from collections.abc import Iterator
@@ -16,13 +17,13 @@ VERSION = 1
 _HEAD = Struct(">Bqq")
 _LENGTH = Struct(">I")
 _ENTRY_RECORDS = 500
-"""Records in one piece."""
+"""The maximum number of records in an entry."""
 _CHUNK_BYTES = 4 << 20
-"""A larger piece is cut, because the reader of a snapshot file limits the size of pieces."""
+"""Larger entries are split into chunks, because the reader of a snapshot file limits the chunk size."""
 
 
 def records_of(image: MetadataImage) -> Iterator[MetadataRecord]:
-    """What makes this image of an empty one, but for its offset."""
+    """Yield the records that rebuild the image from an empty one, except for its offset."""
     for name, level in sorted(image.features.items(), key=lambda item: (item[0] != "metadata.version", item[0])):
         yield "FeatureLevelRecord", {"name": name, "feature_level": level}
     for broker in image.brokers.values():
@@ -88,7 +89,7 @@ def _broker_record(broker: BrokerRegistration) -> MetadataRecord:
 
 
 def snapshot(image: MetadataImage) -> Iterator[bytes]:
-    """``image`` must not change while this is read."""
+    """Yield the chunks of a snapshot. ``image`` must not change until the iteration ends."""
     yield _HEAD.pack(VERSION, image.offset, image.features_epoch)
     records = []
     for record in records_of(image):
@@ -108,7 +109,7 @@ def _framed(records: list[MetadataRecord]) -> Iterator[bytes]:
 
 
 def restore(data: bytes, cluster_id: str) -> MetadataImage:
-    """Raises CorruptionError."""
+    """Return the image in a complete snapshot. Raises CorruptionError."""
     restorer = SnapshotLoader(cluster_id)
     restorer.feed(data)
     restorer.finish()
@@ -116,7 +117,7 @@ def restore(data: bytes, cluster_id: str) -> MetadataImage:
 
 
 class SnapshotLoader:
-    """Makes an image of a snapshot, in whatever pieces it comes."""
+    """A reader that builds an image from a snapshot, which may arrive in chunks of any size."""
 
     def __init__(self, cluster_id: str) -> None:
         self.image = MetadataImage(cluster_id)
@@ -124,6 +125,7 @@ class SnapshotLoader:
         self._rest = b""
 
     def feed(self, piece: bytes) -> None:
+        """Replay the next chunk. Raises CorruptionError."""
         data = self._rest + piece
         at = 0
         if self._head is None:
@@ -149,6 +151,9 @@ class SnapshotLoader:
         self._rest = data[at:]
 
     def finish(self) -> None:
+        """Complete the image. Raises CorruptionError if the snapshot is truncated."""
         if self._head is None or self._rest:
-            raise CorruptionError("metadata snapshot", 0, f"cut short: {len(self._rest)} bytes begin what does not end")
+            raise CorruptionError(
+                "metadata snapshot", 0, f"cut short: {len(self._rest)} bytes of an incomplete header or entry"
+            )
         _, self.image.offset, self.image.features_epoch = self._head

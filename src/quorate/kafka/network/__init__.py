@@ -1,1 +1,1 @@
-"""A client's side of Kafka's protocol: for brokers among themselves, and for the simulation's clients."""
+"""The network layer: the socket server, request dispatch, SASL, quotas, the purgatory, and a client for other nodes."""

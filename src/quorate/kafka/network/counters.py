@@ -1,6 +1,7 @@
-"""What a broker counts for its metrics. Handlers add to plain numbers; ``quorate.kafka.metrics`` reads them when it is asked.
+"""The counters behind a broker's metrics. Handlers increment them, and ``quorate.kafka.metrics`` reads them on demand.
 
-A partition that moves away takes nothing from its topic's counters, and a deleted topic nothing from their sum: counters never fall.
+Counters never decrease. A topic keeps the counts of a partition that moves away, and the total keeps those of a deleted
+topic.
 """
 
 from collections import deque
@@ -10,10 +11,10 @@ from typing import Final
 from quorate.kafka.protocol import ErrorCode
 
 RECENT: Final = 1024
-"""Quantiles are those of so many requests, the last ones."""
+"""The number of most recent requests from which quantiles are computed."""
 FETCH_CONSUMER: Final = -1
 FETCH_FOLLOWER: Final = -2
-"""Kinds of requests beside the numbers of the APIs: Fetch is counted by who asks."""
+"""Request kinds in addition to the API keys: Fetch is counted separately for consumers and followers."""
 
 
 EXPECTED_ERRORS: Final = frozenset(
@@ -28,11 +29,14 @@ EXPECTED_ERRORS: Final = frozenset(
         ErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
     )
 )
-"""Errors that are no failures of the broker's: a client that turns to another leader, or sends what no broker would take. Kafka does not count them either."""
+"""Errors that do not count as failed requests, as in Kafka.
+
+They mean that the client must use another leader, or has sent something that no broker would accept.
+"""
 
 
 class RequestTimes:
-    """Of one kind of request. Nanoseconds, from its arrival to its answer."""
+    """The latencies of one kind of request, from arrival to response, in nanoseconds."""
 
     __slots__ = ("count", "recent", "total")
 
@@ -43,7 +47,7 @@ class RequestTimes:
 
 
 class BrokerTopicMetrics:
-    """Of one topic, or of all. Requests are counted once for each partition in them, as Kafka does it."""
+    """The counters of one topic, or of all topics. As in Kafka, a request counts once for each of its partitions."""
 
     __slots__ = (
         "bytes_in",
@@ -59,9 +63,9 @@ class BrokerTopicMetrics:
 
     def __init__(self) -> None:
         self.bytes_in = 0
-        """Appended here by the leader; ``replicated_in``: as a follower."""
+        """The bytes appended as the leader. ``replicated_in`` counts those appended as a follower."""
         self.bytes_out = 0
-        """To consumers; ``replicated_out``: to followers."""
+        """The bytes sent to consumers. ``replicated_out`` counts those sent to followers."""
         self.failed_fetches = 0
         self.failed_produces = 0
         self.fetches = 0
@@ -76,10 +80,12 @@ class BrokerTopicMetrics:
 
 
 class BrokerTopicStats:
+    """The counters of all topics on a broker."""
+
     def __init__(self) -> None:
         self.topics: dict[str, BrokerTopicMetrics] = {}
         self._deleted = BrokerTopicMetrics()
-        """Of topics that were deleted."""
+        """The sum of the counters of deleted topics."""
 
     def of(self, topic: str) -> BrokerTopicMetrics:
         found = self.topics.get(topic)
@@ -88,7 +94,7 @@ class BrokerTopicStats:
         return found
 
     def retain(self, topics: Container[str]) -> None:
-        """Forget all others."""
+        """Drop the counters of all other topics, but keep their counts in the total."""
         for name in [name for name in self.topics if name not in topics]:
             self._deleted.add(self.topics.pop(name))
 

@@ -1,6 +1,7 @@
-"""The table of handlers, and ApiVersions, which tells clients of it.
+"""Request dispatch by API key, and the handler of ApiVersions (versions 0 to 5, KIP-511).
 
-What has a handler is advertised, and nothing else. A request that is not advertised ends its connection without an answer, as Kafka's broker does it.
+Exactly the APIs that have a handler are advertised. As in Kafka, any other request closes its connection without a
+response.
 """
 
 import re
@@ -15,12 +16,15 @@ from quorate.kafka.protocol import Api, ErrorCode, Message, decode_request
 from quorate.kafka.protocol.apis import VERSIONS
 
 _NEWEST: Final = {Api.FETCH: 17}
-"""Versions beyond it promise tiered storage."""
+"""Caps on the advertised versions. Later versions imply support for tiered storage."""
 _ADVERTISED_FROM: Final = {Api.PRODUCE: 0}
-"""Produce 0 to 2 are advertised and refused, like Kafka 4 does it: older librdkafka takes the lack of them for a broker without compression (KAFKA-18659)."""
+"""Produce versions 0 to 2 are advertised but rejected, as in Kafka 4.
+
+Without them, older versions of librdkafka assume that the broker does not support compression (KAFKA-18659).
+"""
 _SOFTWARE: Final = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9\-.]*[a-zA-Z0-9])?")
 _SELF_DECODING: Final = frozenset((Api.PRODUCE, Api.FETCH))
-"""Their handlers decode the request themselves."""
+"""The APIs whose handlers decode the request themselves."""
 
 _DEDUPLICATED: Final[dict[Api, tuple[str, Callable[[Any], Hashable]]]] = {
     Api.METADATA: ("topics", lambda row: row["name"] or row["topic_id"]),
@@ -30,13 +34,16 @@ _DEDUPLICATED: Final[dict[Api, tuple[str, Callable[[Any], Hashable]]]] = {
     Api.DESCRIBE_CONFIGS: ("resources", repr),
     Api.OFFSET_FETCH: ("groups", lambda row: (row["group_id"], repr(row["topics"]))),
 }
-"""Lists in which a short item has a long answer, and what makes two items equal. Repetitions are dropped, or a small request could fill the memory."""
+"""Request lists in which a short item causes a long response, each with the key that identifies an item.
+
+Duplicates are dropped, because otherwise a small request could exhaust the memory.
+"""
 
 Features = dict[str, tuple[int, int]]
 
 
 def _drop_repeated_partitions(message: Message) -> None:
-    """Four bytes ask for all producers of a partition, or for the metadata of a group's offset."""
+    """Drop duplicate partitions: four bytes request all producers of a partition, or an offset's metadata."""
     seen: dict[Hashable, set[int]] = {}
     for group in message.get("groups") or [message]:
         for topic in group["topics"] or ():
@@ -48,25 +55,31 @@ def _drop_repeated_partitions(message: Message) -> None:
 
 
 def _health(request: Request) -> list[Message]:
-    """The protocol has no field for a broker's health, so ``quorate status``, and no other client, gets a feature."""
+    """Report internal errors as a feature, and only to ``quorate status``. The protocol has no field for health."""
     errors = internal_errors.repeated() if request.connection.client_software[0] == "quorate-status" else 0
     return [{"name": internal_errors.METRIC, "min_version": 0, "max_version": errors}] if errors else []
 
 
 class Dispatcher:
-    """``node`` and ``image`` are compared with what clients of ApiVersions 5 think they are connected to. ``features``: the levels that this broker supports."""
+    """The table of API handlers.
+
+    Args:
+        node: This node's id. ApiVersions 5 compares it with the id that the client expects.
+        image: The metadata, for the cluster id and the finalized features.
+        features: The range of levels that this node supports for each feature.
+    """
 
     def __init__(self, node: int, image: MetadataImage, features: Features) -> None:
         self._node = node
         self._image = image
         self._features = features
         self.check: Handler = lambda request: None
-        """Raises RemoteProtocolError for a request that this client may not send yet."""
+        """A hook that raises RemoteProtocolError for a request that the client may not send yet."""
         self.guard: Callable[[Request, Handler], None] | None = None
-        """Runs a handler if the client may have it run."""
+        """A hook that runs the handler if the client is authorized."""
         self._handlers: dict[Api, Handler] = {}
         self._versions: dict[Api, tuple[int, int]] = {}
-        """Of each API, those that are served."""
+        """The oldest and newest supported version of each API."""
         self.add({Api.API_VERSIONS: self._api_versions})
 
     def add(self, handlers: dict[Api, Handler]) -> None:
@@ -77,7 +90,7 @@ class Dispatcher:
             self._versions[api] = (oldest, min(newest, _NEWEST.get(api, newest)))
 
     def run(self, request: Request) -> None:
-        """Raises RemoteProtocolError for a request that ends the connection."""
+        """Decode the request and call its handler. Raises RemoteProtocolError if the connection must be closed."""
         self.check(request)
         header = request.header
         api = header.api
@@ -103,7 +116,7 @@ class Dispatcher:
     # ---- ApiVersions
 
     def _unsupported(self, request: Request) -> None:
-        """A newer ApiVersions than we know: the answer is of version 0, and says what we know (KIP-511)."""
+        """Respond to an unknown version of ApiVersions in version 0, with the supported range (KIP-511)."""
         request.header.version = 0
         row = self._version_range(Api.API_VERSIONS)
         request.respond({"error_code": ErrorCode.UNSUPPORTED_VERSION, "api_keys": [row]})
@@ -132,7 +145,7 @@ class Dispatcher:
                 "supported_features": [
                     {"name": name, "min_version": oldest, "max_version": newest}
                     for name, (oldest, newest) in self._features.items()
-                    # a min_version of 0 breaks clients that know version 3 only
+                    # A min_version of 0 breaks clients that only know version 3.
                     if oldest > 0 or version >= 4
                 ]
                 + _health(request),
@@ -145,7 +158,7 @@ class Dispatcher:
         )
 
     def _check_identity(self, cluster_id: str | None, node_id: int) -> ErrorCode:
-        """Whether the client is where it thinks it is."""
+        """Check that the client is connected to the cluster and node that it expects."""
         if (cluster_id is None) != (node_id == -1):
             return ErrorCode.INVALID_REQUEST
         if cluster_id is None or (cluster_id == self._image.cluster_id and node_id == self._node):

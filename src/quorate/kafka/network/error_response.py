@@ -1,7 +1,8 @@
-"""The error response to a request as a whole, for any API: Kafka's AbstractRequest.getErrorResponse.
+"""The error response to a whole request, for any API (Kafka's ``AbstractRequest.getErrorResponse``).
 
-Many responses have no top-level error code, and repeat the request's topics, partitions or groups with a code for each.
-Both messages have the same nesting, so the response is derived from their schemas.
+Many responses have no top-level error code. They repeat the request's topics, partitions or groups with a code for
+each. Both messages have the same nesting, so the response is derived from their schemas. Requests that go to the
+controller have explicit builders, which also pass on the error message.
 """
 
 from collections.abc import Callable
@@ -13,10 +14,10 @@ from quorate.kafka.protocol.schema import Field
 
 _SAFE_DOWNGRADE: Final = 2
 _ALIASES: Final = {"partition_index": "partition", "topic_name": "name"}
-"""Fields of responses that have another name in some requests."""
+"""Response fields that have another name in some requests."""
 
 ErrorBuilder = Callable[[Message, Message], Message]
-"""The answer to a request that could not be carried out at all: takes the request, and ``error_code`` and ``error_message``."""
+"""A function that builds an error response from the request and a dict with ``error_code`` and ``error_message``."""
 
 
 def _top_level(request: Message, error: Message) -> Message:
@@ -39,12 +40,12 @@ def _elect_leaders(request: Message, error: Message) -> Message:
 
 
 def _per_item(results: str, items: str, *names: str) -> ErrorBuilder:
-    """The answer says it of each of the request's ``items``, which it names as the request did."""
+    """Return a builder that adds one row to ``results`` for each of the request's ``items``, copying ``names``."""
 
-    def controller_error_response(request: Message, error: Message) -> Message:
+    def build(request: Message, error: Message) -> Message:
         return {results: [{**{name: item[name] for name in names}, **error} for item in request[items]]}
 
-    return controller_error_response
+    return build
 
 
 def _delete_topics(request: Message, error: Message) -> Message:
@@ -71,7 +72,7 @@ FORWARDED: Final[dict[Api, ErrorBuilder]] = {
     Api.ALTER_CLIENT_QUOTAS: _per_item("entries", "entries", "entity"),
     Api.ALTER_USER_SCRAM_CREDENTIALS: _scram,
 }
-"""Without those whose handlers look at the request before they pass it on."""
+"""The APIs that a broker forwards to the controller without inspecting the request, with their error builders."""
 
 
 _RESOURCES: Final = _per_item("responses", "resources", "resource_type", "resource_name")
@@ -86,12 +87,12 @@ _ERROR_BUILDERS: Final[dict[Api, ErrorBuilder]] = {
 
 
 def controller_error_response(api: Api, request: Message, error: KafkaError) -> Message:
-    """The answer to a request that a controller could not carry out at all."""
+    """Return the response to a controller request that failed as a whole."""
     return _ERROR_BUILDERS.get(api, _code_only)(request, {"error_code": error.code, "error_message": error.message})
 
 
 def upgrade_request(api: Api, message: Message) -> None:
-    """Say in the newest version's fields what older ones said in theirs: so the controllers are asked."""
+    """Convert the fields of older request versions to those of the newest, in which the controller is called."""
     if api is Api.DELETE_TOPICS and message["topic_names"]:
         message["topics"] = [{"name": name} for name in message["topic_names"]]
         message["topic_names"] = []
@@ -102,9 +103,9 @@ def upgrade_request(api: Api, message: Message) -> None:
 
 
 def error_response(header: RequestHeader, frame: bytes, body: int, code: ErrorCode) -> Message | None:
-    """The response with ``code`` for everything that the request in ``frame`` asks for.
+    """Return a response with ``code`` for every item of the request in ``frame``.
 
-    Returns None if the response has no place for an error, or the client expects no response.
+    Return None if the response has no field for an error, or if the client expects no response.
     """
     api = header.api
     request = decode_request(header, frame, body)
@@ -115,7 +116,7 @@ def error_response(header: RequestHeader, frame: bytes, body: int, code: ErrorCo
         return controller_error_response(api, request, KafkaError(code))
     request_fields, response_fields = (schema.fields for schema in schemas_of(api))
     if api is Api.ALTER_REPLICA_LOG_DIRS:
-        # the request groups its topics by directory, and the response does not
+        # The request groups its topics by directory, but the response does not.
         request = {"topics": [topic for folder in request["dirs"] for topic in folder["topics"]]}
         request_fields = request_fields[0].fields
     return _mirrored(request, request_fields, response_fields, header.version, code, top=True)
@@ -129,7 +130,7 @@ def _mirrored(
     code: ErrorCode,
     top: bool = False,
 ) -> Message | None:
-    """The row of the response for ``item``, which is a structure with the fields ``request_fields``, or a name or a number."""
+    """Return the response row for ``item``, which is a structure with ``request_fields``, a name or a number."""
     response_fields = [field for field in response_fields if field.within(version) and field.tag < 0]
     error = next((field.name for field in response_fields if field.name.endswith("error_code")), None)
     names = [] if top else [field.name for field in response_fields if not field.array and field.name != error]

@@ -1,7 +1,8 @@
-"""One connection to a broker or controller: requests, several at a time, and their answers.
+"""A pipelined client connection to a broker or controller (one connection of Kafka's ``NetworkClient``).
 
-Brokers answer the requests of a connection in their order, controllers as they are done. If a server is silent for ``timeout`` while a request waits, it is taken for dead and the connection ends: its host may be gone
-without a word.
+Brokers respond to the requests of a connection in order. Controllers respond to each request when it completes. If the
+server sends nothing for ``timeout`` while a request is in flight, the connection is aborted, because the server's host
+may have died without closing it.
 """
 
 from collections.abc import Callable
@@ -16,17 +17,22 @@ from quorate.kafka.protocol.frames import FrameReader
 log = getLogger(__name__)
 
 RESPONSE_MAX_BYTES: Final = 256 << 20
-"""Bytes in one answer."""
+"""The maximum size of a response."""
 _CORRELATION_MAX: Final = 0x7FFFFFFF
 
 ResponseHandler = Callable[[Message | None], None]
-"""Called once with the answer; None if the connection ended first, so that the request may have been carried out or not."""
+"""A callback that is called once with the response.
+
+It gets None if the connection closed first. The server may or may not have executed the request in that case.
+"""
 
 
 class NodeConnection(BaseHandler):
-    """Implements runtime.environment.Handler. Connects at once; what is asked before that is sent when the connection is there.
+    """A connection to another node. It connects at once, and queues requests until it is connected.
 
-    ``on_close`` is called once, when the connection is over or could not be made, before the requests that still wait are told. ``timeout``: nanoseconds.
+    Args:
+        on_close: Called once when the connection closes or fails, before the callbacks of the requests in flight.
+        timeout: The connect timeout, and the longest silence while a request is in flight, in nanoseconds.
     """
 
     __slots__ = (
@@ -69,7 +75,7 @@ class NodeConnection(BaseHandler):
         env.connect(*address, self, timeout // MILLISECOND)
 
     def send_request(self, api: Api, version: int, message: Message, callback: ResponseHandler) -> None:
-        """Raises LocalProtocolError if ``message`` cannot be sent."""
+        """Send a request. Raises LocalProtocolError if ``message`` cannot be encoded."""
         correlation_id = self.next_correlation_id()
         frame = encode_request(api, version, correlation_id, self.client_id, message)
 
@@ -83,7 +89,11 @@ class NodeConnection(BaseHandler):
         return self._correlation_id
 
     def send_frame(self, correlation_id: int, frame: bytes, on_frame: Callable[[bytes | None], None] | None) -> None:
-        """Send a whole request that was written by hand. ``on_frame`` gets the answer's frame without its length, and may raise RemoteProtocolError; None: there is no answer."""
+        """Send a request frame that the caller has encoded.
+
+        ``on_frame`` gets the response frame without its length, and may raise RemoteProtocolError. Pass None if the
+        request has no response.
+        """
         if self._closed:
             if on_frame is not None:
                 self._env.call_soon(lambda: on_frame(None))
@@ -100,13 +110,13 @@ class NodeConnection(BaseHandler):
             self._connection.write(frame)
 
     def abort(self) -> None:
-        """End it at once; requests that wait are told None."""
+        """Close the connection at once. The callbacks of the requests in flight get None."""
         if self._connection is not None:
             self._connection.abort()
         elif not self._closed:
             self._close()
 
-    # ---- silence
+    # ---- request timeout
 
     def _arm(self) -> None:
         self._timer = self._env.call_at(self._last_received_at + self._timeout, self._check_timeout)
@@ -115,12 +125,12 @@ class NodeConnection(BaseHandler):
         self._timer = None
         if self._in_flight and not self._closed:
             if self._env.now() - self._last_received_at >= self._timeout:
-                log.warning("%s:%d: no answer within %d ms", *self.address, self._timeout // MILLISECOND)
+                log.warning("%s:%d: no response within %d ms", *self.address, self._timeout // MILLISECOND)
                 self.abort()
             else:
                 self._arm()
 
-    # ---- runtime.environment.Handler
+    # ---- common.environment.Handler
 
     def connected(self, connection: Connection) -> None:
         if self._closed:
@@ -135,7 +145,7 @@ class NodeConnection(BaseHandler):
             self._arm()
 
     def received(self, data: bytes) -> None:
-        """Raises RemoteProtocolError."""
+        """Pass each complete response to its callback. Raises RemoteProtocolError."""
         self._last_received_at = self._env.now()
         frames = self._frames
         frames.add(data)
@@ -143,7 +153,7 @@ class NodeConnection(BaseHandler):
             frame = frames.complete.popleft()
             on_frame = self._in_flight.pop(int.from_bytes(frame[:4]), None)
             if on_frame is None:
-                raise RemoteProtocolError("an answer to a question that was not asked")
+                raise RemoteProtocolError("the correlation id of a response matches no request in flight")
             on_frame(frame)
 
     def closed(self, reason: str) -> None:

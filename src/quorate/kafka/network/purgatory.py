@@ -1,7 +1,8 @@
-"""Requests that wait, each with its time limit, behind one timer.
+"""Timeouts for delayed requests, all behind one timer (the timer of Kafka's ``DelayedOperationPurgatory``).
 
-Nearly all requests of one kind have the same limit and nearly all end before it. So those with equal limits stand in one queue, in the order of their deadlines, and one that
-ended is dropped when it comes to the front: no heap, and no timer for each.
+Nearly all requests of one kind have the same timeout, and nearly all complete before it. Operations with equal timeouts
+therefore share a queue, which is in deadline order. A completed operation is dropped when it reaches the front. This
+needs neither a heap nor a timer for each operation.
 """
 
 from collections import deque
@@ -13,30 +14,34 @@ from quorate.common.environment import Environment, Timer
 log = getLogger(__name__)
 
 _SWEEP = 256
-"""Additions between two sweeps, at least."""
+"""The minimum number of additions between two sweeps."""
 
 
 class DelayedOperation(Protocol):
+    """A request that waits for an event or a timeout."""
+
     completed: bool
-    """It needs no deadline any more."""
+    """Whether the operation has completed, and no longer needs its timeout."""
 
     def on_expiration(self) -> None:
-        """Its time is up. Sets ``over``."""
+        """Handle the timeout. This must set ``completed``."""
 
 
 class Purgatory:
+    """The delayed operations that have not timed out yet."""
+
     __slots__ = ("_armed_at", "_env", "_queues", "_timer", "_until_sweep")
 
     def __init__(self, env: Environment) -> None:
         self._env = env
         self._queues: dict[int, deque[tuple[int, DelayedOperation]]] = {}
-        """By the limit in nanoseconds: (deadline, what waits)."""
+        """The queues of (deadline, operation), by timeout in nanoseconds."""
         self._timer: Timer | None = None
         self._armed_at = 0
         self._until_sweep = _SWEEP
 
     def add(self, timeout: int, operation: DelayedOperation) -> None:
-        """``operation.expired()`` is called in ``timeout`` nanoseconds, unless it is over by then."""
+        """Call ``operation.on_expiration()`` in ``timeout`` nanoseconds, unless it has completed by then."""
         at = self._env.now() + timeout
         queue = self._queues.get(timeout)
         if queue is None:
@@ -51,7 +56,7 @@ class Purgatory:
             self._sweep()
 
     def _sweep(self) -> None:
-        """Drop all that have ended. One request with a very long limit would else keep those behind it in memory."""
+        """Drop all completed operations. Otherwise one with a very long timeout would keep later ones in memory."""
         self._queues = {
             timeout: left
             for timeout, queue in self._queues.items()
@@ -60,7 +65,7 @@ class Purgatory:
         self._until_sweep = _SWEEP + sum(map(len, self._queues.values()))
 
     def _arm(self, at: int) -> None:
-        """Look again at that time, or before."""
+        """Make sure that the timer fires no later than ``at``."""
         if self._timer is not None:
             if self._armed_at <= at:
                 return
@@ -82,7 +87,7 @@ class Purgatory:
                 try:
                     operation.on_expiration()
                 except Exception:
-                    log.exception("a request whose time was up could not be answered")
+                    log.exception("cannot respond to a request that has timed out")
         if self._queues:
             self._arm(min(queue[0][0] for queue in self._queues.values()))
 

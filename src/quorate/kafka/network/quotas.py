@@ -1,7 +1,8 @@
-"""How many bytes a client may write and read in a second: the quotas ``producer_byte_rate`` and ``consumer_byte_rate``.
+"""The client quotas ``producer_byte_rate`` and ``consumer_byte_rate`` (Kafka's ``ClientQuotaManager``).
 
-A client that is over its quota gets its answer at once, with the time it is expected to wait; until that is over, nothing more is read from its connection. The rate is that of Kafka's
-metrics: over the last ``quota.window.num`` windows, of which the present one is not full yet.
+A client that exceeds its quota gets its response at once, with a throttle time. Nothing is read from its connection
+until that time has passed. As in Kafka's metrics, the rate is measured over the last ``quota.window.num`` windows,
+including the current, partial one.
 """
 
 from collections import deque
@@ -16,15 +17,15 @@ PRODUCER: Final = "producer_byte_rate"
 CONSUMER: Final = "consumer_byte_rate"
 _SECOND: Final = 1000 * MILLISECOND
 _THROTTLE_MAX: Final = ((1 << 31) - 1) * MILLISECOND
-"""The longest time that fits an answer."""
+"""The longest throttle time that fits into a response."""
 _CLIENTS_MAX: Final = 10_000
-"""Clients whose rates are kept."""
+"""The maximum number of clients whose rates are tracked."""
 
 Entity = tuple[tuple[str, str | None], ...]
 
 
 class _Rate:
-    """``limit``: bytes a second. ``windows``: when each began, and its bytes."""
+    """A measured rate and its ``limit`` in bytes per second. Each window is a pair of start time and bytes."""
 
     __slots__ = ("limit", "windows")
 
@@ -34,7 +35,7 @@ class _Rate:
 
 
 class ClientQuotaManager:
-    """A controller.MetadataListener."""
+    """The byte rates of clients and their throttle times. It implements ``MetadataListener``."""
 
     def __init__(self, env: Environment, config: ServerConfig, image: MetadataImage) -> None:
         self._env = env
@@ -42,9 +43,9 @@ class ClientQuotaManager:
         self._window_count: int = config.get("quota.window.num")
         self._window: int = config.get("quota.window.size.seconds") * _SECOND
         self._rates: dict[tuple[str, str, str], _Rate] = {}
-        """By quota, user and client id; those that share a quota share the rate."""
+        """The rates by quota, user and client id. Clients that share a quota share its rate."""
         self._cache: dict[tuple[str, str, str], _Rate | None] = {}
-        """As looked up for a principal and a client id."""
+        """The cached lookup results, by quota, user and client id."""
 
     def metadata_changed(self, image: MetadataImage, delta: MetadataDelta) -> None:
         if delta.quotas or delta.is_snapshot:
@@ -52,7 +53,7 @@ class ClientQuotaManager:
             self._rates.clear()
 
     def record(self, quota: str, request: Request, size: int) -> int:
-        """Count what a client writes or is about to read: for how many nanoseconds it has to wait."""
+        """Record the bytes that a client produces or is about to fetch. Return the throttle time in nanoseconds."""
         if not self._image.quotas:
             return 0
         rate = self._find(quota, request.principal.removeprefix("User:"), request.header.client_id or "")
@@ -72,7 +73,7 @@ class ClientQuotaManager:
         return min(max(int(total / rate.limit * _SECOND) - elapsed, 0), _THROTTLE_MAX)
 
     def unrecord(self, quota: str, request: Request, size: int) -> None:
-        """What was counted was not sent."""
+        """Take back bytes that were recorded but not sent."""
         rate = self._find(quota, request.principal.removeprefix("User:"), request.header.client_id or "")
         if rate is not None and rate.windows:
             rate.windows[-1][1] -= size
@@ -87,17 +88,17 @@ class ClientQuotaManager:
         return self._cache[key]
 
     def _look_up(self, quota: str, user: str, client: str) -> _Rate | None:
-        """The most specific quota counts, users before clients."""
-        for of_user in (user, None):
-            for of_client in (client, None):
-                entity: Entity = (("client-id", of_client), ("user", of_user))
+        """Return the rate of the most specific quota. User quotas take precedence over client id quotas."""
+        for user_name in (user, None):
+            for client_name in (client, None):
+                entity: Entity = (("client-id", client_name), ("user", user_name))
                 if quota in self._image.quotas.get(entity, ()):
                     return self._shared_rate(quota, entity, user, client)
-            entity = (("user", of_user),)
+            entity = (("user", user_name),)
             if quota in self._image.quotas.get(entity, ()):
                 return self._shared_rate(quota, entity, user, "")
-        for of_client in (client, None):
-            entity = (("client-id", of_client),)
+        for client_name in (client, None):
+            entity = (("client-id", client_name),)
             if quota in self._image.quotas.get(entity, ()):
                 return self._shared_rate(quota, entity, "", client)
         return None

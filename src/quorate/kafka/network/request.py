@@ -1,8 +1,8 @@
-"""One request of a client and its answer.
+"""A client's request, and the means to respond to it (Kafka's ``RequestChannel.Request``).
 
-A handler gets a :class:`Request` and answers it once, at once or later, from wherever the answer becomes known. The connection sends answers in the order of the
-requests. A handler that raises a :class:`KafkaError` before it answers is a bug: errors are part of each API's answer, in the API's own place.
-After any exception the request gets an error response (:meth:`Request.fail`).
+A handler gets a :class:`Request` and responds exactly once, immediately or from a later callback. The connection sends
+responses in request order. A handler must not raise :class:`KafkaError`: each API has its own fields for errors in the
+response. After any exception, the request gets an error response (:meth:`Request.fail`).
 """
 
 from collections.abc import Callable, Sequence
@@ -18,7 +18,7 @@ log = getLogger(__name__)
 
 
 class FilePart(Protocol):
-    """A part of a file within an answer; ``log.Slice`` is one."""
+    """A file range within a response, such as a ``log.FileSlice``."""
 
     file: File
     position: int
@@ -56,7 +56,11 @@ class RequestChannel(Protocol):
 
 
 class Request:
-    """``message``: the body, decoded by the API's table; {} for Produce and Fetch, whose handlers decode ``frame`` from ``body`` on."""
+    """One request that is being handled.
+
+    ``message`` is the body, decoded with the API's schema. It is empty for Produce and Fetch, whose handlers decode
+    ``frame`` themselves, starting at ``body_offset``.
+    """
 
     __slots__ = (
         "body_offset",
@@ -80,20 +84,20 @@ class Request:
         self.header = header
         self.frame = frame
         self.body_offset = body
-        """Where in ``frame`` the body begins."""
+        """The position of the body in ``frame``."""
         self.message = message
         self.on_cancel: Callable[[], None] | None = None
-        """Called if the client leaves before the answer; set by handlers that may wait for long."""
+        """Called if the client disconnects before the response. Handlers that may wait for a long time set it."""
         self.force_complete: Callable[[], None] | None = None
-        """Called once if another request of the client waits behind this one; set by handlers that only wait for more to tell."""
+        """Called once if another request is queued behind this one. Handlers that only wait for more data set it."""
         self.response_hooks: list[Callable[[Message], None]] | None = None
         self.received_at = connection.last_active_at
-        """When it came, in nanoseconds."""
+        """The arrival time, in nanoseconds."""
         self.kind: int = header.api
-        """As what its time is counted (``counters``)."""
+        """The key under which the request's latency is counted (see ``counters``)."""
         self.responded = False
         self.response_parts: Sequence[Part] = ()
-        """What is to be sent; the connection's."""
+        """The encoded response, which the connection sends and then clears."""
 
     @property
     def listener(self) -> str:
@@ -102,7 +106,7 @@ class Request:
 
     @property
     def principal(self) -> str:
-        """``User:NAME``; ``User:ANONYMOUS`` on a port without authentication."""
+        """The client's principal, ``User:NAME``. It is ``User:ANONYMOUS`` on a listener without authentication."""
         return self.connection.principal
 
     @property
@@ -111,23 +115,23 @@ class Request:
         return self.connection.host
 
     def authorize(self, operation: int, type: int, name: str) -> bool:
-        """Whether the client may do that with a resource (numbers of ``access.acls``)."""
+        """Return whether the client may perform the operation on a resource. The codes are in ``metadata.acls``."""
         authorizer = self.connection.authorizer
         return authorizer is None or authorizer.authorize(self.principal, self.host, operation, type, name)
 
     def authorize_by_resource_type(self, operation: int, type: int) -> bool:
-        """Whether there may be a resource of that type with which the client may do that."""
+        """Return whether the client may perform the operation on at least one possible resource of this type."""
         authorizer = self.connection.authorizer
         return authorizer is None or authorizer.authorize_by_resource_type(self.principal, self.host, operation, type)
 
     def add_response_hook(self, change: Callable[[Message], None]) -> None:
-        """Have the answer changed before it leaves, after the changes that were wanted before."""
+        """Register a function that modifies the response before it is encoded. Hooks run in registration order."""
         if self.response_hooks is None:
             self.response_hooks = []
         self.response_hooks.append(change)
 
     def respond(self, message: Message) -> None:
-        """Send the answer, in the order of the requests of its connection. Fields that are missing have their defaults."""
+        """Encode the response and send it in request order. Missing fields get their defaults."""
         try:
             if self.response_hooks is not None:
                 message = dict(message)
@@ -140,14 +144,14 @@ class Request:
             self.send((frame,))
 
     def fail_internally(self) -> None:
-        """Log the exception that is being handled as an internal error, and answer UNKNOWN_SERVER_ERROR."""
+        """Log the current exception as an internal error, and respond with UNKNOWN_SERVER_ERROR."""
         log.exception("%s version %d from %s failed", self.header.api.name, self.header.version, self.host)
         self.fail(ErrorCode.UNKNOWN_SERVER_ERROR)
 
     def fail(self, code: ErrorCode) -> None:
-        """Answer with an error for everything in the request, or close the connection if the API cannot say so.
+        """Respond with an error for every item of the request, or close the connection if the API cannot report one.
 
-        Does nothing if the request has its answer. What the handler has done so far is not undone.
+        This does nothing if the request already has a response. The handler's effects so far are not undone.
         """
         if self.responded:
             return
@@ -155,22 +159,22 @@ class Request:
             message = error_response(self.header, self.frame, self.body_offset, code)
             parts = () if message is None else (encode_response(self.header, message),)
         except Exception:
-            log.exception("the error response to %s could not be made", self.header.api.name)
+            log.exception("cannot build the error response to %s", self.header.api.name)
             parts = ()
         if not parts:
             self.connection.close()
         self.send(parts)
 
     def send(self, parts: Sequence[Part]) -> None:
-        """Answer with a whole frame, its length included; no parts: the client expects no answer."""
+        """Respond with a complete frame, including its length. Pass no parts if the client expects no response."""
         if self.responded:
             return
         self.responded = True
-        # these refer to the handler's state, which refers to this request
+        # Break the reference cycle: these refer to the handler's state, which refers to this request.
         self.on_cancel = self.force_complete = None
         self.response_parts = parts
         self.connection.response_ready(self)
 
 
 Handler = Callable[[Request], None]
-"""Handles one API. Each part of the broker brings its rows: ``handlers() -> dict[Api, Handler]``."""
+"""The handler of one API. Each component of the broker provides ``handlers() -> dict[Api, Handler]``."""

@@ -1,6 +1,7 @@
-"""Connections that log in before they are used: SaslHandshake and SaslAuthenticate from the client's side, with PLAIN and SCRAM.
+"""The client side of SaslHandshake and SaslAuthenticate, with PLAIN and SCRAM (Kafka's ``SaslClientAuthenticator``).
 
-Nodes reach one another through it where a listener of theirs asks who comes. What follows may be Kafka's requests or anything else.
+Nodes use it to connect to each other's SASL listeners. After authentication, the connection may carry Kafka requests or
+any other protocol.
 """
 
 import hmac
@@ -20,12 +21,17 @@ log = getLogger(__name__)
 
 _RESPONSE_MAX_BYTES: Final = 1 << 20
 _MIN_TIMEOUT: Final = 3_000 * MILLISECOND
-"""At least so long a login may take: there is a connection by then, and a busy server needs time to compute."""
+"""The minimum timeout for authentication. The server has accepted the connection, but may be busy and slow to
+compute.
+"""
 _VERSIONS: Final = {Api.SASL_HANDSHAKE: 1, Api.SASL_AUTHENTICATE: 2}
 
 
 ClientExchange = Generator[bytes, bytes, None]
-"""Gives what is to be said and gets the answer to it. Raises PermissionError for a server that does not know the password itself."""
+"""A generator that yields the client's SASL messages and receives the server's responses.
+
+It raises PermissionError if the server cannot prove that it knows the password.
+"""
 
 
 def client_exchange(login: Login, nonce: str) -> ClientExchange:
@@ -37,7 +43,7 @@ def _plain(login: Login) -> ClientExchange:
 
 
 def _scram(login: Login, hash_name: str, nonce: str) -> ClientExchange:
-    """RFC 5802."""
+    """Run the client side of SCRAM (RFC 5802)."""
     user = login.user.replace("=", "=3D").replace(",", "=2C")
     bare = f"n={user},r={nonce}"
     challenge = (yield f"n,,{bare}".encode()).decode("utf-8", "replace")
@@ -46,23 +52,23 @@ def _scram(login: Login, hash_name: str, nonce: str) -> ClientExchange:
         salt, iterations = b64decode(fields["s"], validate=True), int(fields["i"])
         combined_nonce = fields["r"]
     except (KeyError, ValueError):
-        raise PermissionError(f"an answer that is not SCRAM's: {challenge[:100]!r}") from None
+        raise PermissionError(f"SCRAM: invalid server-first message: {challenge[:100]!r}") from None
     if not combined_nonce.startswith(nonce) or iterations < 1:
-        raise PermissionError("an answer to somebody else")
+        raise PermissionError("SCRAM: the server nonce does not start with the client nonce, or iterations is below 1")
     salted = pbkdf2_hmac(hash_name, login.password.encode(), salt, iterations)
     key = hmac.digest(salted, b"Client Key", hash_name)
     final = f"c=biws,r={combined_nonce}"
-    said = f"{bare},{challenge},{final}".encode()
-    signature = hmac.digest(new(hash_name, key).digest(), said, hash_name)
+    auth_message = f"{bare},{challenge},{final}".encode()
+    signature = hmac.digest(new(hash_name, key).digest(), auth_message, hash_name)
     proof = bytes(mine ^ theirs for mine, theirs in zip(key, signature, strict=True))
     server_final = yield f"{final},p={b64encode(proof).decode()}".encode()
-    expected = hmac.digest(hmac.digest(salted, b"Server Key", hash_name), said, hash_name)
+    expected = hmac.digest(hmac.digest(salted, b"Server Key", hash_name), auth_message, hash_name)
     if server_final != b"v=" + b64encode(expected):
-        raise PermissionError("the server does not know the password")
+        raise PermissionError("SCRAM: invalid server signature; the server does not know the password")
 
 
 class SaslClientEnvironment:
-    """Implements runtime.environment.Environment: as ``env``, but its connections are logged in when their handlers hear of them."""
+    """An ``Environment`` like ``env`` whose outgoing connections authenticate before their handlers see them."""
 
     def __init__(self, env: Environment, login: Login) -> None:
         self.random = env.random
@@ -86,13 +92,15 @@ class SaslClientEnvironment:
 
 
 class _SaslClientAuthenticator:
-    """One connection. Implements runtime.environment.Handler."""
+    """A ``Handler`` that authenticates one connection, and then passes its events to ``handler``."""
 
-    def __init__(self, env: Environment, handler: Handler, login: Login, said: ClientExchange, timeout_ms: int) -> None:
+    def __init__(
+        self, env: Environment, handler: Handler, login: Login, exchange: ClientExchange, timeout_ms: int
+    ) -> None:
         self._env = env
         self._handler = handler
         self._login = login
-        self._exchange = said
+        self._exchange = exchange
         self._timeout = max(timeout_ms * MILLISECOND, _MIN_TIMEOUT)
         self._frames = FrameReader(_RESPONSE_MAX_BYTES)
         self._pending_api = Api.SASL_HANDSHAKE
@@ -111,7 +119,7 @@ class _SaslClientAuthenticator:
         self._connection.write(encode_request(api, _VERSIONS[api], 0, "", message))
 
     def received(self, data: bytes) -> None:
-        """Raises RemoteProtocolError."""
+        """Advance the authentication, or pass the data on once it has succeeded. Raises RemoteProtocolError."""
         if self._authenticated:
             self._handler.received(data)
             return
@@ -129,17 +137,17 @@ class _SaslClientAuthenticator:
 
     def _handle_response(self, response: Message) -> None:
         if response["error_code"]:
-            known = f"it knows {', '.join(response.get('mechanisms') or ['no mechanism'])}"
+            known = f"the server supports {', '.join(response.get('mechanisms') or ['no mechanism'])}"
             raise PermissionError(response.get("error_message") or f"{self._login.mechanism} is not accepted, {known}")
         try:
             if self._pending_api == Api.SASL_HANDSHAKE:
-                said = next(self._exchange)
+                token = next(self._exchange)
             else:
-                said = self._exchange.send(bytes(response["auth_bytes"]))
+                token = self._exchange.send(bytes(response["auth_bytes"]))
         except StopIteration:
             self._complete()
         else:
-            self._send(Api.SASL_AUTHENTICATE, {"auth_bytes": said})
+            self._send(Api.SASL_AUTHENTICATE, {"auth_bytes": token})
 
     def _complete(self) -> None:
         assert self._connection is not None

@@ -1,6 +1,8 @@
-"""Who a client is: SaslHandshake and SaslAuthenticate, with PLAIN (RFC 4616), SCRAM (RFC 5802) and OAUTHBEARER (RFC 7628).
+"""The server side of SaslHandshake (versions 0 and 1) and SaslAuthenticate (versions 0 to 2).
 
-On a listener that asks for it, a client may do nothing else before it has proved who it is. SCRAM's credentials are in the metadata; PLAIN's passwords are in the configuration file.
+The mechanisms are PLAIN (RFC 4616), SCRAM (RFC 5802) and OAUTHBEARER (RFC 7628). On a SASL listener, a client may send
+only these requests and ApiVersions until it has authenticated. SCRAM credentials are in the metadata, and PLAIN
+passwords are in the configuration file.
 """
 
 import hashlib
@@ -25,18 +27,23 @@ log = getLogger(__name__)
 _ALLOWED_UNAUTHENTICATED: Final = frozenset((Api.API_VERSIONS, Api.SASL_HANDSHAKE, Api.SASL_AUTHENTICATE))
 _SCRAM: Final = {"SCRAM-SHA-256": (1, "sha256"), "SCRAM-SHA-512": (2, "sha512")}
 _BEARER_INITIAL_RESPONSE: Final = re.compile(r"n,(?:a=([^,\x01]+))?,\x01((?:[A-Za-z]+=[!-~ \t\r\n]+\x01)*)\x01")
-"""What a client says first with a token: for whom it speaks, and fields."""
+"""The client's initial OAUTHBEARER response: the authorization id, and key-value pairs."""
 _TOKEN: Final = re.compile(r"bearer +([-_.A-Za-z0-9]+)", re.IGNORECASE | re.ASCII)
 
 ServerExchange = Generator[bytes, bytes, tuple[str, bytes]]
-"""Gets what the client sends and gives what it is told; returns the user's name and the last word. Raises PermissionError."""
+"""A generator that receives the client's SASL messages and yields the server's challenges.
+
+It returns the user name and the server's final message, or raises PermissionError.
+"""
 
 
 class SaslServerAuthenticator:
+    """The SASL state of all connections (Kafka's ``SaslServerAuthenticator``)."""
+
     def __init__(
         self, env: Environment, config: ServerConfig, listeners: Iterable[Listener], image: MetadataImage
     ) -> None:
-        """Raises ConfigError."""
+        """Read the settings of each SASL listener. Raises ConfigError."""
         self._env = env
         self._image = image
         self._listeners = {
@@ -47,10 +54,10 @@ class SaslServerAuthenticator:
             for listener in listeners
             if listener.protocol.startswith("SASL")
         }
-        """Of those that ask who a client is: the mechanisms, and the passwords for PLAIN."""
+        """The enabled mechanisms and the PLAIN passwords of each SASL listener."""
         most: int = config.get("socket.request.max.bytes")
         self.max_bytes = {name: min(config.security.login_max_bytes(name), most) for name in self._listeners}
-        """Of a request before the login, by listener."""
+        """The request size limit before authentication, by listener."""
         self._validators = {
             name: config.security.token_validator(name)
             for name, (mechanisms, _) in self._listeners.items()
@@ -63,7 +70,7 @@ class SaslServerAuthenticator:
         return {Api.SASL_HANDSHAKE: self._handshake, Api.SASL_AUTHENTICATE: self._authenticate}
 
     def check(self, request: Request) -> None:
-        """Raises RemoteProtocolError if the client has to say first who it is."""
+        """Raise RemoteProtocolError if the client must authenticate before it sends this request."""
         if (
             request.listener in self._listeners
             and request.header.api not in _ALLOWED_UNAUTHENTICATED
@@ -72,7 +79,7 @@ class SaslServerAuthenticator:
             raise RemoteProtocolError(f"{request.header.api.name} before authentication")
 
     def is_authenticated(self, connection: RequestChannel) -> bool:
-        """Whether that client has proved who it is."""
+        """Return whether the client has completed SASL authentication."""
         return connection in self._authenticated
 
     def _handshake(self, request: Request) -> None:
@@ -129,7 +136,7 @@ class SaslServerAuthenticator:
         number, hash_name = _SCRAM[mechanism]
         failed = _failed(mechanism)
         first = (yield b"").decode("utf-8", "replace")
-        # who is spoken for, after the flag for channel binding, is the client itself
+        # The authorization id after the channel binding flag is ignored: a client always acts as itself.
         flag, _, bare = first.split(",", 2) if first.count(",") > 1 else ("", "", "")
         fields = _fields(bare.split(","))
         user = fields.get("n", "").replace("=2C", ",").replace("=3D", "=")
@@ -162,12 +169,13 @@ class SaslServerAuthenticator:
             log.warning("a client's token is refused: %.200s", error)
             scope = f', "scope":"{error.scope}"' if error.scope else ""
             why = f'{{"status":"{error.status}"{scope}}}'
-            # the client says that it has heard that, and is told once more
+            # The client acknowledges this error challenge, and then gets the same error as the final response.
             yield why.encode()
             raise PermissionError(why) from None
         if first[1] not in (None, user):
             raise PermissionError(
-                f"Authentication failed: Client requested an authorization id ({first[1]}) that is different from the token's principal name ({user})"
+                f"Authentication failed: Client requested an authorization id ({first[1]}) "
+                f"that is different from the token's principal name ({user})"
             )
         return user, b""
 

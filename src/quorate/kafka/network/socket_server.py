@@ -1,10 +1,12 @@
-"""One client's connection: requests in, their answers out in the same order.
+"""The server side of client connections (Kafka's ``SocketServer``). Responses are sent in request order.
 
-Like Kafka's broker, ours runs the next request of a connection when the one before it is answered, so that a client reads what it has written before. Produce
-requests are the exception: they are appended in their order anyway, and need not wait for one another's replicas.
+As in Kafka, a connection runs its next request only after the previous one has its response, so that a client reads its
+own writes. Produce requests are the exception: they are appended in order anyway, so one need not wait until the
+previous one is replicated.
 
-Nothing is read from a client whose requests wait, or that does not take its answers. So a connection holds at most one read's worth of requests beyond the one that
-is incomplete, and that one is as large as ``socket.request.max.bytes`` allows; memory is taken as its bytes come. ``SocketServer.hold`` limits the sum over all connections.
+Nothing is read from a client that has queued requests or does not read its responses. A connection therefore buffers at
+most one read of requests, plus one incomplete request of up to ``socket.request.max.bytes``. Memory is allocated as
+bytes arrive. ``SocketServer.track_buffered`` limits the total over all connections.
 """
 
 from collections import deque
@@ -28,18 +30,18 @@ log = getLogger(__name__)
 
 _PRODUCE = Api.PRODUCE.to_bytes(2)
 IN_FLIGHT_MAX = 64
-"""Produce requests of one connection that may wait for replicas at the same time."""
+"""The maximum number of Produce requests of one connection that wait for replication at the same time."""
 _BUFFERED_MAX = 512 << 20
-"""Bytes of all incomplete requests, unless ``queued.max.request.bytes`` is positive."""
+"""The limit on the total bytes of incomplete requests, unless ``queued.max.request.bytes`` is positive."""
 STALL_TIMEOUT = 60_000 * MILLISECOND
-"""For so long an incomplete request may bring nothing new, and a client may take nothing of its answers."""
+"""A client is disconnected if an incomplete request, or the sending of a response, makes no progress for this long."""
 _IDLE_CHECK_INTERVAL = 10_000 * MILLISECOND
 _REBALANCE_TIMEOUT = 300_000 * MILLISECOND
-"""The default of max.poll.interval.ms: JoinGroup and SyncGroup may wait that long for other members."""
+"""The default of ``max.poll.interval.ms``. JoinGroup and SyncGroup may wait this long for other members."""
 
 
 class ClientConnection:
-    """A runtime.environment.Handler."""
+    """One client's connection. It implements ``common.environment.Handler`` and ``RequestChannel``."""
 
     __slots__ = (
         "_busy",
@@ -66,34 +68,34 @@ class ClientConnection:
         self._server = server
         self.listener = listener
         self.principal = ANONYMOUS
-        """Who the client is, as far as it has shown."""
+        """The client's authenticated identity."""
         self.host = ""
         self.client_software = ("", "")
-        """Name and version, as ApiVersions told them."""
+        """The software name and version from the client's ApiVersions request."""
         self.last_active_at = 0
-        """When bytes came last, or an answer left."""
+        """The time at which bytes last arrived or a response was last sent, in nanoseconds."""
         self.close_callbacks: dict[Callable[[], None], None] = {}
-        """Called when the client has left."""
+        """The callbacks to call when the connection closes."""
         self.unsent = 0
-        """Bytes that the client had not taken when it was last looked at."""
+        """The bytes that were queued for sending at the last idle check."""
         self._connection: Connection | None = None
         self._frames = FrameReader(server.login_max_bytes.get(listener, server.request_max_bytes))
-        """Requests that have not been run."""
+        """The requests that have not been run yet."""
         self._in_flight: deque[Request] = deque()
-        """Requests under way, the oldest first."""
+        """The running requests, oldest first."""
         self._producing = False
-        """All requests under way are Produce requests."""
+        """Whether all requests in flight are Produce requests."""
         self._deferred: Callable[[], None] | None = None
         """The deferred work of the last request."""
         self._busy = False
         self._scheduled = False
         self._reading = True
         self._write_paused = False
-        """The client does not take its answers."""
+        """Whether the send buffer is full because the client does not read its responses."""
         self._muted_until = 0
-        """Until then no request is run, because the client is over its quota."""
+        """No request runs before this time, because the client has exceeded its quota. 0 if it is not throttled."""
 
-    # ---- the stream
+    # ---- connection events
 
     def connected(self, connection: Connection) -> None:
         self._connection = connection
@@ -106,7 +108,7 @@ class ClientConnection:
             connection.abort()
 
     def received(self, data: bytes) -> None:
-        """Raises RemoteProtocolError."""
+        """Buffer the bytes and run the complete requests. Raises RemoteProtocolError."""
         self.last_active_at = self._server.env.now()
         self._frames.add(data)
         self._server.track_buffered(self, self._frames.buffered_bytes)
@@ -138,7 +140,7 @@ class ClientConnection:
         self.close_callbacks.clear()
 
     def close(self) -> None:
-        """Requests that the client has sent ahead are not run."""
+        """Close the connection. Pipelined requests that have not started are dropped."""
         self._frames.clear()
         if self._connection is not None:
             self._connection.close()
@@ -149,6 +151,7 @@ class ClientConnection:
             self._connection.abort()
 
     def set_authenticated(self, principal: str) -> None:
+        """Record the client's principal after SASL, and raise the request size limit to its normal value."""
         self.principal = principal
         self._frames.max_bytes = self._server.request_max_bytes
 
@@ -162,7 +165,7 @@ class ClientConnection:
 
     @property
     def has_pending_requests(self) -> bool:
-        """The client waits for an answer."""
+        """Whether the client is waiting for a response."""
         return bool(self._in_flight)
 
     @property
@@ -171,17 +174,17 @@ class ClientConnection:
 
     @property
     def incomplete(self) -> bool:
-        """A request has come in part."""
+        """Whether a request has been partly received."""
         return self._reading and self._frames.incomplete
 
     def queued(self) -> int:
-        """Bytes of answers that the network has not taken."""
+        """Return the bytes of responses that are not sent yet."""
         return 0 if self._connection is None else self._connection.queued()
 
     # ---- requests
 
     def _resume(self) -> None:
-        """As ``received``, but called by no connection that would end with an error."""
+        """Process requests from a loop callback. Unlike in ``received``, no caller closes the connection on errors."""
         self._scheduled = False
         try:
             self._process_requests()
@@ -189,27 +192,31 @@ class ClientConnection:
             log.warning("client %s on %s is dropped: %s", self.host, self.listener, error)
             self.abort()
         except Exception:
-            log.exception("client %s on %s is dropped: its request failed here", self.host, self.listener)
+            log.exception("client %s on %s is dropped: internal error in its request", self.host, self.listener)
             self.abort()
 
     def schedule(self) -> None:
+        """Process the queued requests in the next iteration of the event loop."""
         if not self._scheduled:
             self._scheduled = True
             self._server.env.call_soon(self._resume)
 
     def defer(self, deferred: Callable[[], None]) -> None:
-        """The running request has taken long. ``deferred`` is called in a later turn of the loop, before the next request, unless the connection ends."""
+        """Let a long-running request continue in a later iteration of the event loop.
+
+        ``deferred`` is called before the next request runs, unless the connection closes first.
+        """
         self._deferred = deferred
         self._yield_to_loop()
 
     def _yield_to_loop(self) -> None:
-        """Many requests came at once, of this client or of others: go on in one of the next turns of the loop."""
+        """Continue in a later iteration of the event loop, because this or other clients sent many requests at once."""
         self._scheduled = True
         self._set_reading(False)
         self._server.arrivals.wait(self._resume)
 
     def _process_requests(self) -> None:
-        """Run the requests that are there, as far as nothing is in the way."""
+        """Run the queued requests until one of them has to wait."""
         if not self._server.serving:
             self._set_reading(False)
             return
@@ -247,7 +254,7 @@ class ClientConnection:
                 try:
                     header, body = read_header(frame)
                 except UnsupportedVersionError as error:
-                    # the dispatcher knows what to do: clients begin with the newest ApiVersions they have
+                    # The dispatcher handles this: clients start with the newest ApiVersions that they know.
                     header, body = error.header, len(frame)
                 request = Request(self, header, frame, body, {})
                 waiting.append(request)
@@ -262,7 +269,7 @@ class ClientConnection:
         self._set_reading(not (frames or self._write_paused or self._muted_until or self._deferred))
 
     def response_ready(self, request: Request) -> None:
-        """``request.reply`` is there; it leaves when its turn comes."""
+        """Send the response to ``request`` as soon as the responses to all earlier requests are sent."""
         waiting = self._in_flight
         if not waiting or waiting[0] is not request:
             return
@@ -285,10 +292,12 @@ class ClientConnection:
                         else:
                             connection.send_file(part.file, part.position, part.length)
                 except Exception:
-                    log.exception("client %s on %s is dropped: a response was sent in part", self.host, self.listener)
+                    log.exception(
+                        "client %s on %s is dropped: a response was only partly sent", self.host, self.listener
+                    )
                     self.abort()
                     connection = None
-            request.response_parts = ()  # its parts keep files open, also deleted ones
+            request.response_parts = ()  # the parts keep files open, even deleted ones
         if not waiting:
             self.last_active_at = now
         if self._frames.complete and not self._busy:
@@ -302,7 +311,7 @@ class ClientConnection:
     # ---- quotas
 
     def mute(self, duration: int) -> None:
-        """Run no more requests for so many nanoseconds: the client is over its quota."""
+        """Throttle the client: run no further request for ``duration`` nanoseconds."""
         env = self._server.env
         until = env.now() + duration
         if until > self._muted_until:
@@ -320,32 +329,35 @@ class ClientConnection:
 
 
 class SocketServer:
-    """``run`` carries out a request. Listeners are opened by the node, with ``accept``."""
+    """All client connections of a node, with their limits and idle timeouts.
+
+    ``run`` executes a request. The node opens the listeners, and passes them the result of ``accept``.
+    """
 
     def __init__(self, env: Environment, config: ServerConfig, run: Callable[[Request], None]) -> None:
         self.env = env
         self.run = run
         self.arrivals = TimeSlicer(env)
         self.serving = True
-        """Whether requests are run. A broker that has just started lets them wait until it can answer them."""
+        """Whether requests are run. A broker that has just started holds them until it can serve them."""
         self.authorizer: Authorizer | None = None
-        """Says what clients may do; without one, all may do everything."""
+        """The authorizer for requests. Without one, every request is allowed."""
         self.principals = SslPrincipalMapper()
         self.request_max_bytes: int = config.get("socket.request.max.bytes")
         self.login_max_bytes: dict[str, int] = {}
-        """The same until a client has logged in, by the listeners that ask for a login."""
+        """The request size limit before authentication, for each SASL listener."""
         queued: int = config.get("queued.max.request.bytes")
         self._max_buffered = max(queued if queued > 0 else _BUFFERED_MAX, self.request_max_bytes)
         self._buffered_by_client: dict[ClientConnection, int] = {}
-        """Bytes of each incomplete request; ``_held`` is their sum."""
+        """The bytes of each client's incomplete request. ``_buffered`` is their sum."""
         self._buffered = 0
         self._max_idle: int = config.get("connections.max.idle.ms") * MILLISECOND
         self._max_connections: int = config.get("max.connections")
         self._max_per_ip: int = config.get("max.connections.per.ip")
         self.times: dict[int, RequestTimes] = {}
-        """By kind of request."""
+        """The request latencies, by ``Request.kind``."""
         self.accepted: dict[str, int] = {}
-        """How many connections there ever were, by listener."""
+        """The total number of accepted connections, by listener."""
         self._clients: dict[ClientConnection, None] = {}
         self._by_ip: dict[str, int] = {}
         self._timer: Timer | None = env.call_at(env.now() + _IDLE_CHECK_INTERVAL, self._close_idle)
@@ -357,7 +369,7 @@ class SocketServer:
         )
 
     def _fail_stalled(self, request: Request) -> None:
-        """Fail a request that has waited since an internal error, once it cannot be waiting for a good reason."""
+        """Fail a request that has been pending since an internal error, once no legitimate wait can explain it."""
         if request.force_complete is not None and not request.responded:
             request.force_complete()
         due = request.received_at + _REBALANCE_TIMEOUT if request.header.api in (Api.JOIN_GROUP, Api.SYNC_GROUP) else 0
@@ -367,10 +379,11 @@ class SocketServer:
             request.fail(ErrorCode.REQUEST_TIMED_OUT)
 
     def accept(self, listener: str) -> Callable[[], ClientConnection]:
-        """What ``Environment.listen`` calls for each connection on that listener."""
+        """Return the handler factory that ``Environment.listen`` needs for a listener."""
         return lambda: ClientConnection(self, listener)
 
     def serve(self) -> None:
+        """Start to run requests, including those that were held."""
         if not self.serving:
             self.serving = True
             for client in self._clients:
@@ -380,14 +393,14 @@ class SocketServer:
         return len(self._clients)
 
     def open(self) -> dict[str, int]:
-        """Connections by listener, of those that ever had one."""
+        """Return the number of open connections for each listener that has ever had one."""
         found = dict.fromkeys(self.accepted, 0)
         for client in self._clients:
             found[client.listener] += 1
         return found
 
     def admit(self, client: ClientConnection) -> str:
-        """Why it is refused, or ""."""
+        """Register a new connection. Return the reason if it is rejected, or an empty string."""
         if len(self._clients) >= self._max_connections:
             return f"max.connections is {self._max_connections}"
         count = self._by_ip.get(client.host, 0)
@@ -399,9 +412,10 @@ class SocketServer:
         return ""
 
     def track_buffered(self, client: ClientConnection, size: int) -> None:
-        """The client's incomplete request has ``size`` bytes now. Beyond the limit, the client with the largest one is dropped.
+        """Record that the client's incomplete request now has ``size`` bytes.
 
-        To stop reading instead would let a few clients that never finish their requests block all others.
+        If the total exceeds the limit, the client with the largest incomplete request is disconnected. Pausing reads
+        instead would let a few clients that never finish their requests block all others.
         """
         holding = self._buffered_by_client
         self._buffered += size - holding.pop(client, 0)
@@ -410,7 +424,8 @@ class SocketServer:
         if self._buffered > self._max_buffered:
             largest = max(holding, key=holding.__getitem__)
             log.warning(
-                "client %s on %s is dropped: incomplete requests have %d bytes, expected at most %d (queued.max.request.bytes)",
+                "client %s on %s is dropped: incomplete requests have %d bytes, "
+                "expected at most %d (queued.max.request.bytes)",
                 largest.host,
                 largest.listener,
                 self._buffered,
@@ -431,7 +446,7 @@ class SocketServer:
             del self._by_ip[client.host]
 
     def _close_idle(self) -> None:
-        """Drop clients that are late. One look at all of them is cheaper than a timer for each."""
+        """Disconnect idle and stalled clients. One periodic scan is cheaper than a timer for each client."""
         now = self.env.now()
         for client in list(self._clients):
             unsent, before = client.queued(), client.unsent

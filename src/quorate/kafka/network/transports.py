@@ -1,4 +1,4 @@
-"""Through which environments a node is reached, and reaches others: with TLS and logins where its listeners say so."""
+"""The environments in which a node listens and connects, with TLS and SASL as its listeners require."""
 
 from quorate.common.environment import Environment
 from quorate.kafka.config.server import Listener, ServerConfig
@@ -6,7 +6,10 @@ from quorate.kafka.network.sasl_client import SaslClientEnvironment
 
 
 class Transports:
-    """Everything without TLS. ``brokers`` connects to other brokers; ``controllers`` to controllers, which also listen with it."""
+    """The plaintext transports of a node. A subclass adds TLS.
+
+    ``brokers`` connects to other brokers. ``controllers`` connects to controllers, which also listen with it.
+    """
 
     def __init__(self, env: Environment) -> None:
         self.env = env
@@ -14,7 +17,7 @@ class Transports:
         self.controllers = env
 
     def enable_sasl(self, config: ServerConfig) -> None:
-        """Have this node log in where others ask for it. Raises ConfigError."""
+        """Authenticate outgoing connections to listeners that require SASL. Raises ConfigError."""
         brokers, controllers = config.logins()
         if brokers is not None:
             self.brokers = SaslClientEnvironment(self.brokers, brokers)
@@ -22,8 +25,8 @@ class Transports:
             self.controllers = SaslClientEnvironment(self.controllers, controllers)
 
     def listener(self, listener: Listener) -> Environment:
-        """In which that listener, which is for clients, is opened."""
+        """Return the environment in which a client listener is opened."""
         return self.env
 
     def close(self) -> None:
-        """No certificate has to be followed any more."""
+        """Stop watching certificates for changes. There are none without TLS."""

@@ -1,7 +1,8 @@
-"""Kafka's protocol: bytes to typed values and back, without state.
+"""Kafka's wire protocol: stateless encoding and decoding.
 
-``apis`` and ``errors`` are the two tables of numbers. ``messages`` turns whole requests, responses and records into dicts and back, following the tables in ``schemas``.
-``produce`` and ``fetch`` do the same by hand for the two requests that carry records. ``batches`` reads and builds what these carry, ``compression`` opens it.
+``apis`` and ``errors`` hold the API keys and error codes. ``messages`` converts requests, responses and records to and
+from dicts, using the tables in ``schemas``. ``produce`` and ``fetch`` are hand-written codecs for the two APIs that
+carry records. ``batches`` reads and builds record batches, and ``compression`` has their codecs.
 """
 
 from quorate.kafka.protocol.apis import Api

@@ -1,10 +1,10 @@
-"""Kafka's requests: their keys, the versions that Kafka 4.4 knows, and from which one on each is encoded flexibly."""
+"""Kafka's API keys, with the versions that Kafka 4.4 supports (``ApiKeys``)."""
 
 from enum import IntEnum
 
 
 class Api(IntEnum):
-    """The ``api_key`` of a request's header."""
+    """The ``api_key`` of a request header."""
 
     PRODUCE = 0
     FETCH = 1
@@ -195,6 +195,8 @@ VERSIONS: dict[Api, tuple[int, int, int]] = {
     Api.STREAMS_GROUP_TOPOLOGY_DESCRIPTION_UPDATE: (0, 0, 0),
     Api.UNREGISTER_CONTROLLER: (0, 0, 0),
 }
-"""The oldest and the newest version that can be decoded and encoded, and the first flexible one (compact lengths and tagged fields, KIP-482).
+"""For each API: the oldest and newest version that can be encoded and decoded, and the first flexible version.
 
-What a broker advertises is its own choice among these (``broker``)."""
+Flexible versions have compact lengths and tagged fields (KIP-482). ``network.dispatch`` chooses which of the versions a
+node advertises.
+"""

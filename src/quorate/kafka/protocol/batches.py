@@ -1,7 +1,8 @@
-"""Record batches (magic 2), the form in which records travel and lie on disk.
+"""Record batches (magic 2), the format of records on the wire and on disk (Kafka's ``DefaultRecordBatch``).
 
-A batch is a header of 61 bytes and its records, compressed or not. The CRC-32C covers everything from the attributes on, so a broker may set the base offset and the leader
-epoch in place. Only :func:`records` and ``log.validation`` look inside.
+A batch is a 61-byte header followed by its records, which may be compressed. The CRC-32C covers everything from the
+attributes on, so a broker can set the base offset and the leader epoch in place. Only :func:`records` and
+``log.validation`` parse the records.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -16,14 +17,14 @@ from quorate.kafka.protocol.varints import Data, pack_varint, read_varint
 HEADER = Struct(">qiibIhiqqqhii")
 HEADER_SIZE = 61
 LOG_FIELDS = Struct(">qii")
-"""Base offset, length after this field's end, leader epoch."""
+"""The first fields of the header: the base offset, the length of the rest of the batch, and the leader epoch."""
 PREFIX = Struct(">qiibIhi")
 """The header up to the last offset delta."""
 _LENGTH = Struct(">i")
 _UNCHECKED = Struct(">qiibI")
 _CHECKED = Struct(">hiqqqhii")
 LENGTH_END = 12
-"""The length counts what follows it."""
+"""The position after the length field. The length counts the bytes from there on."""
 CRC_FROM = 21
 MAGIC_AT = 16
 
@@ -32,17 +33,17 @@ LOG_APPEND_TIME = 8
 TRANSACTIONAL = 16
 CONTROL = 32
 DELETE_HORIZON = 64
-"""Bits of the attributes."""
+"""The bits of the attributes field."""
 
 NO_PRODUCER = -1
 NO_TIMESTAMP = -1
 
 ITEMS_MAX = 500_000
-"""Records and headers that a compressed batch may open to. Each takes time to read, and almost no room in the batch."""
+"""The maximum number of records and headers in a compressed batch. Each costs time to read, but almost no space."""
 
 
 class BatchHeader:
-    """A batch's header. ``size``: bytes of the whole batch, header included."""
+    """The header of a record batch. ``size`` is the length of the whole batch in bytes, including the header."""
 
     __slots__ = (
         "attributes",
@@ -97,7 +98,7 @@ class BatchHeader:
 
     @property
     def last_sequence(self) -> int:
-        """Sequence numbers wrap to 0 after 2**31 - 1; -1 without a producer id."""
+        """The last sequence number, or -1 without a producer id. Sequence numbers wrap to 0 after 2**31 - 1."""
         if self.base_sequence < 0:
             return -1
         return (self.base_sequence + self.last_offset_delta) & 0x7FFFFFFF
@@ -120,7 +121,11 @@ class BatchHeader:
 
 
 class Record:
-    """``headers``: pairs in their order; a name may come twice. ``offset`` (-1: the next one) and ``timestamp`` (milliseconds) are absolute."""
+    """One record.
+
+    ``headers`` is an ordered list of pairs, in which a name may repeat. ``offset`` and ``timestamp`` (milliseconds) are
+    absolute. An offset of -1 means the offset after the previous record.
+    """
 
     __slots__ = ("headers", "key", "offset", "timestamp", "value")
 
@@ -140,9 +145,10 @@ class Record:
 
 
 def read_batch(data: Data, at: int = 0) -> BatchHeader:
-    """The header of the batch at ``at``; the batch ends within ``data``. Its CRC is not checked.
+    """Return the header of the batch at ``at``, which must end within ``data``. The CRC is not checked.
 
-    Raises KafkaError CORRUPT_MESSAGE: cut short, impossible length, or another magic than 2.
+    Raises:
+        KafkaError: CORRUPT_MESSAGE if the batch is truncated, its length is invalid, or its magic is not 2.
     """
     left = len(data) - at
     if left < HEADER_SIZE:
@@ -163,15 +169,15 @@ def read_batch(data: Data, at: int = 0) -> BatchHeader:
 
 
 def check_crc(data: Data, at: int, batch: BatchHeader) -> None:
-    """Raises KafkaError CORRUPT_MESSAGE unless the bytes of the batch at ``at`` are those that its producer sent."""
+    """Raise KafkaError (CORRUPT_MESSAGE) if the batch at ``at`` fails its CRC."""
     if crc32c(memoryview(data)[at + CRC_FROM : at + batch.size]) != batch.crc:
         raise KafkaError(ErrorCode.CORRUPT_MESSAGE, f"batch at offset {batch.base_offset} fails its checksum")
 
 
 def batches(data: Data, at: int = 0) -> Iterator[tuple[int, BatchHeader]]:
-    """Where each whole batch begins, and its header; an incomplete one at the end is left out, as in an answer to Fetch.
+    """Yield the position and header of each complete batch.
 
-    Raises KafkaError CORRUPT_MESSAGE.
+    An incomplete batch at the end, as a Fetch response may have, is skipped. Raises KafkaError (CORRUPT_MESSAGE).
     """
     end = len(data)
     while end - at >= HEADER_SIZE:
@@ -184,21 +190,25 @@ def batches(data: Data, at: int = 0) -> Iterator[tuple[int, BatchHeader]]:
 
 
 def set_log_fields(data: bytearray | memoryview, at: int, base_offset: int, leader_epoch: int) -> None:
-    """Give the batch at ``at`` its place in the log. Its CRC does not cover what changes."""
+    """Set the base offset and leader epoch of the batch at ``at``. The CRC does not cover them."""
     (length,) = _LENGTH.unpack_from(data, at + 8)
     LOG_FIELDS.pack_into(data, at, base_offset, length, leader_epoch)
 
 
 def pack_log_fields(batch: BatchHeader, base_offset: int, leader_epoch: int) -> bytes:
-    """The first 16 bytes of the batch at that place in the log: the rest of a batch in read-only memory can be written as it is."""
+    """Return the batch's first 16 bytes with a new base offset and leader epoch.
+
+    The rest of a batch in read-only memory can then be written unchanged.
+    """
     return LOG_FIELDS.pack(base_offset, batch.size - LENGTH_END, leader_epoch)
 
 
 def records(data: Data, at: int, batch: BatchHeader, limit: int) -> Iterator[Record]:
-    """The records of the batch at ``at``. Compressed ones are opened, which gives ``limit`` bytes at most.
+    """Yield the records of the batch at ``at``, decompressing at most ``limit`` bytes.
 
-    Raises KafkaError: see ``compression.decompress`` and ``ITEMS_MAX``; CORRUPT_MESSAGE if a record is cut short, if there are more or fewer than the header says, or if their offsets
-    are outside the batch.
+    Raises:
+        KafkaError: CORRUPT_MESSAGE if a record is truncated, the record count differs from the header, or an offset
+            is outside the batch. For other codes, see ``compression.decompress`` and ``ITEMS_MAX``.
     """
     inside: Data = memoryview(data)[at + HEADER_SIZE : at + batch.size]
     inside = decompress(batch.codec, inside, limit)
@@ -261,7 +271,7 @@ def _read_headers(data: bytes, at: int, stop: int, count: int) -> tuple[list[tup
     for _ in range(count):
         name, at = _read_bytes(data, at, stop)
         value, at = _read_bytes(data, at, stop)
-        # Kafka stores names that are not UTF-8, so compaction must keep them byte for byte
+        # Kafka stores header names that are not UTF-8, so compaction must preserve their bytes.
         headers.append(((name or b"").decode(errors="surrogateescape"), value))
     return headers, at
 
@@ -295,10 +305,11 @@ def build(
     producer_epoch: int = -1,
     base_sequence: int = -1,
 ) -> bytes:
-    """One batch; ``attributes`` name its codec.
+    """Encode one batch. ``attributes`` selects the compression codec.
 
-    A record keeps its offset; one without (-1) follows the record before it. What is not given follows from the records: the base offset from the first one (else 0), the
-    last offset from the last one, the timestamps from all of them. Compaction gives both offsets, because a batch keeps its range when it loses records, even all of them.
+    A record keeps its offset. A record with offset -1 follows the previous one. Omitted arguments are derived from the
+    records: the base offset from the first one (or 0), the last offset from the last one, and the timestamps from all.
+    Compaction passes both offsets, because a batch keeps its offset range when it loses some or all records.
     """
     parts = []
     following = base_offset

@@ -1,7 +1,8 @@
-"""The bound on offsets that other brokers send (docs/decisions/0025).
+"""The upper bound on offsets received from other brokers (docs/decisions/0025).
 
-A log that took an offset near the greatest possible one could take no more records. The bound leaves half of all offsets free.
-It follows the clock, so that a log that was lied to up to the bound goes on from there. It is so high because a producer's batch may count 2**31 records.
+A log that accepted an offset near the maximum could not append any more records. The bound leaves half of all offsets
+free. It grows with the clock, so that a log that a faulty peer has pushed to the bound can continue from there. It is
+this high because one producer batch may claim 2**31 records.
 """
 
 from collections.abc import Callable
@@ -14,7 +15,10 @@ _PER_MILLISECOND: Final = 1 << 16
 
 
 def check_offset(what: str, offset: int, lowest: int, wall_ms: Callable[[], int]) -> None:
-    """Raises KafkaError INVALID_RECORD unless ``offset`` is from ``lowest`` to the bound. ``what`` names it in the text."""
+    """Raise KafkaError (INVALID_RECORD) unless ``offset`` is between ``lowest`` and the bound.
+
+    ``what`` names the offset in the error message.
+    """
     if lowest <= offset <= _LEAST:
         return
     highest = _LEAST + max(wall_ms(), 0) * _PER_MILLISECOND

@@ -1,6 +1,7 @@
-"""CRC-32C, which covers each record batch.
+"""CRC-32C, the checksum of record batches.
 
-The package ``crc32c`` looks up its own version when it is imported. That takes a broker's start 50 ms and 7 MB, more than all of its code. So only the compiled module in it is loaded.
+The ``crc32c`` package looks up its own version on import. That adds 50 ms and 7 MB to a broker's start, which is more
+than all of the broker's code needs. This module therefore loads only the package's compiled extension.
 """
 
 from importlib.machinery import PathFinder
@@ -12,7 +13,7 @@ from quorate.kafka.protocol.varints import Data
 
 class Checksum(Protocol):
     def __call__(self, data: Data, value: int = 0, /) -> int:
-        """``value``: the checksum of what comes before ``data``."""
+        """Return the checksum of ``data``, continuing from ``value``, the checksum of the preceding bytes."""
 
 
 def _load() -> Checksum:

@@ -1,9 +1,12 @@
-"""Makes an encoder and a decoder for one version of a message out of its table, as Python source that is compiled when it is first needed.
+"""The generator of encoders and decoders: it turns one version of a schema into Python source, compiled on first use.
 
-Straight code for one version costs half of what walking the table costs, and that much is worth it: answers about thousands of partitions are made here.
+Straight-line code for one version takes half the time of interpreting the schema. That matters for responses about
+thousands of partitions.
 
-A decoder reads ``count`` structures in a row and gives them with the position behind them. Reading beyond the end raises IndexError or struct.error, or leaves a position that is
-beyond it; :mod:`messages` turns both into a RemoteProtocolError. ``room`` holds how many more items and structures the message may have, so that a small frame cannot fill the memory.
+A decoder reads ``count`` consecutive structures, and returns them with the position after them. On truncated input it
+raises IndexError or struct.error, or returns a position past the end. :mod:`messages` turns both into a
+RemoteProtocolError. ``room`` holds the number of array items and structures that the message may still have, so that a
+small frame cannot exhaust the memory.
 """
 
 from collections.abc import Callable, Iterable
@@ -29,7 +32,7 @@ _FIXED: Final = {
     "uuid": "16s",
 }
 _NULL_STRUCTURE: Final = (255, 0)
-"""A byte before a structure that may be null tells whether it is; 1 if not. In a tagged field it is another one."""
+"""The marker byte of a null structure, in a normal and in a tagged field. A structure that is present has 1."""
 _NULL_READ: Final = ("> 127", "== 0")
 _I16: Final = Struct(">h")
 _I32: Final = Struct(">i")
@@ -44,7 +47,7 @@ def _refuse_local(what: str) -> None:
 
 
 def _check(message: dict[str, Any], name: str, version: int, known: frozenset[str], absent: dict[str, Any]) -> None:
-    """``message`` has a field that this version lacks, or that no version has."""
+    """Raise LocalProtocolError if ``message`` has an unknown field, or a non-default one that this version lacks."""
     for field in message.keys() - known:
         if field not in absent:
             raise LocalProtocolError(f"{name} has no field {field}")
@@ -53,7 +56,7 @@ def _check(message: dict[str, Any], name: str, version: int, known: frozenset[st
 
 
 class _Source:
-    """Lines of source, and the values that they use."""
+    """Generated source lines, and the global values that they refer to."""
 
     def __init__(self) -> None:
         self.lines: list[str] = []
@@ -81,7 +84,7 @@ class _Source:
         return name
 
     def function(self, head: str) -> "_Source":
-        """A function of its own, with the same values."""
+        """Start a new function that shares these global values."""
         inner = _Source()
         inner.values = self.values
         inner.add(head)
@@ -102,7 +105,7 @@ class _Compiler:
         self.functions = 0
 
     def present(self, fields: list[Field]) -> tuple[list[Field], list[Field]]:
-        """The fields of this version: those in order, and the tagged ones."""
+        """Return the untagged and the tagged fields of this version."""
         here = [field for field in fields if field.within(self.version)]
         return [field for field in here if field.tag < 0], [field for field in here if field.tag >= 0]
 
@@ -140,7 +143,7 @@ class _Compiler:
         return name
 
     def read_run(self, out: _Source, run: list[Field]) -> None:
-        """Neighbours of fixed sizes are read at once."""
+        """Read adjacent fixed-size fields with one call."""
         if run:
             struct = Struct(">" + "".join(_FIXED[field.type] for field in run))
             names = "".join(f"f_{field.name}, " for field in run)
@@ -148,7 +151,7 @@ class _Compiler:
             run.clear()
 
     def read_size(self, out: _Source, short: bool = False) -> None:
-        """A length or count into ``n``, negative for null."""
+        """Read a length or count into ``n``. It is negative for null."""
         if self.flexible:
             out.add(
                 "n = data[at] - 1", "at += 1", "if n > 126:", "    n, at = read_uvarint(data, at - 1)", "    n -= 1"
@@ -159,7 +162,7 @@ class _Compiler:
             out.add("n = i32(data, at)", "at += 4")
 
     def limit_string(self, out: _Source, field: Field) -> None:
-        """Only in requests: stored records must stay readable."""
+        """Limit the length of a string. This applies only to requests, because stored records must stay readable."""
         if field.type == "string" and self.flexible and self.schema.name.endswith("Request"):
             why = f"{self.schema.name} has {{n}} bytes in {field.name}, expected at most {STRING_MAX}"
             out.add(f"if n > {STRING_MAX}:", f"    refuse(f'{why}')")
@@ -289,7 +292,7 @@ class _Compiler:
         out.depth -= 1
 
     def write_value(self, out: _Source, field: Field) -> None:
-        """``v``, which is not None."""
+        """Write the variable ``v``, which is not None."""
         if field.type == "{}" and not field.array:
             if self.version >= field.null_from:
                 out.add("out.append(1)")
@@ -320,7 +323,7 @@ class _Compiler:
             out.depth -= 1
 
     def write_tags(self, out: _Source, tagged: list[Field]) -> None:
-        """Tagged fields that have their default are left out."""
+        """Write the tagged fields, omitting those that have their default value."""
         if not tagged:
             out.add("out.append(0)")
             return

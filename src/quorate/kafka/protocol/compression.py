@@ -1,6 +1,7 @@
-"""The codecs of record batches, for validation, compaction and searches by time.
+"""The compression codecs of record batches. Validation, compaction and timestamp searches use them.
 
-Snappy comes in two forms: snappy-java's stream (a head, then blocks, each a length and raw Snappy), which Java clients write, and one raw block, which others write.
+Snappy has two formats. Java clients write snappy-java's stream: a header, then blocks of a length and raw Snappy data.
+Other clients write one raw block.
 """
 
 from typing import Final
@@ -14,18 +15,18 @@ GZIP: Final = 1
 SNAPPY: Final = 2
 LZ4: Final = 3
 ZSTD: Final = 4
-"""Codecs, as the lowest bits of a batch's attributes name them."""
+"""The codec ids in the lowest bits of a batch's attributes."""
 
 NAMES: Final = ("none", "gzip", "snappy", "lz4", "zstd")
 
 _SNAPPY_MAGIC: Final = b"\x82SNAPPY\0"
 _SNAPPY_HEAD: Final = _SNAPPY_MAGIC + INT.pack(1) + INT.pack(1)
-"""The magic, the format's version, and the oldest one that readers must know."""
+"""The magic bytes, the format version, and the oldest compatible version."""
 _SNAPPY_BLOCK: Final = 32 << 10
 
 
 def compress(codec: int, data: Data) -> bytes:
-    """Raises KafkaError for an unknown codec."""
+    """Compress the records of a batch. Raises KafkaError for an unknown codec."""
     if codec == NONE:
         return bytes(data)
     import cramjam
@@ -39,7 +40,7 @@ def compress(codec: int, data: Data) -> bytes:
             parts += INT.pack(len(block)), block
         return b"".join(parts)
     if codec == LZ4:
-        # Java reads only blocks that do not depend on one another
+        # Java can only read independent blocks.
         frame = cramjam.lz4.Compressor(block_linked=False)
         frame.compress(data)
         return bytes(frame.finish())
@@ -49,9 +50,11 @@ def compress(codec: int, data: Data) -> bytes:
 
 
 def decompress(codec: int, data: Data, limit: int) -> bytes:
-    """At most ``limit`` bytes.
+    """Decompress the records of a batch to at most ``limit`` bytes.
 
-    Raises KafkaError: MESSAGE_TOO_LARGE if there are more, UNKNOWN_SERVER_ERROR (which is what Kafka answers) for an unknown codec or data that the codec cannot read.
+    Raises:
+        KafkaError: MESSAGE_TOO_LARGE if the limit is exceeded. UNKNOWN_SERVER_ERROR, as in Kafka, for an unknown
+            codec or invalid data.
     """
     if codec == NONE:
         return bytes(data)
@@ -69,7 +72,7 @@ def decompress(codec: int, data: Data, limit: int) -> bytes:
     except cramjam.OutputLimitExceededError:
         raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE, f"batch has more than {limit} bytes when decompressed") from None
     except cramjam.DecompressionError as error:
-        raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, f"batch is no {NAMES[codec]}: {error}") from None
+        raise KafkaError(ErrorCode.UNKNOWN_SERVER_ERROR, f"batch is not valid {NAMES[codec]}: {error}") from None
     raise _unknown(codec)
 
 

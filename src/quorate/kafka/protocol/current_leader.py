@@ -1,4 +1,4 @@
-"""Where a client should turn to: tagged fields in the answers of Produce and Fetch that name a partition's new leader and its address (KIP-951)."""
+"""The tagged fields of Produce and Fetch responses that name a partition's new leader and its address (KIP-951)."""
 
 from collections.abc import Sequence
 from struct import Struct
@@ -8,19 +8,19 @@ from quorate.errors import RemoteProtocolError
 from quorate.kafka.protocol.varints import pack_compact, pack_uvarint, read_uvarint
 
 NodeEndpoint = tuple[int, str, int, str | None]
-"""Id, host, port and rack of a broker that an answer names as a leader."""
+"""The id, host, port and rack of a broker that a response names as a leader."""
 
 _I32: Final = Struct(">i")
 _I32_I32: Final = Struct(">ii")
 
 
 def pack_leader(leader: tuple[int, int], tag: int) -> bytes:
-    """One tagged field with the leader's id and epoch."""
+    """Encode the tagged field with the leader's id and epoch."""
     return bytes((tag, 9)) + _I32_I32.pack(*leader) + b"\0"
 
 
 def pack_nodes(nodes: Sequence[NodeEndpoint], tag: int) -> bytes:
-    """A section of tagged fields with one, the addresses."""
+    """Encode a section of tagged fields whose only field is the node endpoints."""
     parts = [pack_uvarint(len(nodes) + 1)]
     for node, host, port, rack in nodes:
         parts += _I32.pack(node), pack_compact(host), _I32.pack(port), pack_compact(rack), b"\0"
@@ -29,7 +29,7 @@ def pack_nodes(nodes: Sequence[NodeEndpoint], tag: int) -> bytes:
 
 
 def read_tags(data: bytes, at: int) -> tuple[dict[int, tuple[int, int]], int]:
-    """Where the value of each tagged field begins and ends, and where the section ends. Raises RemoteProtocolError."""
+    """Return the start and end of each tagged field's value, and the end of the section. Raises RemoteProtocolError."""
     count, at = read_uvarint(data, at)
     tags = {}
     for _ in range(count):

@@ -1,6 +1,6 @@
-"""Kafka's error codes, and the error that carries one to a client.
+"""Kafka's error codes, and the exception that carries one to a client.
 
-Source: the protocol guide's table of error codes, as Kafka 4.4 has it.
+Source: the table of error codes in the protocol guide of Kafka 4.4.
 """
 
 from collections.abc import Sequence
@@ -154,23 +154,24 @@ class ErrorCode(IntEnum):
 
     @classmethod
     def _missing_(cls, value: object) -> "ErrorCode":
-        """Another node may be newer, or broken. Kafka reads a code that it does not know in the same way."""
-        log.warning("unknown error code %r in an answer, taken as UNKNOWN_SERVER_ERROR", value)
+        """Map an unknown code to UNKNOWN_SERVER_ERROR, as Kafka does. The other node may be newer, or faulty."""
+        log.warning("unknown error code %r in a response, treated as UNKNOWN_SERVER_ERROR", value)
         return cls.UNKNOWN_SERVER_ERROR
 
 
 INVALID_REQUEST_MESSAGE = (
-    "This most likely occurs because of a request being malformed by the client library or the message was sent to an incompatible broker."
-    " See the broker logs for more details."
+    "This most likely occurs because of a request being malformed by the client library"
+    " or the message was sent to an incompatible broker. See the broker logs for more details."
 )
-"""Kafka's text for INVALID_REQUEST where it has no better one."""
+"""Kafka's default message for INVALID_REQUEST."""
 
 
 class KafkaError(QuorateError):
-    """A request, or a part of one, that Kafka's protocol answers with an error code.
+    """The failure of a request, or of a part of one, that is reported with a Kafka error code.
 
-    ``message`` is the text for answers that have an ``error_message`` field; None leaves the explanation to the client, which knows a text for each code.
-    ``record_errors``: what is wrong with single records of a batch, as pairs of an index and a text, for Produce.
+    Attributes:
+        message: The text for responses with an ``error_message`` field. With None, the client uses its own text.
+        record_errors: For Produce, the errors of individual records, as pairs of an index in the batch and a text.
     """
 
     def __init__(

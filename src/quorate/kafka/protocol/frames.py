@@ -1,4 +1,4 @@
-"""Cuts a stream into frames: an int32 length, then so many bytes. Requests and responses travel alike."""
+"""The framing of requests and responses: an int32 length, followed by that many bytes."""
 
 from collections import deque
 from struct import Struct
@@ -9,9 +9,10 @@ _LENGTH = Struct(">i")
 
 
 class FrameReader:
-    """``whole``: frames that have come, without their lengths; the owner takes them from the left.
+    """A buffer that splits a byte stream into frames.
 
-    Memory is taken as bytes come, never for a length that was only announced. Every byte is copied once.
+    ``complete`` holds the received frames without their lengths. The owner pops them from the left. Memory is allocated
+    as bytes arrive, never for an announced length. Each byte is copied once.
     """
 
     __slots__ = ("_missing", "_pieces", "_size", "complete", "max_bytes")
@@ -19,24 +20,24 @@ class FrameReader:
     def __init__(self, max_bytes: int) -> None:
         self.max_bytes = max_bytes
         self._pieces: list[bytes | memoryview] = []
-        """Of the frame that is incomplete, or of its length."""
+        """The received parts of the incomplete frame, or of its length."""
         self._missing = 0
-        """Bytes of that frame that are to come; 0 while its length is not known."""
+        """The bytes of that frame that are still missing, or 0 while its length is unknown."""
         self._size = 0
         self.complete: deque[bytes] = deque()
 
     @property
     def incomplete(self) -> bool:
-        """A frame has come in part."""
+        """Whether a frame has been partly received."""
         return bool(self._missing or self._pieces)
 
     @property
     def buffered_bytes(self) -> int:
-        """Bytes that have come of the incomplete frame."""
+        """The bytes of the incomplete frame that have been received."""
         return self._size - self._missing if self._missing else 0
 
     def add(self, data: bytes) -> None:
-        """Raises RemoteProtocolError for a length that no frame has."""
+        """Add received bytes. Raises RemoteProtocolError for an invalid frame length."""
         at, end = 0, len(data)
         missing = self._missing
         if missing:

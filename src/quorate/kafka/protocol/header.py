@@ -1,8 +1,9 @@
-"""The headers in front of every request and response.
+"""Request and response headers.
 
-A frame starts with its length (int32), which the connection has taken off. A request's header is api_key, api_version, correlation_id and client_id; from a request's first
-flexible version on, tagged fields follow. A response's header is the correlation id, and tagged fields for flexible versions, but never for ApiVersions: its client may not know yet
-what the broker speaks (KIP-511).
+A frame starts with its length (int32), which the connection has already removed. A request header has api_key,
+api_version, correlation_id and client_id, followed by tagged fields in flexible versions. A response header has the
+correlation id, and tagged fields in flexible versions. ApiVersions responses never have them, because the client may
+not know yet which versions the broker supports (KIP-511).
 """
 
 from struct import Struct
@@ -18,11 +19,11 @@ _RESPONSE = Struct(">ii")
 _RESPONSE_TAGS = Struct(">iib")
 
 MAX_TAGS = 1000
-"""Tagged fields in one place; Kafka defines three at most."""
+"""The maximum number of tagged fields in one section. Kafka defines at most three."""
 
 
 class UnsupportedVersionError(RemoteProtocolError):
-    """The request has a version that is unknown here. The connection ends, unless it is ApiVersions."""
+    """The request has an unknown version. This closes the connection, unless the request is ApiVersions."""
 
     def __init__(self, header: "RequestHeader") -> None:
         super().__init__(f"{header.api.name} has no version {header.version}")
@@ -45,9 +46,11 @@ _API_VERSIONS = Api.API_VERSIONS
 
 
 def read_header(frame: bytes) -> tuple[RequestHeader, int]:
-    """The request's header, and where its body begins.
+    """Return the request's header and the position of its body.
 
-    Raises UnsupportedVersion with the header if the version is unknown, and RemoteProtocolError if the request is, or if the header is cut short.
+    Raises:
+        UnsupportedVersionError: The version is unknown. The exception carries the header.
+        RemoteProtocolError: The API key is unknown, or the header is truncated.
     """
     size = len(frame)
     if size < 10:
@@ -76,7 +79,7 @@ def read_header(frame: bytes) -> tuple[RequestHeader, int]:
 
 
 def skip_tags(data: bytes, at: int) -> int:
-    """Step over a section of tagged fields. Raises RemoteProtocolError."""
+    """Return the position after a section of tagged fields. Raises RemoteProtocolError."""
     if at < len(data) and data[at] == 0:
         return at + 1
     count, at = read_uvarint(data, at)
@@ -92,14 +95,14 @@ def skip_tags(data: bytes, at: int) -> int:
 
 
 def response_start(header: RequestHeader, size: int) -> bytes:
-    """The length and the header of a response whose body has ``size`` bytes."""
+    """Encode the length and header of a response whose body has ``size`` bytes."""
     if header.flexible and header.api is not _API_VERSIONS:
         return _RESPONSE_TAGS.pack(size + 5, header.correlation_id, 0)
     return _RESPONSE.pack(size + 4, header.correlation_id)
 
 
 def request_start(api: Api, version: int, correlation_id: int, client_id: str | None, size: int) -> bytes:
-    """The length and the header of a request whose body has ``size`` bytes."""
+    """Encode the length and header of a request whose body has ``size`` bytes."""
     name = b"" if client_id is None else client_id.encode()
     tags = b"\0" if version >= VERSIONS[api][2] else b""
     length = -1 if client_id is None else len(name)
@@ -107,7 +110,7 @@ def request_start(api: Api, version: int, correlation_id: int, client_id: str | 
 
 
 def read_response_header(api: Api, version: int, frame: bytes) -> tuple[int, int]:
-    """The correlation id, and where the body begins. Raises RemoteProtocolError."""
+    """Return the correlation id and the position of the body. Raises RemoteProtocolError."""
     if len(frame) < 4:
         raise RemoteProtocolError(f"response too short: {len(frame)} bytes, need 4")
     (correlation_id,) = _I32.unpack_from(frame)

@@ -1,12 +1,14 @@
-"""Whole messages as dicts: requests, responses, and the records that Kafka's internal topics hold.
+"""Requests, responses and the records of Kafka's internal topics, as dicts.
 
-A message has Kafka's fields in snake case (``TopicName`` is ``topic_name``); arrays are lists, of dicts or of plain values; records and bytes are ``bytes``; uuids are
-16 bytes; tagged fields are fields like any other.
+A message has Kafka's field names in snake case (``TopicName`` is ``topic_name``). Arrays are lists of dicts or plain
+values. Records and byte fields are ``bytes``, and UUIDs are 16 bytes. Tagged fields are ordinary keys.
 
-Decoding gives every field that the message has in any version: one that this version lacks has its default. Encoding fills the defaults of fields that are missing.
+Decoding returns every field that the message has in any version. A field that this version lacks has its default.
+Encoding fills in the defaults of missing fields.
 
-A field that this version lacks is left out of a response: the client cannot know it. A request or a record without it would mean something else, so there it is left out only if
-Kafka calls it ignorable or if it has its default, and raises LocalProtocolError otherwise. So does a name that no version knows.
+A field that this version lacks is dropped from a response, because the client cannot know it. Dropping it from a
+request or a record would change the meaning. There it is dropped only if Kafka marks it as ignorable or it has its
+default; otherwise LocalProtocolError is raised. A field name that no version has raises the same error.
 """
 
 import struct
@@ -25,9 +27,12 @@ from quorate.kafka.protocol.varints import pack_uvarint, read_uvarint
 Message = dict[str, Any]
 
 REQUEST_ITEMS: Final = 250_000
-"""Structures and items of arrays in one request; each may take a few hundred bytes of memory, and as little as one on the wire."""
+"""The maximum number of structures and array items in a request.
+
+Each may take a few hundred bytes of memory, but as little as one byte on the wire.
+"""
 RESPONSE_ITEMS: Final = 10_000_000
-"""The same for answers, which come from servers that we chose to ask."""
+"""The same limit for responses. It is higher because this node chose the server."""
 
 _I16: Final = Struct(">h")
 
@@ -38,7 +43,7 @@ def _api_name(api: Api, kind: str) -> str:
 
 
 def schemas_of(api: Api) -> tuple[Schema, Schema]:
-    """The schemas of the API's request and response."""
+    """Return the schemas of the API's request and response."""
     return schema(_api_name(api, "Request")), schema(_api_name(api, "Response"))
 
 
@@ -82,24 +87,27 @@ def _encode(out: bytearray, name: str, version: int, message: Message) -> None:
 
 
 def decode_request(header: RequestHeader, frame: bytes, at: int) -> Message:
-    """The request's body, which begins at byte ``at``. Raises RemoteProtocolError; lengths and counts are checked before memory is taken."""
+    """Decode the request body that starts at ``at``. Raises RemoteProtocolError.
+
+    Lengths and counts are checked before memory is allocated.
+    """
     return _decode(_api_name(header.api, "Request"), header.version, frame, at, REQUEST_ITEMS)[0]
 
 
 def encode_response(header: RequestHeader, message: Message) -> bytes:
-    """The whole frame that answers the request, its length included. Raises LocalProtocolError."""
+    """Encode the complete response frame, including its length. Raises LocalProtocolError."""
     out = bytearray()
     _encode(out, _api_name(header.api, "Response"), header.version, message)
     return response_start(header, len(out)) + out
 
 
 def complete_request(api: Api, version: int, message: Message) -> Message:
-    """The message as its receiver would decode it. Raises LocalProtocolError."""
+    """Return a request as its receiver would decode it, with all defaults. Raises LocalProtocolError."""
     return _complete(_api_name(api, "Request"), version, message)
 
 
 def complete_response(api: Api, version: int, message: Message) -> Message:
-    """The same for an answer."""
+    """Return a response as its receiver would decode it, with all defaults. Raises LocalProtocolError."""
     return _complete(_api_name(api, "Response"), version, message)
 
 
@@ -110,29 +118,34 @@ def _complete(name: str, version: int, message: Message) -> Message:
 
 
 def encode_request(api: Api, version: int, correlation_id: int, client_id: str | None, message: Message) -> bytes:
-    """The whole frame, its length included. Raises LocalProtocolError."""
+    """Encode the complete request frame, including its length. Raises LocalProtocolError."""
     out = bytearray()
     _encode(out, _api_name(api, "Request"), version, message)
     return request_start(api, version, correlation_id, client_id, len(out)) + out
 
 
 def decode_response(api: Api, version: int, frame: bytes) -> tuple[int, Message]:
-    """The correlation id and the body of a frame whose length was taken off. Raises RemoteProtocolError."""
+    """Return the correlation id and body of a frame without its length. Raises RemoteProtocolError."""
     correlation_id, at = read_response_header(api, version, frame)
     return correlation_id, _decode(_api_name(api, "Response"), version, frame, at, RESPONSE_ITEMS)[0]
 
 
 def pack(name: str, version: int, message: Message) -> bytes:
-    """A record's key or value, such as ``OffsetCommitKey``: the version (int16), then the fields. Raises LocalProtocolError."""
+    """Encode a record key or value such as ``OffsetCommitKey``: the version (int16), then the fields.
+
+    Raises LocalProtocolError.
+    """
     out = bytearray(_I16.pack(version))
     _encode(out, name, version, message)
     return bytes(out)
 
 
 def unpack(names: Iterable[str], data: bytes) -> tuple[str, int, Message]:
-    """Which of ``names`` has the version that ``data`` begins with, the version, and the fields. Raises RemoteProtocolError.
+    """Decode a record key or value. Return its schema name, version and fields. Raises RemoteProtocolError.
 
-    Keys of ``__consumer_offsets`` tell their kind by their version: ``unpack(("OffsetCommitKey", "GroupMetadataKey"), key)``.
+    The schema is the first of ``names`` that has the version at the start of ``data``. The keys of
+    ``__consumer_offsets`` indicate their type by their version:
+    ``unpack(("OffsetCommitKey", "GroupMetadataKey"), key)``.
     """
     if len(data) < 2:
         raise RemoteProtocolError(f"record too short: {len(data)} bytes, need 2")
@@ -148,7 +161,7 @@ METADATA_FRAME: Final = 1
 
 
 def pack_metadata(name: str, version: int, message: Message) -> bytes:
-    """A record of ``__cluster_metadata``: its frame's version, its kind and its own version, then the fields. Raises LocalProtocolError."""
+    """Encode a ``__cluster_metadata`` record: frame version, type, version and fields. Raises LocalProtocolError."""
     out = bytearray((METADATA_FRAME,))
     out += pack_uvarint(schema(name).key) + pack_uvarint(version)
     _encode(out, name, version, message)
@@ -156,7 +169,7 @@ def pack_metadata(name: str, version: int, message: Message) -> bytes:
 
 
 def unpack_metadata(data: bytes) -> tuple[str, int, Message]:
-    """The name, the version and the fields of a record of ``__cluster_metadata``. Raises RemoteProtocolError."""
+    """Return the name, version and fields of a ``__cluster_metadata`` record. Raises RemoteProtocolError."""
     frame, at = read_uvarint(data, 0)
     key, at = read_uvarint(data, at)
     version, at = read_uvarint(data, at)

@@ -1,6 +1,6 @@
-"""Produce, by hand: the request that carries records, and its answer.
+"""The hand-written codec of Produce requests and responses.
 
-Versions 3 to 13. From version 9 on it is flexible; from 13 on it names topics by their ids.
+It covers versions 3 to 13. Versions from 9 are flexible, and version 13 identifies topics by id.
 """
 
 import struct
@@ -22,7 +22,11 @@ from quorate.kafka.protocol.varints import (
 
 
 class ProducePartition:
-    """``topic``: name, or the id (16 bytes) from version 13 on. ``records``: the batches, within the request's frame; None if the client sent null."""
+    """One partition of a Produce request.
+
+    ``topic`` is the name, or from version 13 the id (16 bytes). ``records`` is a view of the batches in the request
+    frame, or None if the client sent null.
+    """
 
     __slots__ = ("partition", "records", "topic")
 
@@ -33,7 +37,11 @@ class ProducePartition:
 
 
 class ProduceRequest:
-    """``acks``: -1 for all in-sync replicas, 1 for the leader, 0 for no answer. ``partitions``: in the request's order, those of one topic together."""
+    """A Produce request.
+
+    ``acks`` is -1 for all in-sync replicas, 1 for the leader only, or 0 for no response. ``partitions`` is in request
+    order, with those of one topic adjacent.
+    """
 
     __slots__ = ("acks", "partitions", "timeout_ms", "transactional_id")
 
@@ -47,7 +55,11 @@ class ProduceRequest:
 
 
 class ProduceResult:
-    """What became of one partition's records. ``record_errors``: pairs of a record's index in its batch and a text. ``leader``: id and epoch of the leader (version 10)."""
+    """One partition of a Produce response.
+
+    ``record_errors`` has pairs of a record's index in its batch and a text. ``leader`` is the id and epoch of the
+    current leader (from version 10).
+    """
 
     __slots__ = (
         "base_offset",
@@ -91,7 +103,7 @@ _OUTCOME: Final = Struct(">ihqqq")
 _OUTCOME_V3: Final = Struct(">ihqq")
 
 PARTITIONS_MAX: Final = 100_000
-"""In one request."""
+"""The maximum number of partitions in a request."""
 _BY_ID: Final = 13
 _LEADERS_FROM: Final = 10
 _LOG_START_FROM: Final = 5
@@ -99,7 +111,7 @@ _MESSAGES_FROM: Final = 8
 
 
 def read_produce_request(header: RequestHeader, frame: bytes, at: int) -> ProduceRequest:
-    """Raises RemoteProtocolError."""
+    """Decode the request body that starts at ``at``. Raises RemoteProtocolError."""
     try:
         return (_read_flexible if header.flexible else _read_plain)(header.version, frame, at)
     except (IndexError, struct.error):
@@ -200,7 +212,7 @@ def write_produce_response(
     throttle_time_ms: int = 0,
     nodes: Sequence[NodeEndpoint] | None = None,
 ) -> bytes:
-    """The whole frame that answers; results of one topic must be together."""
+    """Encode the complete response frame. The results of a topic must be adjacent."""
     version = header.version
     topics: list[list[ProduceResult]] = []
     last: str | bytes | None = None
@@ -212,17 +224,17 @@ def write_produce_response(
     parts: list[bytes] = []
     if not header.flexible:
         parts.append(_I32.pack(len(topics)))
-        for of_topic in topics:
-            parts += pack_string(str(of_topic[0].topic)), _I32.pack(len(of_topic))
-            for result in of_topic:
+        for topic_results in topics:
+            parts += pack_string(str(topic_results[0].topic)), _I32.pack(len(topic_results))
+            for result in topic_results:
                 _write_plain(parts, version, result)
         parts.append(_I32.pack(throttle_time_ms))
     else:
         parts.append(pack_uvarint(len(topics) + 1))
-        for of_topic in topics:
-            topic = of_topic[0].topic
-            parts += topic if isinstance(topic, bytes) else pack_compact(topic), pack_uvarint(len(of_topic) + 1)
-            for result in of_topic:
+        for topic_results in topics:
+            topic = topic_results[0].topic
+            parts += topic if isinstance(topic, bytes) else pack_compact(topic), pack_uvarint(len(topic_results) + 1)
+            for result in topic_results:
                 _write_flexible(parts, version, result)
             parts.append(b"\0")
         parts.append(_I32.pack(throttle_time_ms))

@@ -1,4 +1,4 @@
-"""Reads the tables of ``schemas``: each message when it is first needed."""
+"""The parser of the tables in ``schemas``. Each message is parsed on first use."""
 
 import re
 from functools import cache
@@ -20,7 +20,14 @@ _FIELD: Final = re.compile(
 
 
 class Field:
-    """``type``: without the brackets of an ``array``. ``null_from``: the first version in which it may be null. ``tag``: -1 if it has none. ``default``: a new one for each use if it is mutable."""
+    """One field of a message.
+
+    Attributes:
+        type: The type, without the brackets that set ``array``.
+        null_from: The first version in which the field is nullable.
+        tag: The tag, or -1 for an untagged field.
+        default: The default value. A mutable one must be copied for each use (``default_code``).
+    """
 
     __slots__ = ("array", "default", "fields", "first", "ignorable", "last", "name", "null_from", "tag", "type")
 
@@ -59,7 +66,7 @@ class Field:
         return int(text or 0)
 
     def fill_default(self) -> None:
-        """A structure's default is one whose fields have theirs."""
+        """Set the default of a structure to the defaults of its fields."""
         for field in self.fields:
             field.fill_default()
         if self.type == "{}" and not self.array and self.default is not None:
@@ -69,12 +76,12 @@ class Field:
         return self.first <= version <= self.last
 
     def default_code(self) -> str:
-        """An expression that gives the default anew."""
+        """Return a Python expression that creates a new copy of the default."""
         return repr(self.default)
 
 
 class Schema:
-    """A message. ``key``: its kind in the metadata log, -1 elsewhere."""
+    """The schema of a message. ``key`` is the record type in the metadata log, or -1 for other messages."""
 
     __slots__ = ("fields", "first", "flexible", "key", "last", "name")
 
@@ -101,7 +108,7 @@ class Schema:
 
 @cache
 def schema(name: str) -> Schema:
-    """Raises KeyError for a message that has no table."""
+    """Return the schema with this name. Raises KeyError if there is none."""
     for area in AREAS:
         table: str = import_module(f"quorate.kafka.protocol.schemas.{area}").TABLE
         start = table.find(f"\n{name} ")
@@ -112,7 +119,7 @@ def schema(name: str) -> Schema:
 
 @cache
 def metadata_records() -> dict[int, str]:
-    """The names of the metadata log's records, by their keys."""
+    """Return the names of the metadata log's record types, by key."""
     from quorate.kafka.protocol.schemas.metadata import TABLE
 
     return {int(key): name for name, key in re.findall(r"^(\w+) .* key (\d+)$", TABLE, re.MULTILINE)}

@@ -1,7 +1,8 @@
-"""Variable-length integers, and strings.
+"""Variable-length integers and strings.
 
-An integer has seven bits a byte, the lowest first: unsigned for compact lengths and tags, zigzag for the fields of records. A string has its length before it: an int16, -1 for
-null, or in flexible versions an unsigned one that is greater by one, 0 for null.
+A varint has seven bits in each byte, least significant first. Compact lengths and tags are unsigned, and record fields
+are zigzag-encoded. A string is prefixed with its length as an int16, with -1 for null. In flexible versions, the prefix
+is an unsigned varint of the length plus one, with 0 for null.
 """
 
 from struct import Struct
@@ -10,24 +11,24 @@ from quorate.errors import RemoteProtocolError
 
 Data = bytes | bytearray | memoryview
 STRING_MAX = 32_767
-"""Bytes of a string. Kafka has this limit in flexible versions, too."""
+"""The maximum length of a string in bytes. Kafka applies this limit in flexible versions too."""
 
 
-def check_limit(most: int, count: int, what: str) -> None:
-    """Bounds a length that was read. Raises RemoteProtocolError."""
-    if count > most:
-        raise RemoteProtocolError(f"{count} {what}, expected at most {most}")
+def check_limit(limit: int, count: int, what: str) -> None:
+    """Raise RemoteProtocolError if a decoded length or count exceeds its limit."""
+    if count > limit:
+        raise RemoteProtocolError(f"{count} {what}, expected at most {limit}")
 
 
 def read_uvarint(data: Data, at: int) -> tuple[int, int]:
-    """An unsigned 32-bit value and where it ends. Raises RemoteProtocolError if it is longer than five bytes or than the data."""
+    """Return an unsigned 32-bit varint and its end. Raises RemoteProtocolError if it is truncated or over 5 bytes."""
     if at < len(data) and data[at] < 128:
         return data[at], at + 1
     return _read_long(data, at, 5)
 
 
 def read_varint(data: Data, at: int) -> tuple[int, int]:
-    """A signed value of up to 64 bits and where it ends. Raises RemoteProtocolError."""
+    """Return a signed varint of up to 64 bits and its end. Raises RemoteProtocolError."""
     if at < len(data) and data[at] < 128:
         return data[at] >> 1 ^ -(data[at] & 1), at + 1
     value, at = _read_long(data, at, 10)
@@ -35,7 +36,7 @@ def read_varint(data: Data, at: int) -> tuple[int, int]:
 
 
 def read_varint32(data: Data, at: int) -> tuple[int, int]:
-    """A signed 32-bit value, as Java's readVarint takes it, and where it ends. Raises RemoteProtocolError."""
+    """Return a signed 32-bit varint, as Java's ``readVarint`` accepts it, and its end. Raises RemoteProtocolError."""
     value, at = read_uvarint(data, at)
     if value >> 32:
         raise RemoteProtocolError(f"variable-length integer that ends at byte {at} has more than 32 bits")

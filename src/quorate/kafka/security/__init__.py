@@ -1,1 +1,1 @@
-"""Who may do what: access control lists as Kafka's StandardAuthorizer understands them, and what each request needs."""
+"""Authorization with ACLs, principals from certificates, OAUTHBEARER tokens, and the SASL credentials of nodes."""

@@ -1,5 +1,8 @@
-"""Decides as Kafka's StandardAuthorizer does: whoever is denied is refused, whoever is allowed may go on, and nobody else may, unless nothing at all is said of the resource and the
-configuration lets everybody in then."""
+"""ACL-based authorization, with the rules of Kafka's ``StandardAuthorizer``.
+
+A matching DENY entry wins over any ALLOW entry. Without a matching entry, access is denied, unless the resource has no
+ACLs at all and ``allow.everyone.if.no.acl.found`` is set.
+"""
 
 from typing import Final
 
@@ -25,17 +28,22 @@ _IMPLIED_BY: Final = {
     DESCRIBE: frozenset((DESCRIBE, READ, WRITE, DELETE, ALTER)),
     DESCRIBE_CONFIGS: frozenset((DESCRIBE_CONFIGS, ALTER_CONFIGS)),
 }
-"""Who may do one of these may do the first."""
+"""For an operation, the operations whose permission implies it."""
 _CACHE_MAX: Final = 100_000
-"""Decisions."""
+"""The maximum number of cached decisions."""
 _CACHED_NAME_MAX: Final = 255
-"""Characters. A decision about a longer name is not kept, because clients choose the names."""
+"""Decisions about resource names with more characters are not cached, because clients choose the names."""
 _PROBE_NAME: Final = "hardcode"
-"""Of a resource that stands for any: so Kafka finds out who may write everywhere."""
+"""An arbitrary resource name. Kafka uses it to find out whether a principal has access to all resources of a type."""
 
 
 class Authorizer:
-    """A controller.MetadataListener. ``super_users`` may do everything (``User:NAME``); ``everyone``: everybody may do what nothing is said of."""
+    """The authorizer, with a cache of decisions. It implements ``MetadataListener``.
+
+    Args:
+        super_users: The principals (``User:NAME``) that may do everything.
+        everyone: Whether a resource without ACLs is open to all users.
+    """
 
     def __init__(self, image: MetadataImage, super_users: frozenset[str], everyone: bool) -> None:
         self._image = image
@@ -48,7 +56,7 @@ class Authorizer:
             self._cache.clear()
 
     def authorize(self, principal: str, host: str, operation: int, type: int, name: str) -> bool:
-        """``host``: the client's IP address."""
+        """Return whether the principal may perform the operation on a resource. ``host`` is the client's IP address."""
         if principal in self._super_users:
             return True
         key = (principal, host, operation, type, name)
@@ -78,7 +86,7 @@ class Authorizer:
         return allowed or (no_acls and self._allow_if_no_acl)
 
     def authorize_by_resource_type(self, principal: str, host: str, operation: int, type: int) -> bool:
-        """Whether there can be a resource of that type with which it may be done."""
+        """Return whether the principal may perform the operation on at least one possible resource of this type."""
         if self.authorize(principal, host, operation, type, _PROBE_NAME):
             return True
         own = [
@@ -95,7 +103,7 @@ def _applies_to(acl: Acl, principal: str, host: str) -> bool:
 
 
 def _overrides(denied: Acl, allowed: Acl) -> bool:
-    """Whether nothing is left of what is allowed."""
+    """Return whether the DENY entry covers every resource of the ALLOW entry."""
     if denied.pattern == PREFIXED:
         return allowed.name.startswith(denied.name)
     return denied.name == WILDCARD or (denied.name == allowed.name and allowed.pattern != PREFIXED)

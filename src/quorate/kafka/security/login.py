@@ -3,11 +3,11 @@
 from typing import Final, NamedTuple
 
 SCRAM_HASHES: Final = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
-"""By mechanism."""
+"""The hash function of each SCRAM mechanism."""
 
 
 class Login(NamedTuple):
-    """``mechanism``: PLAIN or one of HASHES."""
+    """A user name and password. ``mechanism`` is PLAIN or a key of ``SCRAM_HASHES``."""
 
     mechanism: str
     user: str

@@ -1,7 +1,7 @@
-"""What a client's token says of it, for the mechanism OAUTHBEARER (RFC 7628). Tokens are JSON Web Tokens.
+"""Validation of JSON Web Tokens for the SASL mechanism OAUTHBEARER (RFC 7628).
 
-Apache Kafka has two ways to judge one, and so have we. *Unsecured* tokens carry no signature: anybody can write one, so they are for tests. *Signed* ones are checked against the keys that the
-issuer of the tokens publishes as a JSON Web Key Set.
+There are two validators, as in Apache Kafka. *Unsecured* tokens have no signature, so any client can forge one; they
+are for tests. *Signed* tokens are verified with the keys that the issuer publishes as a JSON Web Key Set (JWKS).
 """
 
 import json
@@ -19,12 +19,12 @@ ALGORITHMS: Final = {
     "EC": ["ES256", "ES384", "ES512"],
     "OKP": ["EdDSA"],
 }
-"""By the type of the key. None of them has a secret that both sides know."""
+"""The accepted signature algorithms by key type. None of them uses a shared secret."""
 _INVALID: Final = "invalid_token"
 
 
 class TokenError(Exception):
-    """The token is refused. ``status`` and ``scope`` are what the client is told; the text is for the log."""
+    """The token is rejected. ``status`` and ``scope`` are sent to the client, and the message is for the log."""
 
     def __init__(self, why: str, status: str = _INVALID, scope: str = "") -> None:
         super().__init__(why)
@@ -33,25 +33,27 @@ class TokenError(Exception):
 
 
 class TokenValidator(Protocol):
+    """A validator of tokens."""
+
     def validate(self, token: str, wall_ms: int) -> str:
-        """Whose token it is. Raises TokenError."""
+        """Validate the token and return its user name. Raises TokenError."""
 
 
 class KeySource(Protocol):
-    """Where the issuer publishes its keys."""
+    """The source of the issuer's JSON Web Key Set."""
 
     data: bytes
-    """As they were read last."""
+    """The key set as it was last read."""
 
     def again(self) -> None:
-        """Read them soon: a token names a key that is not there."""
+        """Reload the key set soon, because a token names an unknown key."""
 
 
 class UnsecuredValidator:
-    """``options``: of Kafka's login module, ``unsecuredValidator…``."""
+    """The validator of unsigned tokens (Kafka's ``OAuthBearerUnsecuredValidatorCallbackHandler``)."""
 
     def __init__(self, options: Mapping[str, str]) -> None:
-        """Raises UsageError."""
+        """Read the login module's ``unsecuredValidator…`` options. Raises UsageError."""
         prefix = "unsecuredValidator"
         self._user = options.get(f"{prefix}PrincipalClaimName", "").strip() or "sub"
         self._scope = options.get(f"{prefix}ScopeClaimName", "").strip() or "scope"
@@ -67,35 +69,37 @@ class UnsecuredValidator:
             raise TokenError("not an unsecured token, which has a header, claims, and no signature")
         header, claims = _decoded(parts[0]), _decoded(parts[1])
         if header.get("alg") != "none":
-            raise TokenError(f"its algorithm is {header.get('alg')!r}, expected 'none'")
+            raise TokenError(f"the token's algorithm is {header.get('alg')!r}, expected 'none'")
         user = _name(claims, self._user)
         now = wall_ms / 1000
         expires = _time(claims, "exp", now - self._skew, self._skew)
         if "iat" in claims:
             issued = _number(claims, "iat")
             if issued > now + self._skew or issued >= expires:
-                raise TokenError("it was issued in the future, or after its end")
+                raise TokenError("the token was issued in the future, or after its expiry")
         granted = claims.get(self._scope)
         scopes = granted if isinstance(granted, list) else [granted]
         if not set(self._required) <= {scope.strip() for scope in scopes if isinstance(scope, str)}:
             required = f"[{', '.join(self._required)}]"
-            raise TokenError(f"its scope lacks some of {required}", "insufficient_scope", required)
+            raise TokenError(f"the token's scope lacks some of {required}", "insufficient_scope", required)
         return user
 
 
 class ExpectedClaims(NamedTuple):
-    """``audience`` and ``issuer``: nothing where tokens of any are accepted."""
+    """The requirements for a signed token's claims. An empty ``audience`` or ``issuer`` accepts any value."""
 
     audience: Collection[str]
     issuer: str
     user_claim: str
     skew: int
-    """Seconds by which clocks may differ."""
+    """The allowed clock skew, in seconds."""
 
 
 class JwksValidator:
+    """The validator of signed tokens (Kafka's ``OAuthBearerValidatorCallbackHandler``)."""
+
     def __init__(self, source: KeySource, expected: ExpectedClaims) -> None:
-        """Raises UsageError."""
+        """Import PyJWT. Raises UsageError if it is not installed."""
         try:
             import jwt
         except ImportError:
@@ -117,18 +121,18 @@ class JwksValidator:
         issued = _number(claims, "iat")
         begins = _number(claims, "nbf") if "nbf" in claims else 0
         if begins > now + expected.skew:
-            raise TokenError("it is not valid yet")
+            raise TokenError("the token is not valid yet")
         if max(issued, begins) > expires:
-            raise TokenError("it has expired before it began")
+            raise TokenError("the token expires before it was issued or becomes valid")
         return _name(claims, expected.user_claim)
 
     def _verified(self, token: str) -> dict[str, Any]:
-        """The claims of a token for us that one of the issuer's keys has signed. Raises TokenError, PyJWTError."""
+        """Verify the signature, audience and issuer, and return the claims. Raises TokenError or PyJWTError."""
         jwt, expected = self._jwt, self._expected
         options = {
             "verify_aud": bool(expected.audience),
             "enforce_minimum_key_length": True,
-            # by the clock that we are given
+            # The caller checks the times, against the environment's clock.
             **dict.fromkeys(("verify_exp", "verify_iat", "verify_nbf"), False),
         }
         name = jwt.get_unverified_header(token).get("kid")
@@ -149,7 +153,7 @@ class JwksValidator:
             except (jwt.InvalidSignatureError, jwt.InvalidAlgorithmError, jwt.InvalidKeyError):
                 continue
             return found
-        raise TokenError("none of the issuer's keys has signed it")
+        raise TokenError("the token is not signed by any of the issuer's keys")
 
     def _published(self) -> list[Any]:
         if self._source.data is not self._data:
@@ -160,7 +164,7 @@ class JwksValidator:
                 log.error("the issuer publishes no usable key, so all tokens are refused: %s", error)
                 self._keys = []
             except (self._jwt.PyJWTError, ValueError, TypeError, AttributeError, KeyError) as error:
-                log.error("the issuer's keys cannot be read, and the last ones stay: %s", error)
+                log.error("the issuer's keys cannot be read, so the previous ones stay in use: %s", error)
             else:
                 self._keys = [
                     key for key in found if key.key_type in ALGORITHMS and key.public_key_use in (None, "sig")
@@ -174,26 +178,26 @@ def _decoded(part: str) -> dict[str, Any]:
     except (ValueError, RecursionError):
         found = None
     if not isinstance(found, dict):
-        raise TokenError("it is not made of JSON objects in base64")
+        raise TokenError("the token does not consist of base64-encoded JSON objects")
     return found
 
 
 def _number(claims: Mapping[str, Any], name: str) -> float:
     found = claims.get(name)
     if not isinstance(found, int | float) or isinstance(found, bool):
-        raise TokenError(f"the claim {name} is no number")
+        raise TokenError(f"the claim {name} is not a number")
     return found
 
 
 def _time(claims: Mapping[str, Any], name: str, now: float, skew: float) -> float:
     found = _number(claims, name)
     if not now < found:
-        raise TokenError(f"it has expired (clocks may differ by {skew:g} s)")
+        raise TokenError(f"the token has expired (clocks may differ by {skew:g} s)")
     return found
 
 
 def _name(claims: Mapping[str, Any], name: str) -> str:
     found = claims.get(name)
     if not isinstance(found, str) or not found.strip():
-        raise TokenError(f"the claim {name} names nobody")
+        raise TokenError(f"the claim {name} is missing or empty, expected a user name")
     return found.strip()

@@ -1,4 +1,4 @@
-"""By which name a client is known that shows a certificate: ``ssl.principal.mapping.rules``."""
+"""The mapping from a client certificate to a principal, by ``ssl.principal.mapping.rules``."""
 
 import re
 
@@ -11,7 +11,11 @@ _GROUP = re.compile(r"\$(\d)")
 
 
 class SslPrincipalMapper:
-    """``rules``: as Kafka has them, ``RULE:PATTERN/REPLACEMENT/`` with an L or U behind it for small or capital letters, or DEFAULT for the owner's whole name. The first that fits counts. Raises ConfigError."""
+    """The mapping rules, in the syntax of Kafka's ``SslPrincipalMapper``. The first rule that matches applies.
+
+    A rule is ``RULE:PATTERN/REPLACEMENT/``, optionally followed by L or U for lower or upper case, or ``DEFAULT`` for
+    the certificate's whole subject. The constructor raises ConfigError for an invalid rule.
+    """
 
     def __init__(self, rules: str = "") -> None:
         self._rules: list[tuple[re.Pattern[str], str, str]] = []
@@ -30,7 +34,10 @@ class SslPrincipalMapper:
             at = match.end()
 
     def principal(self, certificate: bytes) -> str:
-        """``User:NAME``; ANONYMOUS without a certificate. Somebody whom no rule fits keeps the whole name: nobody may be taken for another."""
+        """Return ``User:NAME`` for a certificate, or ``ANONYMOUS`` if there is none.
+
+        If no rule matches, the name is the whole subject, so that one client is never mistaken for another.
+        """
         if not certificate:
             return ANONYMOUS
         try:

@@ -1,7 +1,8 @@
-"""Compaction: of the records with one key, only the newest stays. As Kafka's Cleaner does it, a little at a time between the requests.
+"""Log compaction, which keeps only the newest record of each key (Kafka's ``Cleaner``).
 
-A pass reads the *dirty* part of a log, which was written since the last pass, and notes the newest offset of each key. Then it copies all segments up to there, and leaves out what
-``record_filter`` says. The active segment is never touched, nor anything beyond the last stable offset.
+A pass first reads the *dirty* part of a log, which was written since the last pass, and builds a map from each key to
+its newest offset. It then copies all segments up to that point, without the records that ``filter`` drops. It never
+touches the active segment or anything past the last stable offset. It runs in short time slices between requests.
 """
 
 from collections.abc import Generator, Iterable
@@ -28,13 +29,13 @@ from quorate.kafka.protocol.batches import BatchHeader
 log = getLogger(__name__)
 
 _KEYS_MAX: Final = 500_000
-"""That one pass notes. The rest of the dirty part waits for the next one."""
+"""The maximum number of keys in the offset map of one pass. The rest of the dirty part waits for the next pass."""
 _TIME_SLICE: Final = 2 * MILLISECOND
-"""Work between two turns of the loop."""
+"""The time after which the cleaner yields to the event loop."""
 
 
 def clean_dirtiest(logs: Iterable[PartitionLog], now_ms: int) -> Generator[Step, Any, bool]:
-    """Compact the log that has the most to gain; False if none has enough. Damaged logs are left as they are."""
+    """Compact the log with the highest dirty ratio. Return False if none is dirty enough. Damaged logs are skipped."""
     best: tuple[float, PartitionLog, int, int] | None = None
     for partition in logs:
         if partition.settings.compact and len(partition.segments) > 1 and not partition.moving:
@@ -52,13 +53,13 @@ def clean_dirtiest(logs: Iterable[PartitionLog], now_ms: int) -> Generator[Step,
 
 
 def _inactive_segments(partition: PartitionLog) -> list[tuple[LogSegment, int]]:
-    """The segments that are not appended to, each with the offset that follows it."""
+    """Return all segments except the active one, each with the base offset of the next."""
     segments = partition.segments
     return [(segment, following.base_offset) for segment, following in pairwise(segments)]
 
 
 def _cleanable_end(partition: PartitionLog, now_ms: int) -> int:
-    """Where the segments end that may be compacted."""
+    """Return the offset at which the cleanable segments end."""
     lag = partition.settings.min_compaction_lag_ms
     limit = min(partition.last_stable_offset, partition.written_offset)
     end = partition.segments[0].base_offset
@@ -70,7 +71,7 @@ def _cleanable_end(partition: PartitionLog, now_ms: int) -> int:
 
 
 def _cleanable_ratio(partition: PartitionLog, dirty: int, end: int, now_ms: int) -> float:
-    """Which part of the bytes up to ``end`` is dirty; 0 if that is not enough to begin."""
+    """Return the dirty fraction of the bytes before ``end``, or 0 if the log does not need cleaning yet."""
     settings = partition.settings
     clean_bytes = dirty_bytes = 0
     overdue = False
@@ -87,7 +88,7 @@ def _cleanable_ratio(partition: PartitionLog, dirty: int, end: int, now_ms: int)
 
 
 class _TimeSlice:
-    """Lets the loop have a turn when the work has taken long enough."""
+    """A timer that makes the cleaner yield to the event loop after each time slice."""
 
     __slots__ = ("_began", "_partition")
 
@@ -103,7 +104,7 @@ class _TimeSlice:
 
 
 def _clean(partition: PartitionLog, dirty: int, end: int, now_ms: int) -> Generator[Step, Any, bool]:
-    """Returns whether the pass was completed. It is not if the log was cut meanwhile, or cannot be read."""
+    """Run one pass, and return whether it completed. It fails if the log is truncated meanwhile, or is unreadable."""
     partition.compacting = True
     cleaning = _CleaningPass(partition)
     try:
@@ -113,13 +114,13 @@ def _clean(partition: PartitionLog, dirty: int, end: int, now_ms: int) -> Genera
         return False
     except (StorageError, KafkaError) as error:
         if cleaning.generation != partition.generation:
-            return False  # what was to be read is gone
+            return False  # the files that were being read no longer exist
         if isinstance(error, StorageError):
             raise
         if isinstance(error, DamageError):
             partition.report(error.damage)
         else:
-            # it would stay the dirtiest log, and no other would get its turn
+            # Otherwise this would remain the dirtiest log, and no other log would be compacted.
             partition.uncleanable = True
             log.error("%s is not compacted until the next start: %s", partition.folder, error)
         return False
@@ -129,16 +130,16 @@ def _clean(partition: PartitionLog, dirty: int, end: int, now_ms: int) -> Genera
 
 
 class _InterruptedError(Exception):
-    """The log was cut or closed during a pass, or its settings have changed."""
+    """The log was truncated or closed during a pass, or its settings changed."""
 
 
 def _rules(settings: LogConfig) -> tuple[bool, int, int]:
-    """The settings that decide which records a pass removes."""
+    """Return the settings that decide which records a pass removes."""
     return settings.compact, settings.min_compaction_lag_ms, settings.delete_retention_ms
 
 
 class _CleaningPass:
-    """One pass. ``generation`` is the log's count of cuts, as far as this pass has made them."""
+    """One pass of the cleaner. ``generation`` is the value that the log has if only this pass has changed it."""
 
     def __init__(self, partition: PartitionLog) -> None:
         self._partition = partition
@@ -178,7 +179,8 @@ class _CleaningPass:
                 raise
             self.generation = yield from copy.replace(group)
             partition.save_manifest()
-        # before anyone notes that this part is clean: a tombstone may go only if what it deletes has gone
+        # Sync before this part is marked clean: a tombstone may be removed only once the records that it deletes are
+        # durably gone.
         yield partition.volume.flush(partition.folder)
         self._check()
         partition.cleaned_offset, partition.rewriting = keys.end, False
@@ -208,7 +210,7 @@ class _CleaningPass:
 def _read_batch_bytes(
     partition: PartitionLog, scan: SegmentScanner, batch: BatchHeader
 ) -> Generator[Step, Any, tuple[bytes, int]]:
-    """All bytes of the batch that ``scan`` has come to, and where it begins in them."""
+    """Return a buffer with all bytes of the scanner's current batch, and the batch's position in it."""
     if scan.at + batch.size <= len(scan.data):
         return scan.data, scan.at
     return (yield partition.volume.read(scan.path, scan.position, batch.size)), 0
@@ -217,7 +219,7 @@ def _read_batch_bytes(
 def _build_offset_map(
     partition: PartitionLog, dirty: int, end: int, transactions: CleanedTransactionMetadata, time_slice: _TimeSlice
 ) -> Generator[Step, Any, OffsetMap]:
-    """Those of the segments that are not clean up to ``end``, or as many as may be."""
+    """Build the offset map of the dirty segments before ``end``, or of as many batches as fit into it."""
     keys = OffsetMap()
     segments = [segment for segment, following in _inactive_segments(partition) if dirty < following <= end]
     for segment in segments:
@@ -240,7 +242,7 @@ def _build_offset_map(
 
 
 def _group_segments(partition: PartitionLog, end: int) -> list[list[LogSegment]]:
-    """Segments up to ``end``, those together that make one."""
+    """Split the segments before ``end`` into groups that each become one cleaned segment."""
     groups: list[list[LogSegment]] = []
     size = 0
     for segment, following in _inactive_segments(partition):

@@ -1,12 +1,14 @@
-"""What compaction leaves of a batch.
+"""The rules for which records and batches survive compaction.
 
-Of the records with one key the newest stays. A tombstone, a record without a value, stays until its batch's *delete horizon* has passed, so that consumers can see it: that is set
-when a pass first meets it. Records of aborted transactions go. The marker that ends a transaction goes, by way of a horizon too, once no batch of that transaction is left.
+The newest record of each key is kept. A tombstone (a record with a null value) is kept until its batch's *delete
+horizon* has passed, so that consumers can see it. The first pass that sees the tombstone sets the horizon. Records of
+aborted transactions are removed. A transaction marker is removed, also after a delete horizon, once no batch of its
+transaction remains.
 
-A batch keeps its range of offsets and sequence numbers when it loses records. It stays without any if it has the last
-sequence number of a producer, or the last offset of the pass or of a segment. So a gap between two segments always
-means lost records. The first batch of a leader epoch stays too, unlike in Kafka: a replica that copies the log learns
-from it where the epoch begins, and must tell a deposed leader to truncate there.
+A batch keeps its range of offsets and sequence numbers when it loses records. An empty batch is kept if it has a
+producer's last sequence number, or the last offset of the pass or of a segment. A gap between two segments therefore
+always means lost records. Unlike in Kafka, the first batch of a leader epoch is also kept: a replica that copies the
+log learns from it where the epoch starts, and must tell a deposed leader to truncate there.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -20,24 +22,24 @@ from quorate.kafka.log.validation import DECOMPRESSED_MAX
 from quorate.kafka.protocol.batches import CODECS, DELETE_HORIZON, LOG_APPEND_TIME, BatchHeader, Record, build, records
 
 _LONG_KEY: Final = 32
-"""Of a longer key only a digest is noted."""
+"""The offset map stores only a digest of keys with more bytes than this."""
 
 
 class CleanedTransactionMetadata:
-    """Which transactions are open where a pass through a log has come to, and how they end. As Kafka's CleanedTransactionMetadata."""
+    """The transactions that are open at the cleaner's position, and their outcomes. Kafka's class has the same name."""
 
     __slots__ = ("_aborted", "_committed", "_next")
 
     def __init__(self) -> None:
         self._next: list[tuple[int, AbortedTxn]] = []
-        """A heap of the aborted transactions that have not begun yet, by their first offsets."""
+        """A heap of the aborted transactions that the pass has not reached yet, by first offset."""
         self._aborted: dict[int, tuple[AbortedTxn, bool]] = {}
-        """By producer: the transaction, and whether any of its batches were met."""
+        """For each producer, its current aborted transaction and whether any batch of it was seen."""
         self._committed: set[int] = set()
-        """Producers with batches in a transaction that is committed."""
+        """The producers that have batches in a committed transaction."""
 
     def add(self, aborted: Iterable[AbortedTxn]) -> None:
-        """Before the pass: aborted transactions that end where it begins, or later."""
+        """Add the aborted transactions that end at or after the start of the pass. Call this before the pass."""
         for entry in aborted:
             heappush(self._next, (entry.first_offset, entry))
 
@@ -49,12 +51,12 @@ class CleanedTransactionMetadata:
                 self._aborted[entry.producer_id] = (entry, False)
 
     def is_aborted(self, batch: BatchHeader) -> bool:
-        """Whether a batch of data is of an aborted transaction."""
+        """Return whether a data batch belongs to an aborted transaction."""
         self._begin(batch.last_offset)
         if not batch.transactional:
             return False
         known = self._aborted.get(batch.producer_id)
-        # the entry ends at its marker's offset, also if that marker was damaged
+        # The entry ends at its marker's offset, even if that marker was damaged.
         if known is None or known[0].last_offset < batch.base_offset:
             self._committed.add(batch.producer_id)
             return False
@@ -62,7 +64,11 @@ class CleanedTransactionMetadata:
         return True
 
     def end(self, data: bytes, at: int, batch: BatchHeader) -> tuple[bool, AbortedTxn | None]:
-        """A control batch: whether nothing is left of what it ends, and the aborted transaction that consumers must still be told of."""
+        """Process a control batch.
+
+        Return whether no batch of its transaction remains, and the aborted transaction that must stay in the
+        transaction index, if any.
+        """
         self._begin(batch.last_offset)
         marker = read_marker(data, at, batch)
         if marker is None:
@@ -79,7 +85,7 @@ class CleanedTransactionMetadata:
 
 
 class OffsetMap:
-    """The newest offset of each key, up to the offset ``end``."""
+    """The newest offset of each key, for the offsets before ``end``."""
 
     __slots__ = ("_newest", "end")
 
@@ -104,7 +110,11 @@ def _short(key: bytes) -> bytes:
 
 
 class RecordFilter:
-    """``aborted``: transactions that consumers must still be told of, since the last time that somebody took them."""
+    """The filter of one pass.
+
+    ``aborted`` collects the transactions that must stay in the transaction index. The caller resets it for each
+    segment.
+    """
 
     __slots__ = (
         "_epoch_starts",
@@ -136,30 +146,30 @@ class RecordFilter:
         self._last_markers = {(producer, state.epoch) for producer, state in producers.items() if not state.batches}
         self.aborted: list[AbortedTxn] = []
         self.segment_end = -1
-        """The first offset behind the segment that is being written."""
+        """The first offset after the segment that is being written."""
 
     def filter_batch(self, data: bytes, at: int, batch: BatchHeader) -> bytes:
-        """What stays of the batch at ``at``; nothing if all of it goes."""
+        """Return what remains of the batch at ``at``, which is empty if the whole batch is removed."""
         horizon = batch.base_timestamp if batch.attributes & DELETE_HORIZON else None
-        over = horizon is not None and horizon <= self._now_ms
+        expired = horizon is not None and horizon <= self._now_ms
         kept: list[Record] = []
-        going = False
-        """Whether it has something that goes when the horizon has passed."""
+        expiring = False
+        """Whether the batch has a tombstone or marker that is removed once the delete horizon has passed."""
         if batch.control:
-            going, aborted = self._transactions.end(data, at, batch)
+            expiring, aborted = self._transactions.end(data, at, batch)
             if aborted is not None:
                 self.aborted.append(aborted)
-            # a marker stays whole at a boundary, because some clients cannot read an empty control batch
-            if not (going and over) or self._is_boundary(batch):
+            # A marker at a boundary keeps its record, because some clients cannot read an empty control batch.
+            if not (expiring and expired) or self._is_boundary(batch):
                 kept = [*records(data, at, batch, DECOMPRESSED_MAX)]
         elif not self._transactions.is_aborted(batch):
             if batch.base_offset >= self._keys.end:
                 return data[at : at + batch.size]
             for record in records(data, at, batch, DECOMPRESSED_MAX):
-                if self._keys.is_newest(record) and (record.value is not None or not over):
-                    going = going or record.value is None
+                if self._keys.is_newest(record) and (record.value is not None or not expired):
+                    expiring = expiring or record.value is None
                     kept.append(record)
-        new_horizon = self._horizon_ms if going and kept and horizon is None else None
+        new_horizon = self._horizon_ms if expiring and kept and horizon is None else None
         if len(kept) == batch.count and kept and new_horizon is None:
             return data[at : at + batch.size]
         return _rebuilt(batch, kept, new_horizon) if kept or self._must_stay(batch) else b""

@@ -1,4 +1,4 @@
-"""A compacted segment: written beside the log, then put in the place of the segments it was made from."""
+"""The writer of a cleaned segment, which is built next to the log and then swapped in for its source segments."""
 
 from collections.abc import Generator
 from typing import Any, Final
@@ -15,11 +15,11 @@ from quorate.kafka.log.volume import Step, Steps
 from quorate.kafka.protocol.batches import read_batch
 
 _BUFFER_BYTES: Final = 1 << 18
-"""Bytes that are written at once."""
+"""The number of buffered bytes that triggers a write."""
 
 
 class CleanedSegmentWriter:
-    """``first``: the first of the segments that are copied."""
+    """A cleaned copy of one or more segments. ``first`` is the first of them."""
 
     def __init__(self, partition: PartitionLog, first: LogSegment) -> None:
         self._partition = partition
@@ -30,7 +30,7 @@ class CleanedSegmentWriter:
         self._paths = [path_of(partition.folder, first.base_offset, suffix) for suffix in (LOG, INDEX, TIME_INDEX)]
 
     def add(self, content: bytes) -> Steps:
-        """A batch, or nothing."""
+        """Append one batch. Empty content is ignored."""
         if not content:
             return
         batch = read_batch(content)
@@ -49,7 +49,7 @@ class CleanedSegmentWriter:
         yield self._partition.volume.submit(Write(self._segment.path + CLEANED, position, content))
 
     def finish(self, aborted: list[AbortedTxn]) -> Steps:
-        """The copy is whole and durable. ``aborted``: transactions that ended in it."""
+        """Complete the copy and make it durable. ``aborted`` lists the aborted transactions that end in it."""
         segment, volume = self._segment, self._partition.volume
         yield from self._write()
         indexes = segment.finish()
@@ -65,13 +65,14 @@ class CleanedSegmentWriter:
         yield from self._partition.allow_rewrite(segment.end)
 
     def discard(self) -> Steps:
+        """Delete the files of the copy."""
         yield self._partition.volume.submit(*[Remove(path + CLEANED) for path in self._paths])
 
     def replace(self, group: list[LogSegment], *, set_aside: bool = False) -> Generator[Step, Any, int]:
-        """Replace the segments that were copied, and return the log's new count of cuts.
+        """Replace the source segments with the copy, and return the log's new ``generation``.
 
-        After a crash, ``kafka.log.loader`` finds either the old segments or the copy.
-        With ``set_aside``, the first segment's file is kept under another name.
+        After a crash, ``kafka.log.loader`` finds either the old segments or the copy. With ``set_aside``, the first
+        segment's file is kept under another name.
         """
         partition, segment, paths = self._partition, self._segment, self._paths
         operations: list[Operation] = [Rename(path + CLEANED, path + SWAP) for path in paths]
@@ -79,11 +80,11 @@ class CleanedSegmentWriter:
             aside = damaged_path(segment.path, partition.volume.env.wall_ms())
             operations += Rename(segment.path, aside), Allocate(segment.path, 0)
         number = partition.segments.index(group[0])
-        # the first snapshot goes, too: it may have an open transaction whose marker the copy lacks
+        # This also removes the first producer snapshot, which may have an open transaction whose marker the copy lacks.
         operations += remove(partition, group)
         operations += [Rename(path + SWAP, path) for path in paths]
         partition.swapping = segment
-        partition.modified = True  # a stop may come before the caller saves the manifest
+        partition.modified = True  # a shutdown may come before the caller saves the manifest
         if number < len(partition.segments):
             segment.recent_from = partition.segments[number].base_offset
         partition.segments.insert(number, segment)

@@ -1,7 +1,7 @@
-"""``quorate kafka --salvage``: gives up the damaged records of a log that no other replica can repair.
+"""``quorate kafka --salvage``, which discards the damaged records of a log that no other replica can repair.
 
-An empty batch, as compaction leaves them, ends each damaged or missing range. Consumers and followers
-then pass over these offsets. The damaged segments are set aside.
+Each damaged or missing range ends with an empty batch, like those that compaction leaves. Consumers and followers then
+skip these offsets. The damaged segments are set aside.
 """
 
 from collections.abc import Iterator
@@ -68,11 +68,13 @@ def _rewrite(log: PartitionLog, segment: LogSegment) -> Steps:
 def _replacement(
     log: PartitionLog, first: int, end: int, aborted: list[AbortedTxn], producer_epochs: dict[int, int]
 ) -> Iterator[bytes]:
-    """Batches for the offsets from ``first`` up to ``end``: empty ones, and the abort markers that the index names.
+    """Yield the batches that replace the offsets from ``first`` up to ``end``.
 
-    Without its marker, a consumer would take all later transactions of that producer for aborted.
-    Each empty batch has one offset, the last of a range or the first of a leader epoch. A follower could not append a
-    longer one if its own log or a leader epoch ended inside it.
+    These are empty batches, and the abort markers that the transaction index lists. Without its marker, a consumer
+    would treat all later transactions of that producer as aborted.
+
+    Each empty batch has one offset: the last of a range, or the first of a leader epoch. A follower could not append a
+    longer batch if its own log or a leader epoch ended inside it.
     """
     now = log.volume.env.wall_ms()
     for entry in [*(entry for entry in aborted if first <= entry.last_offset < end), None]:

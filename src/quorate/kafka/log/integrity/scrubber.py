@@ -15,7 +15,10 @@ _STEP_BYTES: Final = 1 << 18
 
 
 class Scrubber:
-    """``rate``: bytes per second, at most. ``bytes_read`` and ``passes`` count what it has done."""
+    """The scrubber of one directory.
+
+    ``rate`` is the maximum read rate in bytes per second. ``bytes_read`` and ``passes`` count its progress.
+    """
 
     def __init__(self, volume: Volume, logs: Mapping[tuple[str, int], PartitionLog], rate: int) -> None:
         self._volume = volume
@@ -25,12 +28,12 @@ class Scrubber:
         self.passes = 0
 
     def run(self, delay_ms: int, interval_ms: int) -> Steps:
-        """Make the first pass after ``delay_ms``, and wait ``interval_ms`` after each."""
+        """Run the first pass after ``delay_ms``, and wait ``interval_ms`` after each pass."""
         volume = self._volume
         yield volume.sleep(delay_ms)
         while volume.error is None:
             logs = [log for log in self._logs.values() if log.size]
-            # a broker that restarts more often than a pass takes must not always read the same logs
+            # A broker that restarts before a pass completes must not always read the same logs.
             volume.env.random.shuffle(logs)
             for log in logs:
                 yield from self._scrub(log)
@@ -38,7 +41,7 @@ class Scrubber:
             yield volume.sleep(interval_ms)
 
     def _scrub(self, log: PartitionLog) -> Steps:
-        """``retry_until_stable`` reports the damage to the log."""
+        """Verify one log. ``retry_until_stable`` reports any damage to it."""
         volume = self._volume
         offset, end = 0, log.written_offset
         while (offset := max(offset, log.start_offset)) < min(end, log.written_offset) and volume.error is None:
@@ -48,7 +51,7 @@ class Scrubber:
                 offset = max(error.damage.end, offset + 1)
                 continue
             except KafkaError:
-                return  # the log was deleted or cut
+                return  # the log was deleted or truncated
             offset = found.end if found.length else end
             self.bytes_read += found.length
             yield volume.sleep(found.length * 1000 // self._rate + 1)

@@ -1,7 +1,8 @@
-"""Fetch, by hand: how consumers and followers read records.
+"""The hand-written codec of Fetch, with which consumers and followers read records.
 
-Versions 4 to 18. From version 12 on it is flexible; from 13 on it names topics by their ids. An answer's records are usually sent from a file: then the frame has gaps,
-and :func:`write_fetch_response` gives the parts around them.
+It covers versions 4 to 18. Versions from 12 are flexible, and versions from 13 identify topics by id. The records of a
+response are usually sent straight from a file. :func:`write_fetch_response` then returns the parts of the frame around
+them.
 """
 
 from quorate.kafka.protocol.fetch.request import FetchPartition, FetchRequest, read_fetch_request, write_fetch_request

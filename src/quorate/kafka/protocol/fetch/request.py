@@ -1,4 +1,4 @@
-"""What a reader asks for."""
+"""The encoding and decoding of Fetch requests."""
 
 import struct
 from collections.abc import Sequence
@@ -18,7 +18,10 @@ from quorate.kafka.protocol.varints import check_limit, pack_compact, pack_uvari
 
 
 class FetchPartition:
-    """``topic``: name, or the id (16 bytes) from version 13 on. Epochs and offsets that the version lacks are -1."""
+    """One partition of a Fetch request.
+
+    ``topic`` is the name, or from version 13 the id (16 bytes). Epochs and offsets that the version lacks are -1.
+    """
 
     __slots__ = (
         "current_leader_epoch",
@@ -56,7 +59,11 @@ class FetchPartition:
 
 
 class FetchRequest:
-    """``replica_id``: -1 for a consumer. ``forgotten``: (topic, partition) to drop from the session."""
+    """A Fetch request.
+
+    ``replica_id`` is -1 for a consumer. ``forgotten`` lists the (topic, partition) pairs to remove from the fetch
+    session.
+    """
 
     __slots__ = (
         "forgotten",
@@ -108,24 +115,24 @@ _I32: Final = Struct(">i")
 _I64: Final = Struct(">q")
 _I32_I64: Final = Struct(">iq")
 _START: Final = Struct(">iiiib")
-"""Replica id, longest wait, least and most bytes, isolation level."""
+"""Replica id, max wait, min bytes, max bytes, isolation level."""
 _START_V15: Final = Struct(">iiib")
 _SESSION: Final = Struct(">ii")
 _PARTITION: Final = Struct(">iiqiqi")
-"""Partition, leader's epoch, offset, last fetched epoch, log start offset, most bytes."""
+"""Partition, current leader epoch, fetch offset, last fetched epoch, log start offset, max bytes."""
 _PARTITION_V9: Final = Struct(">iiqqi")
 _PARTITION_V5: Final = Struct(">iqqi")
 _PARTITION_V4: Final = Struct(">iqi")
 
 PARTITIONS_MAX: Final = 100_000
-"""In one request."""
+"""The maximum number of partitions in a request."""
 
 _FLEXIBLE: Final = 12
 _REPLICA_STATE_FROM: Final = 15
 
 
 def read_fetch_request(header: RequestHeader, frame: bytes, at: int) -> FetchRequest:
-    """Raises RemoteProtocolError."""
+    """Decode the request body that starts at ``at``. Raises RemoteProtocolError."""
     try:
         return (_read_flexible if header.flexible else _read_plain)(header.version, frame, at)
     except (IndexError, struct.error):
@@ -265,7 +272,10 @@ def _read_plain_string(data: bytes, at: int) -> tuple[str, int]:
 
 
 def write_fetch_request(version: int, correlation_id: int, client_id: str | None, request: FetchRequest) -> bytes:
-    """The whole frame of a request; ``version`` 12 or later. Partitions of one topic must be together, forgotten ones too."""
+    """Encode a complete request frame in version 12 or later.
+
+    The partitions of a topic must be adjacent, also in ``forgotten``.
+    """
     assert version >= _FLEXIBLE
     start = (request.max_wait_ms, request.min_bytes, request.max_bytes, request.isolation_level)
     parts = [

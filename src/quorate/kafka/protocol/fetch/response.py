@@ -1,4 +1,4 @@
-"""What it is given."""
+"""The encoding and decoding of Fetch responses."""
 
 import struct
 from collections.abc import Sequence
@@ -19,10 +19,13 @@ from quorate.kafka.protocol.varints import pack_string, pack_uvarint, read_uvari
 
 
 class FetchedPartition:
-    """One partition of an answer.
+    """One partition of a Fetch response.
 
-    ``records``: bytes, or the length of what the caller sends in their place. ``diverging``: epoch and end offset at which a follower's log parts from the leader's.
-    ``leader``: id and epoch of the leader, where the reader should turn to. ``aborted``: (producer id, first offset) of aborted transactions, None unless asked for.
+    Attributes:
+        records: The record bytes, or only their length if the caller sends them separately.
+        diverging: The epoch and end offset at which the follower's log diverges from the leader's.
+        leader: The id and epoch of the current leader, from which the client should fetch instead.
+        aborted: The (producer id, first offset) of each aborted transaction, or None if they were not requested.
     """
 
     __slots__ = (
@@ -83,7 +86,7 @@ _PARTITION: Final = Struct(">ihqqq")
 """Partition, error, high watermark, last stable offset, log start offset."""
 _PARTITION_V4: Final = Struct(">ihqq")
 _NOTHING_ABORTED: Final = b"\0\xff\xff\xff\xff"
-"""No list of aborted transactions, no preferred replica."""
+"""A null list of aborted transactions, and no preferred read replica."""
 
 
 _FLEXIBLE: Final = 12
@@ -93,9 +96,10 @@ _NODES_FROM: Final = 16
 def write_fetch_response(
     header: RequestHeader, response: FetchResponse, nodes: Sequence[NodeEndpoint] = ()
 ) -> list[bytes]:
-    """The answer's frame, in parts; partitions of one topic must be together.
+    """Encode a response frame in parts. The partitions of a topic must be adjacent.
 
-    After each part but the last, the caller sends the records of the next partition whose ``records`` is a length greater than 0.
+    After each part except the last, the caller sends the records of the next partition whose ``records`` is a length
+    greater than 0.
     """
     version, flexible = header.version, header.flexible
     done: list[bytes] = []
@@ -185,15 +189,18 @@ def _write_plain(parts: list[bytes | memoryview], version: int, fetched: Fetched
 
 
 def read_fetch_response(version: int, frame: bytes) -> tuple[int, FetchResponse]:
-    """The correlation id and the answer; ``version`` 12 or later. Records lie within ``frame`` (memoryview). Raises RemoteProtocolError."""
+    """Return the correlation id and the response, in version 12 or later. Raises RemoteProtocolError.
+
+    The records are memoryviews into ``frame``.
+    """
     assert version >= _FLEXIBLE
     correlation_id, at = read_response_header(Api.FETCH, version, frame)
     try:
         return correlation_id, _read_body(version, frame, at)
     except (IndexError, struct.error):
-        raise RemoteProtocolError(f"answer to Fetch is cut short: {len(frame)} bytes") from None
+        raise RemoteProtocolError(f"Fetch response is cut short: {len(frame)} bytes") from None
     except UnicodeDecodeError:
-        raise RemoteProtocolError("answer to Fetch has a string that is not UTF-8") from None
+        raise RemoteProtocolError("Fetch response has a string that is not UTF-8") from None
 
 
 def _read_body(version: int, frame: bytes, at: int) -> FetchResponse:

@@ -1,4 +1,4 @@
-"""How both directions name topics: by their names, from version 13 on by their ids (16 bytes)."""
+"""Topics in Fetch requests and responses: names, or from version 13 ids (16 bytes)."""
 
 from collections.abc import Sequence
 from itertools import groupby
@@ -10,7 +10,7 @@ BY_ID = 13
 
 
 def by_topic(topics: Sequence[str | bytes]) -> list[tuple[str | bytes, int]]:
-    """Neighbours of the same topic, counted."""
+    """Return each run of equal topics with its length."""
     if len(topics) == 1:
         return [(topics[0], 1)]
     return [(topic, len(list(group))) for topic, group in groupby(topics)]

@@ -1,16 +1,20 @@
-"""The fields of Kafka's messages and records in all versions, as tables of text that ``schema`` reads.
+"""The schemas of Kafka's messages and records in all versions, as text tables that ``schema`` parses.
 
-A table holds messages, with an empty line between them. The first line of one is its name, its versions, the first flexible version if there is one, and the key by which
-the metadata log tells its records apart. A line below is a field, indented below the field that it belongs to::
+Blank lines separate the messages of a table. A message's first line has its name, its versions, its first flexible
+version if any, and for a metadata record its type key. Each further line is a field, indented under its parent::
 
     name type versions tag ignorable default
 
-- type: ``i8`` to ``i64``, ``u16``, ``f64``, ``bool``, ``uuid``, ``string``, ``bytes``, ``records``, ``{}`` for a structure, whose fields follow; in brackets for an array.
-- versions: ``3+``, ``-12``, ``7-12``; without it the field is there whenever the one around it is. ``?`` after them: it may be null; ``?7+``: from that version on.
-- ``#0``: a tagged field, and its tag. ``~``: ignorable, so an encoder may drop it where the version lacks it. ``=-1``: the default, if it is not 0, false, or empty.
+- type: ``i8`` to ``i64``, ``u16``, ``f64``, ``bool``, ``uuid``, ``string``, ``bytes``, ``records``, or ``{}`` for a
+  structure, whose fields follow. Brackets make it an array.
+- versions: ``3+``, ``-12`` or ``7-12``. Without them, the field exists whenever its parent does. A following ``?``
+  makes it nullable, and ``?7+`` makes it nullable from that version.
+- tag: ``#0`` marks a tagged field with tag 0.
+- ignorable: ``~`` lets an encoder drop the field in versions that lack it.
+- default: ``=-1`` gives a default other than 0, false or empty.
 
-``scripts/kafka_schemas.py`` writes these modules from the schemas in Kafka's own jars (4.4.0).
+``scripts/kafka_schemas.py`` generates these modules from the schemas in Kafka's jars (4.4.0).
 """
 
 AREAS = ("data", "groups", "brokers", "topics", "cluster", "transactions", "records", "security", "metadata")
-"""The modules, each with a ``TABLE``, in the order in which they are searched."""
+"""The modules that have a ``TABLE``, in search order."""

@@ -1,6 +1,6 @@
 """Requests from brokers to the controller.
 
-Fields with the tag 100 are Quorate's own (``controller.lifecycle``). Apache Kafka skips tags that it does not know.
+Fields with tag 100 are Quorate's own (see ``quorum.broker_lifecycle``). Apache Kafka skips unknown tags.
 """
 
 TABLE = """

@@ -1,4 +1,4 @@
-"""Records of internal topics and of control batches, and what consumers tell one another through their group."""
+"""Records of internal topics and control batches, and the consumer protocol's subscriptions and assignments."""
 
 TABLE = """
 ConsumerProtocolSubscription 0-3
