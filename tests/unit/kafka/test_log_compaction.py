@@ -371,7 +371,7 @@ def test_a_log_that_cannot_be_compacted_does_not_hold_up_the_others(monkeypatch:
             log.append_as_leader(build([Record(b"a", b"x" * 20, START_MS)], attributes=CODECS[codec]), 0, START_MS)
         bench.settle(5)
         log.high_watermark = log.written_offset
-    monkeypatch.setattr("quorate.kafka.log.cleaner.filter.MOST_OPENED", 10)
+    monkeypatch.setattr("quorate.kafka.log.cleaner.filter.DECOMPRESSED_MAX", 10)
     assert [compacted(bench) for _ in range(2)] == [False, True]
     assert bench.log("u").cleaned_offset == 2
 

@@ -215,7 +215,7 @@ FOUND = (1128, 1725, 3862, 900409)
 
 @pytest.mark.parametrize("seeds", [*(range(part * 40, part * 40 + 40) for part in range(8)), FOUND], ids=str)
 def test_walks(seeds: Iterable[int], monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in ("partition", "scanning"):
+    for module in ("partition", "scanner"):
         monkeypatch.setattr(f"quorate.kafka.log.{module}.RECENT", 6)
     monkeypatch.setattr("quorate.kafka.log.files.UNSAVED", 3)
     for seed in seeds:

@@ -122,7 +122,7 @@ def test_controllers_cannot_log_in_with_scram() -> None:
         controller_protocol="SASL_SSL",
         security=SecurityConfig(texts, "server.properties"),
     )
-    with pytest.raises(ConfigError, match="expected PLAIN, for SCRAM's users"):
+    with pytest.raises(ConfigError, match="expected PLAIN, because SCRAM credentials"):
         config.logins()
 
 

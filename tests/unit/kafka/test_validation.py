@@ -68,7 +68,7 @@ def test_records_get_consecutive_offsets() -> None:
     assert code(framed(record(0) * 100, 100, START_MS, GZIP)) == ErrorCode.INVALID_RECORD
 
 
-@pytest.mark.parametrize("limit", ["MOST_OPENED", "ITEMS_MAX"])
+@pytest.mark.parametrize("limit", ["DECOMPRESSED_MAX", "ITEMS_MAX"])
 def test_compressed_batches_have_limits(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(validation, limit, 1000)
     assert code(framed(MANY, 10_240, START_MS, ZSTD)) == ErrorCode.MESSAGE_TOO_LARGE

@@ -180,7 +180,8 @@ class SegmentScanner:
         if not HEADER_SIZE <= size <= left:
             return f"the batch claims {size} bytes, expected {HEADER_SIZE} to {left}"
         if not self.next_offset <= offset <= offset + delta < self.limit:
-            return f"the batch claims offsets {offset} to {offset + delta}, expected {self.next_offset} to {self.limit - 1}"
+            expected = f"{self.next_offset} to {self.limit - 1}"
+            return f"the batch claims offsets {offset} to {offset + delta}, expected {expected}"
         return ""
 
     def _crc_matches(self, batch: BatchHeader) -> Generator[Step, Any, bool]:

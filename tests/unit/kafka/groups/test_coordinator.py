@@ -316,6 +316,6 @@ def test_a_group_whose_deletion_commits_late_is_deleted_once() -> None:
     disk: Any = directory._volume.disk
     disk.slowdown = 20_000
     nodes.go(10)
-    disk.hurry()
+    disk.restore_speed()
     nodes.go(5)
     assert client.ask(Api.LIST_GROUPS, 5)["groups"] == []
