@@ -186,7 +186,7 @@ class Keys:
     def crash(self, power: bool) -> None:
         """In the midst of a compaction."""
         volume = self.bench.directory._volume
-        volume.run(self.bench.directory._compact())
+        volume.run(self.bench.directory._run_cleaner())
         for _ in range(self.random.randint(0, 400)):
             self.bench.scheduler.step()
         self.bench.crash(power)
@@ -226,7 +226,7 @@ def test_readers_are_not_disturbed(monkeypatch: pytest.MonkeyPatch) -> None:
             keys.write()
         bench = keys.bench
         log = bench.log()
-        bench.directory._volume.run(bench.directory._compact())
+        bench.directory._volume.run(bench.directory._run_cleaner())
         for _ in range(30):
             for _ in range(keys.random.randint(0, 40)):
                 bench.scheduler.step()
@@ -244,7 +244,7 @@ def test_a_topic_can_be_deleted_in_the_midst(monkeypatch: pytest.MonkeyPatch) ->
         for _ in range(20):
             keys.write()
         bench = keys.bench
-        bench.directory._volume.run(bench.directory._compact())
+        bench.directory._volume.run(bench.directory._run_cleaner())
         for _ in range(keys.random.randint(0, 300)):
             bench.scheduler.step()
         answers: list[object] = []

@@ -139,35 +139,37 @@ class SecurityConfig:
         """Return the listener's validator for OAUTHBEARER tokens. Raises ConfigError or UsageError."""
         get = partial(self._oauthbearer_setting, listener)
 
-        def wrong(name: str, why: str) -> ConfigError:
+        def invalid(name: str, why: str) -> ConfigError:
             return ConfigError(f"{name}: {why}", self._file)
 
         if "OAuthBearerLoginModule" not in get("sasl.jaas.config"):
-            raise wrong(
+            raise invalid(
                 f"listener.name.{listener.lower()}.{BEARER.lower()}.sasl.jaas.config",
                 f"is missing, expected {_OAUTH}.OAuthBearerLoginModule required;",
             )
         handler, url = get("sasl.server.callback.handler.class", _UNSECURED), get("sasl.oauthbearer.jwks.endpoint.url")
         if handler not in (_UNSECURED, _SIGNED):
-            raise wrong("sasl.server.callback.handler.class", f"{handler} is not supported, expected {_SIGNED}")
+            raise invalid("sasl.server.callback.handler.class", f"{handler} is not supported, expected {_SIGNED}")
         expects = get("sasl.oauthbearer.expected.audience") or get("sasl.oauthbearer.expected.issuer")
         if bool(url) != (handler == _SIGNED) or (expects and not url):
             # Kafka would accept unsigned tokens with this configuration.
-            raise wrong(
+            raise invalid(
                 "sasl.oauthbearer.jwks.endpoint.url",
                 f"signed tokens need it together with sasl.server.callback.handler.class={_SIGNED}",
             )
         if handler == _UNSECURED:
             return UnsecuredValidator(self._jaas_options(listener, BEARER))
         for name in ("audience", "issuer"):
-            loose = f"sasl.oauthbearer.allow.unverified.{name}"
-            if not get(f"sasl.oauthbearer.expected.{name}") and get(loose).lower() != "true":
-                raise wrong(f"sasl.oauthbearer.expected.{name}", f"is missing; {loose}=true accepts any {name}")
+            allow_setting = f"sasl.oauthbearer.allow.unverified.{name}"
+            if not get(f"sasl.oauthbearer.expected.{name}") and get(allow_setting).lower() != "true":
+                raise invalid(
+                    f"sasl.oauthbearer.expected.{name}", f"is missing; {allow_setting}=true accepts any {name}"
+                )
         numbers = []
         for name, default in (("clock.skew.seconds", "30"), ("jwks.endpoint.refresh.ms", "3600000")):
             text = get(f"sasl.oauthbearer.{name}", default)
             if not text.isdecimal():
-                raise wrong(f"sasl.oauthbearer.{name}", f"invalid value {text!r}, expected a number")
+                raise invalid(f"sasl.oauthbearer.{name}", f"invalid value {text!r}, expected a number")
             numbers.append(int(text))
         skew, refresh = numbers
         audience = [part.strip() for part in get("sasl.oauthbearer.expected.audience").split(",") if part.strip()]

@@ -79,9 +79,9 @@ def write_barrier(contents: Iterable[tuple[str, bytes]], folder: str = "") -> li
     operations: list[Operation] = []
     renames: list[Operation] = []
     for path, content in contents:
-        urgent = f"{path}.first{TEMPORARY}"
-        operations += Remove(urgent), Write(urgent, 0, [content]), Sync(urgent)
-        renames.append(Rename(urgent, path))
+        temporary = f"{path}.first{TEMPORARY}"
+        operations += Remove(temporary), Write(temporary, 0, [content]), Sync(temporary)
+        renames.append(Rename(temporary, path))
     # The last operation removes nothing, but it makes the disk complete the sync before it continues.
     return [*operations, *renames, Sync(folder), Remove(TEMPORARY)]
 

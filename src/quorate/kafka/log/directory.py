@@ -155,11 +155,11 @@ class LogDirectory:
             (self._expire_producers, schedule.initial_delay, schedule.producer_check),
         ):
             self._volume.run(self._repeat(work, delay, interval))
-        self._volume.run(self._retain())
+        self._volume.run(self._run_retention())
         if schedule.scrub_rate:
             self._volume.run(self.scrubber.run(schedule.initial_delay, schedule.scrub_interval))
         if self._clean:
-            self._volume.run(self._compact())
+            self._volume.run(self._run_cleaner())
 
     def _load(self) -> Steps:
         volume, disk = self._volume, self._volume.disk
@@ -252,7 +252,7 @@ class LogDirectory:
         self._delete()
         settings = self._settings(topic)
         segment = LogSegment(folder_of(topic, partition), 0, settings.index_interval_bytes)
-        made = PartitionLog(
+        created = PartitionLog(
             volume,
             topic,
             partition,
@@ -267,10 +267,10 @@ class LogDirectory:
             ProducerStateManager(),
             [],
         )
-        made.create(pack_topic_id(topic_id))
-        self.logs[topic, partition] = made
-        self.confirm_topic_id(made)
-        return made
+        created.create(pack_topic_id(topic_id))
+        self.logs[topic, partition] = created
+        self.confirm_topic_id(created)
+        return created
 
     def confirm_topic_id(self, partition: PartitionLog) -> None:
         """Record that the metadata has this log's topic id. The checkpointed copy survives the loss of the folder."""
@@ -398,7 +398,7 @@ class LogDirectory:
         yield lambda resume: self._confirm(lambda: resume(None))
         return now
 
-    def _retain(self) -> Steps:
+    def _run_retention(self) -> Steps:
         yield self._volume.sleep(self._schedule.initial_delay)
         while self._volume.error is None:
             yield from self._delete_old()
@@ -432,7 +432,7 @@ class LogDirectory:
         for partition in self.logs.values():
             partition.producers.expire(self._env.now() // MILLISECOND, self._schedule.producer_expiration)
 
-    def _compact(self) -> Steps:
+    def _run_cleaner(self) -> Steps:
         yield self._volume.sleep(self._schedule.initial_delay)
         while self._volume.error is None:
             now = yield from self._confirmed_time()

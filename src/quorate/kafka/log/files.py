@@ -365,7 +365,7 @@ class LogFiles:
     def run(self, steps: Steps) -> Task:
         """Start a task that writes to the folder. It is stopped when the log is deleted."""
         started = self.volume.run(steps)  # this may start other tasks
-        self._tasks = [work for work in (*self._tasks, started) if not work.done]
+        self._tasks = [task for task in (*self._tasks, started) if not task.done]
         return started
 
     def run_as_step(self, steps: Generator[Step, Any, Result]) -> Step:
@@ -387,8 +387,8 @@ class LogFiles:
         """Mark the log as deleted, and stop all tasks that write to its folder."""
         self.deleted = True
         self.on_change = self.on_damage = lambda: None
-        for work in self._tasks:
-            work.stop()
+        for task in self._tasks:
+            task.stop()
 
     # ---- writing
 
@@ -563,8 +563,8 @@ class LogFiles:
         Batches that the disk has not confirmed stay recent, because they cannot be looked up in the file yet.
         """
         segment = self.active_segment
-        lasts = segment.last_offsets
-        segment.index_oldest(min(len(lasts) // 2, bisect_left(lasts, self.written_offset)))
+        last_offsets = segment.last_offsets
+        segment.index_oldest(min(len(last_offsets) // 2, bisect_left(last_offsets, self.written_offset)))
         if (
             segment.saved_entries + len(segment.index_offsets)
         ) * INDEX_ENTRY.size >= self._settings.segment_index_bytes:

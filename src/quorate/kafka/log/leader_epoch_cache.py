@@ -78,8 +78,8 @@ class LeaderEpochCache:
 
     def truncate_from_start(self, start: int) -> None:
         """Remove the epochs before the new log start offset, and let the epoch of that offset start there."""
-        gone = bisect_right(self._starts, start) - 1
-        if gone >= 0 and (gone or self._starts[0] != start):
-            del self._epochs[:gone], self._starts[:gone]
+        removed = bisect_right(self._starts, start) - 1
+        if removed >= 0 and (removed or self._starts[0] != start):
+            del self._epochs[:removed], self._starts[:removed]
             self._starts[0] = start
             self.saved = False

@@ -170,11 +170,11 @@ class ProducerStateManager:
                     return batch
             skipped = (first - state.next_sequence) & 0x7FFFFFFF
             if skipped and not (outdated and skipped < _HALF):
-                passed = (state.next_sequence - 1 - last) & 0x7FFFFFFF < _HALF and not (
+                is_duplicate = (state.next_sequence - 1 - last) & 0x7FFFFFFF < _HALF and not (
                     state.contiguous_from and (state.contiguous_from - 1 - last) & 0x7FFFFFFF < _HALF
                 )
                 raise KafkaError(
-                    ErrorCode.DUPLICATE_SEQUENCE_NUMBER if passed else ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+                    ErrorCode.DUPLICATE_SEQUENCE_NUMBER if is_duplicate else ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
                 )
         elif epoch < state.epoch:
             raise KafkaError(ErrorCode.INVALID_PRODUCER_EPOCH)

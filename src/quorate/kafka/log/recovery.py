@@ -81,13 +81,11 @@ class LogRecovery:
         for number in range(first, len(segments)):
             segment = segments[number]
             if number > first:
-                if segment.base_offset > self._synced and not (
-                    yield from self._continues(segments[number - 1], segment)
-                ):
+                if segment.base_offset > self._synced and not (yield from self._follows(segments[number - 1], segment)):
                     self.drop(number)
                     break
                 if self._written_from <= segments[number - 1].end < segment.base_offset:
-                    self._skipped(segment.base_offset)
+                    self._note_unreadable(segment.base_offset)
                 yield from self._begin(segment)
             if not (yield from self._read(number)):
                 self.drop(number + 1)
@@ -107,7 +105,7 @@ class LogRecovery:
         path = path_of(folder, base, SNAPSHOT)
         self.operations += Remove(path), Write(path, 0, [self.producers.pack()])
 
-    def _continues(self, before: LogSegment, segment: LogSegment) -> Generator[Step, Any, bool]:
+    def _follows(self, before: LogSegment, segment: LogSegment) -> Generator[Step, Any, bool]:
         """Return whether an unsynced segment continues the previous one.
 
         A power loss can drop the end of the earlier segment, or bring back a segment that a truncation removed.
@@ -129,13 +127,13 @@ class LogRecovery:
         if bounded:
             scan.dense_from = self._dense_from
         aborted = []
-        whole = True
-        while whole and scan.position < size:
+        intact = True
+        while intact and scan.position < size:
             try:
                 yield from scan.next()
             except DamageError as error:
-                whole = yield from self._handle_invalid(error.damage, scan, last)
-                if not whole:
+                intact = yield from self._handle_invalid(error.damage, scan, last)
+                if not intact:
                     size = error.damage.position
             if (batch := scan.batch) is not None:
                 skips = scan.position == segment.size and batch.base_offset > scan.next_offset >= self._dense_from
@@ -145,7 +143,7 @@ class LogRecovery:
                     log.error("%s", Damage(segment.path, scan.position, scan.next_offset, batch.next_offset, reason))
                     self.tail_damaged = True
                     yield from self._truncate(segment.path, scan.position, size, keep=True)
-                    whole, size = False, scan.position
+                    intact, size = False, scan.position
                     break
                 index_batch(segment, scan.position, batch)
                 self._note_epoch(scan, batch)
@@ -157,9 +155,9 @@ class LogRecovery:
         self.operations += map(Remove, paths)
         if aborted:
             self.operations.append(segment.add_aborted(pack_aborted(aborted)))
-        return whole
+        return intact
 
-    def _skipped(self, end: int) -> None:
+    def _note_unreadable(self, end: int) -> None:
         """Record that the batches before ``end`` were unreadable. They may have included transaction markers."""
         if (first := self.producers.first_open(end)) < end:
             self.unresolved.append((first, end))
@@ -192,7 +190,7 @@ class LogRecovery:
         torn = damage.offset >= self._synced and (interrupted or _has_blank_sector(data, start))
         if not torn and not (final and last):
             self.damages.append(damage)
-            self._skipped(damage.end)
+            self._note_unreadable(damage.end)
             return True
         if torn:
             log.warning("%s: cut at byte %d of %d, where a write was interrupted", damage.path, start, scan.end)

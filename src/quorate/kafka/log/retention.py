@@ -26,12 +26,12 @@ def delete_old_segments(partition: PartitionLog, now_ms: int) -> None:
     excess = partition.size - settings.retention_bytes
     if settings.retention_bytes >= 0 and excess > 0:
 
-        def too_much(segment: LogSegment, following: int) -> bool:
+        def exceeds_size(segment: LogSegment, following: int) -> bool:
             nonlocal excess
             excess -= segment.size
             return excess >= 0
 
-        _delete(partition, too_much)
+        _delete(partition, exceeds_size)
     if settings.retention_ms >= 0:
         oldest = now_ms - settings.retention_ms
         _delete(partition, lambda segment, following: _newest(partition, segment, following) < oldest)
@@ -47,22 +47,24 @@ def _newest(partition: PartitionLog, segment: LogSegment, following: int) -> int
     return newest
 
 
-def _delete(partition: PartitionLog, wanted: Callable[[LogSegment, int], bool]) -> None:
+def _delete(partition: PartitionLog, predicate: Callable[[LogSegment, int], bool]) -> None:
     """Delete the oldest segments for as long as ``wanted(segment, next base offset)`` returns True."""
     segments = partition.segments
-    gone: list[LogSegment] = []
+    deletable: list[LogSegment] = []
     for number, segment in enumerate(segments):
         following = segments[number + 1].base_offset if number + 1 < len(segments) else partition.end_offset
         if following > partition.high_watermark or (segment is partition.active_segment and segment.size == 0):
             break
-        if not wanted(segment, following):
+        if not predicate(segment, following):
             break
-        gone.append(segment)
-    if not gone:
+        deletable.append(segment)
+    if not deletable:
         return
-    if len(gone) == len(segments):
+    if len(deletable) == len(segments):
         partition.roll(partition.end_offset)
-    log.info("%s: %d segments are deleted, from offset %d on", partition.folder, len(gone), gone[0].base_offset)
-    start = partition.segments[len(gone)].base_offset
-    partition.volume.disk.submit(remove(partition, gone, DELETED), partition.volume.check)
+    log.info(
+        "%s: %d segments are deleted, from offset %d on", partition.folder, len(deletable), deletable[0].base_offset
+    )
+    start = partition.segments[len(deletable)].base_offset
+    partition.volume.disk.submit(remove(partition, deletable, DELETED), partition.volume.check)
     partition.increment_start_offset(start)

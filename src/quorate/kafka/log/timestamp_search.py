@@ -46,8 +46,8 @@ def first_since(log: LogFiles, timestamp: int, start: int) -> TimestampSearch:
     found = None
     for segment in log.segments[log.segment_of(start) :]:
         if segment.highest_time()[0] >= timestamp:
-            offset = yield from _before(log, segment, timestamp)
-            found = yield from _record(log, segment, offset, timestamp, start)
+            offset = yield from _search_start(log, segment, timestamp)
+            found = yield from _find_record(log, segment, offset, timestamp, start)
             if found is not None:
                 break
     # The timestamps of lost records are unknown, so the requested record may be among them.
@@ -61,10 +61,10 @@ def highest(log: LogFiles) -> TimestampSearch:
     """Find the first record with the log's maximum timestamp."""
     segment = max(log.segments, key=lambda segment: segment.highest_time()[0])
     timestamp, offset = segment.highest_time()
-    return None if timestamp < 0 else (yield from _record(log, segment, offset, timestamp, 0))
+    return None if timestamp < 0 else (yield from _find_record(log, segment, offset, timestamp, 0))
 
 
-def _before(log: LogFiles, segment: LogSegment, timestamp: int) -> Generator[Step, Any, int]:
+def _search_start(log: LogFiles, segment: LogSegment, timestamp: int) -> Generator[Step, Any, int]:
     """Return an offset in the segment before which all records are older than ``timestamp``."""
     while segment.pending_rewrites:
         yield log.volume.submit()
@@ -90,7 +90,7 @@ def _before(log: LogFiles, segment: LogSegment, timestamp: int) -> Generator[Ste
     return segment.base_offset
 
 
-def _record(log: LogFiles, segment: LogSegment, offset: int, timestamp: int, start: int) -> TimestampSearch:
+def _find_record(log: LogFiles, segment: LogSegment, offset: int, timestamp: int, start: int) -> TimestampSearch:
     """Find the first record from ``start`` on with at least this timestamp, skipping batches before ``offset``."""
     written = log.written_offset
     if max(offset, start) >= written:

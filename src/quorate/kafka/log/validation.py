@@ -169,9 +169,9 @@ class ClientBatch:
             largest, room = settings.max_decompressed_message_bytes, ITEMS_MAX - count
             if room < 0 and count <= len(data):
                 raise _too_many_items()
-        low, compact, timed = _LOW, settings.compact, not settings.log_append_time
+        low, compact, uses_create_time = _LOW, settings.compact, not settings.log_append_time
         errors: RecordErrors = []
-        timestamp_error = "" if timed or not self._attributes & LOG_APPEND_TIME else _TIMESTAMP_TYPE
+        timestamp_error = "" if uses_create_time or not self._attributes & LOG_APPEND_TIME else _TIMESTAMP_TYPE
         invalid_timestamp = misnumbered = False
         newest, previous, at = NO_TIMESTAMP, -1, 0
         pause, headers_read = STEP, 0
@@ -194,18 +194,18 @@ class ClientBatch:
                     raise KafkaError(ErrorCode.INVALID_RECORD)
                 end = at + size
                 # attributes, which have no meaning, and timestamp delta, which stays zigzag-encoded
-                stamp = data[at + 1]
-                if stamp < 128:
+                timestamp_delta = data[at + 1]
+                if timestamp_delta < 128:
                     at += 2
                 elif (high := data[at + 2]) < 128:
-                    stamp += high * 128 - 128
+                    timestamp_delta += high * 128 - 128
                     at += 3
                 else:
-                    stamp, at = read_varint(data, at + 1)
-                    stamp = stamp * 2 if stamp >= 0 else -stamp * 2 - 1
-                if stamp != previous and timed:
-                    previous = stamp
-                    time = base_timestamp + (stamp >> 1 ^ -(stamp & 1))
+                    timestamp_delta, at = read_varint(data, at + 1)
+                    timestamp_delta = timestamp_delta * 2 if timestamp_delta >= 0 else -timestamp_delta * 2 - 1
+                if timestamp_delta != previous and uses_create_time:
+                    previous = timestamp_delta
+                    time = base_timestamp + (timestamp_delta >> 1 ^ -(timestamp_delta & 1))
                     if time > newest:
                         newest = time
                     if earliest <= time <= latest or time == NO_TIMESTAMP:

@@ -122,21 +122,21 @@ class Volume:
 
         def start(resume: Callable[[Any], None]) -> None:
             running = [*tasks]
-            left = len(running)
+            remaining = len(running)
             failed: StorageError | None = None
 
-            def do(work: Steps) -> Steps:
-                nonlocal left, failed
+            def run_one(task: Steps) -> Steps:
+                nonlocal remaining, failed
                 try:
-                    yield from work
+                    yield from task
                 except StorageError as error:
                     failed = failed or error
-                left -= 1
-                if not left:
+                remaining -= 1
+                if not remaining:
                     resume(failed)
 
-            for work in running:
-                self.run(do(work))
+            for task in running:
+                self.run(run_one(task))
             if not running:
                 resume(None)
 

@@ -81,11 +81,11 @@ class BrokerRegistration:
 
     def copy(self) -> "BrokerRegistration":
         """Return a copy to modify. A registration in an image is never modified."""
-        made = BrokerRegistration(
+        clone = BrokerRegistration(
             self.id, self.epoch, self.incarnation, self.listeners, self.rack, self.directories, self.features
         )
-        made.cordoned, made.fenced, made.shutting_down = self.cordoned, self.fenced, self.shutting_down
-        return made
+        clone.cordoned, clone.fenced, clone.shutting_down = self.cordoned, self.fenced, self.shutting_down
+        return clone
 
     @property
     def active(self) -> bool:
@@ -157,19 +157,19 @@ class MetadataImage:
 
     def copy(self) -> "MetadataImage":
         """Return a copy that can be modified independently."""
-        made = MetadataImage(self.cluster_id)
-        made.offset = self.offset
-        made.brokers = dict(self.brokers)
-        made.topics = {name: TopicImage(name, topic.id, list(topic.partitions)) for name, topic in self.topics.items()}
-        made.topic_ids = {topic.id: topic for topic in made.topics.values()}
-        made.configs = dict(self.configs)
-        made.features = dict(self.features)
-        made.features_epoch = self.features_epoch
-        made.next_producer_id = self.next_producer_id
-        made.quotas = dict(self.quotas)
-        made.scram = dict(self.scram)
-        made.acls = dict(self.acls)
-        return made
+        clone = MetadataImage(self.cluster_id)
+        clone.offset = self.offset
+        clone.brokers = dict(self.brokers)
+        clone.topics = {name: TopicImage(name, topic.id, list(topic.partitions)) for name, topic in self.topics.items()}
+        clone.topic_ids = {topic.id: topic for topic in clone.topics.values()}
+        clone.configs = dict(self.configs)
+        clone.features = dict(self.features)
+        clone.features_epoch = self.features_epoch
+        clone.next_producer_id = self.next_producer_id
+        clone.quotas = dict(self.quotas)
+        clone.scram = dict(self.scram)
+        clone.acls = dict(self.acls)
+        return clone
 
     def replace_with(self, other: "MetadataImage") -> None:
         """Take over the contents of ``other``, which must not be used afterwards."""

@@ -122,15 +122,15 @@ class SnapshotLoader:
     def __init__(self, cluster_id: str) -> None:
         self.image = MetadataImage(cluster_id)
         self._head: tuple[int, int, int] | None = None
-        self._rest = b""
+        self._buffer = b""
 
     def feed(self, piece: bytes) -> None:
         """Replay the next chunk. Raises CorruptionError."""
-        data = self._rest + piece
+        data = self._buffer + piece
         at = 0
         if self._head is None:
             if len(data) < _HEAD.size:
-                self._rest = data
+                self._buffer = data
                 return
             self._head = _HEAD.unpack_from(data)
             if self._head[0] != VERSION:
@@ -148,12 +148,12 @@ class SnapshotLoader:
             except RemoteProtocolError as error:
                 raise CorruptionError("metadata snapshot", at, str(error)) from None
             at = end
-        self._rest = data[at:]
+        self._buffer = data[at:]
 
     def finish(self) -> None:
         """Complete the image. Raises CorruptionError if the snapshot is truncated."""
-        if self._head is None or self._rest:
+        if self._head is None or self._buffer:
             raise CorruptionError(
-                "metadata snapshot", 0, f"cut short: {len(self._rest)} bytes of an incomplete header or entry"
+                "metadata snapshot", 0, f"cut short: {len(self._buffer)} bytes of an incomplete header or entry"
             )
         _, self.image.offset, self.image.features_epoch = self._head

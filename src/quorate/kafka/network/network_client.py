@@ -169,7 +169,7 @@ class NodeConnection(BaseHandler):
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        waiting, self._in_flight = self._in_flight, {}
+        in_flight, self._in_flight = self._in_flight, {}
         self._on_close(self)
-        for on_frame in waiting.values():
+        for on_frame in in_flight.values():
             on_frame(None)

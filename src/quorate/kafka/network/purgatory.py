@@ -58,9 +58,9 @@ class Purgatory:
     def _sweep(self) -> None:
         """Drop all completed operations. Otherwise one with a very long timeout would keep later ones in memory."""
         self._queues = {
-            timeout: left
+            timeout: remaining
             for timeout, queue in self._queues.items()
-            if (left := deque(entry for entry in queue if not entry[1].completed))
+            if (remaining := deque(entry for entry in queue if not entry[1].completed))
         }
         self._until_sweep = _SWEEP + sum(map(len, self._queues.values()))
 
@@ -71,9 +71,9 @@ class Purgatory:
                 return
             self._timer.cancel()
         self._armed_at = at
-        self._timer = self._env.call_at(at, self._due)
+        self._timer = self._env.call_at(at, self._expire)
 
-    def _due(self) -> None:
+    def _expire(self) -> None:
         self._timer = None
         now = self._env.now()
         expired: list[DelayedOperation] = []

@@ -60,7 +60,7 @@ def _scram(login: Login, hash_name: str, nonce: str) -> ClientExchange:
     final = f"c=biws,r={combined_nonce}"
     auth_message = f"{bare},{challenge},{final}".encode()
     signature = hmac.digest(new(hash_name, key).digest(), auth_message, hash_name)
-    proof = bytes(mine ^ theirs for mine, theirs in zip(key, signature, strict=True))
+    proof = bytes(key_byte ^ signature_byte for key_byte, signature_byte in zip(key, signature, strict=True))
     server_final = yield f"{final},p={b64encode(proof).decode()}".encode()
     expected = hmac.digest(hmac.digest(salted, b"Server Key", hash_name), auth_message, hash_name)
     if server_final != b"v=" + b64encode(expected):

@@ -55,8 +55,8 @@ class SaslServerAuthenticator:
             if listener.protocol.startswith("SASL")
         }
         """The enabled mechanisms and the PLAIN passwords of each SASL listener."""
-        most: int = config.get("socket.request.max.bytes")
-        self.max_bytes = {name: min(config.security.login_max_bytes(name), most) for name in self._listeners}
+        request_max: int = config.get("socket.request.max.bytes")
+        self.max_bytes = {name: min(config.security.login_max_bytes(name), request_max) for name in self._listeners}
         """The request size limit before authentication, by listener."""
         self._validators = {
             name: config.security.token_validator(name)
@@ -84,18 +84,18 @@ class SaslServerAuthenticator:
 
     def _handshake(self, request: Request) -> None:
         mechanisms, users = self._listeners.get(request.listener, ([], {}))
-        wanted = request.message["mechanism"]
+        requested = request.message["mechanism"]
         connection = request.connection
         if not mechanisms or connection in self._authenticated:
             request.respond({"error_code": ErrorCode.ILLEGAL_SASL_STATE, "mechanisms": mechanisms})
             return
-        if wanted not in mechanisms:
+        if requested not in mechanisms:
             request.respond({"error_code": ErrorCode.UNSUPPORTED_SASL_MECHANISM, "mechanisms": mechanisms})
             return
-        if wanted == BEARER:
+        if requested == BEARER:
             exchange = self._bearer(self._validators[request.listener])
         else:
-            exchange = _plain(users) if wanted == "PLAIN" else self._scram(wanted)
+            exchange = _plain(users) if requested == "PLAIN" else self._scram(requested)
         next(exchange)
         if connection not in self._exchanges:
             connection.close_callbacks[lambda: self._forget(connection)] = None
@@ -151,7 +151,9 @@ class SaslServerAuthenticator:
         proof = _decoded(fields.get("p", ""))
         auth_message = f"{bare},{challenge},{final.rpartition(',p=')[0]}".encode()
         signature = hmac.digest(stored_key, auth_message, hash_name)
-        client_key = bytes(mine ^ theirs for mine, theirs in zip(signature, proof, strict=False))
+        client_key = bytes(
+            signature_byte ^ proof_byte for signature_byte, proof_byte in zip(signature, proof, strict=False)
+        )
         proven = hmac.compare_digest(hashlib.new(hash_name, client_key).digest(), stored_key)
         if fields.get("r") != nonce or len(proof) != len(signature) or not proven:
             raise failed

@@ -220,14 +220,14 @@ class ClientConnection:
         if not self._server.serving:
             self._set_reading(False)
             return
-        frames, waiting = self._frames.complete, self._in_flight
+        frames, in_flight = self._frames.complete, self._in_flight
         first = True
         self._busy = True
         try:
             deferred, self._deferred = self._deferred, None
-            if deferred is not None and waiting and not waiting[-1].responded:
+            if deferred is not None and in_flight and not in_flight[-1].responded:
                 first = False
-                running = waiting[-1]
+                running = in_flight[-1]
                 try:
                     deferred()
                 except Exception:
@@ -239,11 +239,11 @@ class ClientConnection:
             ):
                 frame = frames[0]
                 is_produce = frame.startswith(_PRODUCE)
-                if waiting and not (is_produce and self._producing and len(waiting) < IN_FLIGHT_MAX):
-                    force_complete, waiting[0].force_complete = waiting[0].force_complete, None
+                if in_flight and not (is_produce and self._producing and len(in_flight) < IN_FLIGHT_MAX):
+                    force_complete, in_flight[0].force_complete = in_flight[0].force_complete, None
                     if force_complete is not None:
                         force_complete()
-                    if waiting:
+                    if in_flight:
                         break
                 if not first and self._server.arrivals.full():
                     self._yield_to_loop()
@@ -257,7 +257,7 @@ class ClientConnection:
                     # The dispatcher handles this: clients start with the newest ApiVersions that they know.
                     header, body = error.header, len(frame)
                 request = Request(self, header, frame, body, {})
-                waiting.append(request)
+                in_flight.append(request)
                 try:
                     self._server.run(request)
                 except RemoteProtocolError:
@@ -270,20 +270,20 @@ class ClientConnection:
 
     def response_ready(self, request: Request) -> None:
         """Send the response to ``request`` as soon as the responses to all earlier requests are sent."""
-        waiting = self._in_flight
-        if not waiting or waiting[0] is not request:
+        in_flight = self._in_flight
+        if not in_flight or in_flight[0] is not request:
             return
         connection = self._connection
         now, times = self._server.env.now(), self._server.times
-        while waiting and waiting[0].responded:
-            request = waiting.popleft()
-            timed = times.get(request.kind)
-            if timed is None:
-                timed = times[request.kind] = RequestTimes()
-            took = now - request.received_at
-            timed.count += 1
-            timed.total += took
-            timed.recent.append(took)
+        while in_flight and in_flight[0].responded:
+            request = in_flight.popleft()
+            request_times = times.get(request.kind)
+            if request_times is None:
+                request_times = times[request.kind] = RequestTimes()
+            latency = now - request.received_at
+            request_times.count += 1
+            request_times.total += latency
+            request_times.recent.append(latency)
             if connection is not None:
                 try:
                     for part in request.response_parts:
@@ -298,7 +298,7 @@ class ClientConnection:
                     self.abort()
                     connection = None
             request.response_parts = ()  # the parts keep files open, even deleted ones
-        if not waiting:
+        if not in_flight:
             self.last_active_at = now
         if self._frames.complete and not self._busy:
             self.schedule()
@@ -417,12 +417,12 @@ class SocketServer:
         If the total exceeds the limit, the client with the largest incomplete request is disconnected. Pausing reads
         instead would let a few clients that never finish their requests block all others.
         """
-        holding = self._buffered_by_client
-        self._buffered += size - holding.pop(client, 0)
+        buffered = self._buffered_by_client
+        self._buffered += size - buffered.pop(client, 0)
         if size:
-            holding[client] = size
+            buffered[client] = size
         if self._buffered > self._max_buffered:
-            largest = max(holding, key=holding.__getitem__)
+            largest = max(buffered, key=buffered.__getitem__)
             log.warning(
                 "client %s on %s is dropped: incomplete requests have %d bytes, "
                 "expected at most %d (queued.max.request.bytes)",
@@ -431,7 +431,7 @@ class SocketServer:
                 self._buffered,
                 self._max_buffered,
             )
-            self._buffered -= holding.pop(largest)
+            self._buffered -= buffered.pop(largest)
             largest.abort()
 
     def remove(self, client: ClientConnection) -> None:
@@ -453,10 +453,10 @@ class SocketServer:
             client.unsent = unsent
             if unsent and unsent != before:
                 client.last_active_at = now
-            silence = now - client.last_active_at
-            if silence > STALL_TIMEOUT and (unsent or client.incomplete):
+            idle_time = now - client.last_active_at
+            if idle_time > STALL_TIMEOUT and (unsent or client.incomplete):
                 client.abort()
-            elif 0 < self._max_idle < silence and not client.has_pending_requests:
+            elif 0 < self._max_idle < idle_time and not client.has_pending_requests:
                 client.close()
         self._timer = self.env.call_at(now + _IDLE_CHECK_INTERVAL, self._close_idle)
 

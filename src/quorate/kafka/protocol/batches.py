@@ -210,27 +210,27 @@ def records(data: Data, at: int, batch: BatchHeader, limit: int) -> Iterator[Rec
         KafkaError: CORRUPT_MESSAGE if a record is truncated, the record count differs from the header, or an offset
             is outside the batch. For other codes, see ``compression.decompress`` and ``ITEMS_MAX``.
     """
-    inside: Data = memoryview(data)[at + HEADER_SIZE : at + batch.size]
-    inside = decompress(batch.codec, inside, limit)
-    at, end = 0, len(inside)
+    payload: Data = memoryview(data)[at + HEADER_SIZE : at + batch.size]
+    payload = decompress(batch.codec, payload, limit)
+    at, end = 0, len(payload)
     base_offset, base_timestamp = batch.base_offset, batch.base_timestamp
     append_time = batch.max_timestamp if batch.log_append_time else None
     previous = -1
     room = ITEMS_MAX - batch.count
     try:
         for _ in range(batch.count):
-            size, at = read_varint(inside, at)
+            size, at = read_varint(payload, at)
             if not 0 < size <= end - at:
                 raise RemoteProtocolError(f"a record of {size} bytes, of which {end - at} are there")
             stop = at + size
-            timestamp, at = read_varint(inside, at + 1)
-            delta, at = read_varint(inside, at)
+            timestamp, at = read_varint(payload, at + 1)
+            delta, at = read_varint(payload, at)
             if not previous < delta <= batch.last_offset_delta:
                 raise RemoteProtocolError(f"a record at offset {base_offset + delta}")
             previous = delta
-            key, at = _read_bytes(inside, at, stop)
-            value, at = _read_bytes(inside, at, stop)
-            count, at = read_varint(inside, at)
+            key, at = _read_bytes(payload, at, stop)
+            value, at = _read_bytes(payload, at, stop)
+            count, at = read_varint(payload, at)
             if not 0 <= count <= (stop - at) // 2:
                 raise RemoteProtocolError(f"a record with {count} headers")
             room -= count
@@ -238,7 +238,7 @@ def records(data: Data, at: int, batch: BatchHeader, limit: int) -> Iterator[Rec
                 raise KafkaError(ErrorCode.MESSAGE_TOO_LARGE, f"batch has more than {ITEMS_MAX} records and headers")
             headers: Sequence[tuple[str, bytes | None]] = ()
             if count:
-                headers, at = _read_headers(inside, at, stop, count)
+                headers, at = _read_headers(payload, at, stop, count)
             if at != stop:
                 raise RemoteProtocolError(f"a record of {size} bytes whose fields end elsewhere")
             yield Record(
@@ -328,7 +328,7 @@ def build(
     start = base_offset or 0
     if last_offset is None:
         last_offset = start if following is None else max(following - 1, start)
-    inside = compress(attributes & CODECS, b"".join(parts))
+    payload = compress(attributes & CODECS, b"".join(parts))
     checked = _CHECKED.pack(
         attributes,
         last_offset - start,
@@ -339,7 +339,7 @@ def build(
         base_sequence,
         len(parts),
     )
-    crc = crc32c(inside, crc32c(checked))
+    crc = crc32c(payload, crc32c(checked))
     return b"".join(
-        (_UNCHECKED.pack(start, HEADER_SIZE - LENGTH_END + len(inside), leader_epoch, 2, crc), checked, inside)
+        (_UNCHECKED.pack(start, HEADER_SIZE - LENGTH_END + len(payload), leader_epoch, 2, crc), checked, payload)
     )

@@ -80,8 +80,8 @@ class CleanedTransactionMetadata:
             return not left, None
         if producer_id not in self._aborted:
             return True, None
-        entry, met = self._aborted.pop(producer_id)
-        return not met, entry if met else None
+        entry, seen = self._aborted.pop(producer_id)
+        return not seen, entry if seen else None
 
 
 class OffsetMap:
@@ -99,13 +99,13 @@ class OffsetMap:
     def add(self, data: bytes, at: int, batch: BatchHeader) -> None:
         for record in records(data, at, batch, DECOMPRESSED_MAX):
             if record.key is not None:
-                self._newest[_short(record.key)] = record.offset
+                self._newest[_map_key(record.key)] = record.offset
 
     def is_newest(self, record: Record) -> bool:
-        return record.key is not None and self._newest.get(_short(record.key), -1) <= record.offset
+        return record.key is not None and self._newest.get(_map_key(record.key), -1) <= record.offset
 
 
-def _short(key: bytes) -> bytes:
+def _map_key(key: bytes) -> bytes:
     return key if len(key) <= _LONG_KEY else blake2b(key, digest_size=16).digest()
 
 
