@@ -1,11 +1,15 @@
-# make up      a three-member ensemble on this machine (ARGS="--nodes 1 --port-base 2181")
-# make test    everything that shows that it works (ARGS="tests/unit -k zab"); with COMPILED=1 what compiled modules are part of
-# make soak    the long runs: chaos, seeds and damaged inputs, for an hour (MINUTES=10)
-# make coverage  the tests with real processes, and which lines, deletions and options those missed (ARGS="tests/options" adds to the last run)
-# make lint    style and types
-# make wheel   dist/quorate_server-….whl; with COMPILED=1 for this platform, with hot modules compiled (minutes)
-# make bench   ours beside Apache's, in one run; `make bench-deps` installs what all benchmarks need
-# make clean   remove what was built; ./data stays
+# make up          start three nodes of each service on this machine (ARGS="--nodes 1 --port-base 2181")
+# make test-unit   run the unit tests
+# make test        run the unit, simulation and integration tests (ARGS="tests/unit/kafka -k isr" selects others)
+# make test-all    run every tier but soak: also test-compat, test-faults and test-mutation
+# make soak        run random seeds, chaos and fuzzing for an hour (MINUTES=10)
+# make coverage    list the lines, deletions and options that no real process reaches (ARGS=FILE adds to the last run)
+# make lint        check style, types, layers and conventions
+# make wheel       build dist/quorate_server-*.whl
+# make bench       benchmark ZooKeeper against Apache's; `make bench-deps` installs what all benchmarks need
+# make clean       remove what was built, but keep ./data
+#
+# With COMPILED=1, the wheel and the tests use the hot modules compiled by mypyc. Compiling takes minutes.
 
 VENV := .venv
 BIN := $(VENV)/bin
@@ -15,37 +19,54 @@ MINUTES ?= 60
 COMPILED ?=
 
 ifdef COMPILED
-# the package as the compiled wheel installs it, before the clone's own on the path
+# The contents of the compiled wheel precede the clone's sources on the path.
 PACKAGE := build/compiled
-TESTS := PYTHONPATH=$(CURDIR)/$(PACKAGE) $(BIN)/python -m pytest -o pythonpath=.
-ARGS := $(or $(ARGS),tests/unit/zookeeper tests/unit/consensus tests/unit/kv tests/simulation/test_simulation.py tests/originals/test_differential.py)
+PYTEST := PYTHONPATH=$(CURDIR)/$(PACKAGE) $(BIN)/python -m pytest -o pythonpath=.
 else
-TESTS := $(BIN)/python -m pytest
+PYTEST := $(BIN)/python -m pytest
 endif
+# The tests of one file share their servers, and they wait for them about half of the time.
+BY_FILE := -n $(shell echo $$((2 * $$(nproc)))) --dist loadfile --no-loadscope-reorder
+CPU_BOUND := -n $(shell nproc) --dist worksteal
+TIERS := test-unit test test-compat test-faults test-mutation
 
-# pytest keeps the assertions that it has rewritten, also where the environment tells Python not to write bytecode
-test soak coverage: export PYTHONDONTWRITEBYTECODE =
+# pytest caches its rewritten assertions, even if the environment tells Python not to write bytecode.
+$(TIERS) soak coverage: export PYTHONDONTWRITEBYTECODE =
 
-.PHONY: up test soak coverage test-deps lint wheel bench bench-deps clean
+.PHONY: up $(TIERS) test-all soak coverage test-deps bytecode lint wheel bench bench-deps clean
+.NOTPARALLEL:
 
-up: $(VENV)/runtime.stamp
-	@$(BIN)/python -m compileall -q src/quorate
+up: bytecode
 	@exec $(BIN)/quorate up $(ARGS)
 
-test: $(VENV)/test.stamp test-deps $(PACKAGE)
+# Start-up time counts, so compile the sources even if the environment tells Python not to write bytecode.
+bytecode: $(VENV)/runtime.stamp
 	@$(BIN)/python -m compileall -q src/quorate
-	$(TESTS) -n auto --dist loadfile --no-loadscope-reorder $(ARGS)
 
-soak: $(VENV)/test.stamp test-deps
-	@$(BIN)/python -m compileall -q src/quorate
-	QUORATE_SOAK_MINUTES=$(MINUTES) $(BIN)/python -m pytest -m "soak or chaos" $(ARGS)
+$(TIERS) soak coverage: $(VENV)/test.stamp bytecode $(PACKAGE)
+$(filter-out test-unit,$(TIERS)) soak coverage: test-deps
 
-REAL_PROCESSES := $(filter-out tests/unit tests/simulation tests/contract,$(patsubst %/,%,$(sort $(dir $(wildcard tests/*/test_*.py))))) tests/unit/cli
+test-unit:
+	$(PYTEST) $(CPU_BOUND) $(or $(ARGS),tests/unit)
 
-coverage: $(VENV)/test.stamp test-deps
-	@$(BIN)/python -m compileall -q src/quorate tests/measurement
+test:
+	$(PYTEST) $(BY_FILE) $(or $(ARGS),tests/integration tests/simulation tests/unit)
+
+test-compat test-faults:
+	$(PYTEST) $(BY_FILE) $(or $(ARGS),tests/$(@:test-%=%))
+
+test-mutation:
+	$(PYTEST) $(CPU_BOUND) $(or $(ARGS),tests/mutation)
+
+test-all: test test-compat test-faults test-mutation
+
+soak:
+	QUORATE_SOAK_MINUTES=$(MINUTES) $(PYTEST) -m "soak or chaos" $(ARGS)
+
+coverage:
+	@$(BIN)/python -m compileall -q tests/support/measurement
 	$(if $(ARGS),,rm -rf build/coverage)
-	scripts/coverage -n auto --dist loadfile --no-loadscope-reorder $(or $(ARGS),$(REAL_PROCESSES))
+	scripts/coverage $(BY_FILE) $(or $(ARGS),tests/integration tests/compat tests/faults)
 
 test-deps:
 	@scripts/test-deps
@@ -57,7 +78,7 @@ lint: $(VENV)/test.stamp
 
 WHEEL = $(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation
 
-# setuptools puts into a wheel whatever an earlier build left in build/lib
+# setuptools would add the leftovers of an earlier build in build/lib to the wheel.
 wheel: $(VENV)/runtime.stamp
 	@rm -rf build/lib* build/bdist*
 ifdef COMPILED
@@ -73,15 +94,12 @@ build/compiled: setup.py pyproject.toml $(shell find src -name '*.py')
 	QUORATE_USE_MYPYC=1 $(WHEEL) --wheel-dir build/wheel .
 	$(PIP) --no-deps --target $@ build/wheel/*.whl
 
-bench-deps: $(VENV)/test.stamp test-deps
+bench-deps: $(VENV)/test.stamp test-deps bytecode
 	$(PIP) -r requirements/bench.txt
 	scripts/zookeeper
-	@$(BIN)/python -m compileall -q src/quorate
 
 bench: bench-deps
 	$(BIN)/python -m benchmarks.zookeeper $(ARGS)
-
-# Start-up time counts, so sources are compiled above even where the environment tells Python not to write bytecode.
 
 $(VENV)/runtime.stamp: requirements/runtime.txt requirements/build.txt pyproject.toml scripts/valkey
 	scripts/venv $(VENV)
@@ -96,5 +114,5 @@ $(VENV)/test.stamp: $(VENV)/runtime.stamp requirements/test.txt
 	@touch $@
 
 clean:
-	rm -rf $(VENV) build dist .mypy_cache .pytest_cache .ruff_cache .hypothesis src/quorate.egg-info benchmarks/zookeeper/load
+	rm -rf $(VENV) build dist .mypy_cache .pytest_cache .ruff_cache .import_linter_cache .hypothesis src/quorate.egg-info benchmarks/zookeeper/load
 	find src tests benchmarks -name __pycache__ -prune -exec rm -rf {} +

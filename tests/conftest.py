@@ -3,12 +3,9 @@
 ``make test`` runs several files side by side, each in one process, so that the tests of a file share their servers.
 """
 
-import math
 import os
 import signal
-from collections import Counter
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -38,12 +35,8 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 # programs in Go are built for one test each, and their optimiser takes longer than they run
 os.environ["GOFLAGS"] = os.environ.get("GOFLAGS", "") + " '-gcflags=all=-N -l -dwarf=false' '-ldflags=-s -w'"
 
-LONG_FIRST = {"simulation": 1.0, "chaos": 1 / 3, "clients": 1 / 3, "originals": 1 / 3}
-"""Folders whose files take longest: begun first, so that the run does not end with one process at work. Simulations keep CPUs busy and the others wait for servers
-half of their time, so these run side by side: three files of the others for each simulation."""
-WORKERS_PER_CPU = 2
-"""Most tests wait for servers half of their time."""
 
+CPU_BOUND_TIERS = ("tests/simulation/", "tests/mutation/", "tests/soak/")
 
 UMASK = os.umask(0o022)
 os.umask(UMASK)
@@ -64,31 +57,21 @@ GUARDED = ("quorate.kafka.network.request", "quorate.sentinel.server.connection"
 def no_internal_errors(request: pytest.FixtureRequest, caplog: pytest.LogCaptureFixture) -> Iterator[None]:
     """A handler's exception in this process fails the test, although the server survives it. Simulations judge for themselves."""
     yield
-    if request.node.get_closest_marker("planted_bugs") is None and "simulation" not in request.node.nodeid:
+    simulated = "/test_seeds.py" in request.node.nodeid or request.node.nodeid.startswith(
+        ("tests/mutation/", "tests/soak/")
+    )
+    if request.node.get_closest_marker("planted_bugs") is None and not simulated:
         for record in caplog.get_records("call"):
             if record.name in GUARDED and record.exc_info:
                 raise AssertionError(f"internal error: {record.getMessage()}") from record.exc_info[1]
 
 
-def pytest_xdist_auto_num_workers() -> int:
-    return WORKERS_PER_CPU * len(os.sched_getaffinity(0))
-
-
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    # last, when others are deselected
-    places: dict[Path, float] = {}
-    files = Counter[float]()
+    """Run after the deselection of tests."""
     for item in items:
-        folder = item.nodeid.split("/")[1]
-        step = LONG_FIRST.get(folder, math.inf)
-        if item.path not in places:
-            files[step] += 1
-            places[item.path] = files[step] * step
-        if folder == "simulation":
-            # hundreds of seeds take as long as the CPUs need, which others use as well
+        if item.nodeid.startswith(CPU_BOUND_TIERS):
             item.add_marker(pytest.mark.timeout(1200))
-    items.sort(key=lambda item: places[item.path])
     if BUDGET is not None:
         BUDGET.order(items)
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.chaos.sentinel_cases import Writer
+from tests.faults.chaos.sentinel_cases import Writer
 from tests.support.processes import wait_until
 from tests.support.redis import PATIENCE, Address, DataServer, Events, Fleet
 

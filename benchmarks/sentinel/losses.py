@@ -1,11 +1,11 @@
-"""Which acknowledged writes a fault costs: the cases of tests/chaos, for every kind of sentinel, with plain writes and with WAIT 1."""
+"""Which acknowledged writes a fault costs: the cases of tests/faults/chaos, for every kind of sentinel, with plain writes and with WAIT 1."""
 
 import statistics
 import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.chaos.sentinel_cases import CASES, SENTINELS, SERVERS, STRICT, Result, run
+from tests.faults.chaos.sentinel_cases import CASES, SENTINELS, SERVERS, STRICT, Result, run
 from tests.support.namespaces import Network
 from tests.support.redis import OURS, REDIS
 

@@ -1,4 +1,4 @@
-"""Which snapshot the controllers export. tests/originals/test_kafka_takeover.py runs the whole export."""
+"""Which snapshot the controllers export. tests/compat/kafka/test_takeover.py runs the whole export."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Validation of the records in a producer's batch. tests/originals/test_kafka.py compares the codes with Apache's."""
+"""Validation of the records in a producer's batch. tests/compat/kafka/test_requests.py compares the codes with Apache's."""
 
 import pytest
 from hypothesis import given

@@ -1,5 +1,5 @@
 """Access rules: what they allow, how they are told, and that a wrong one changes nothing. (The texts of errors are compared with Redis's own,
-tests/originals/test_sentinel_commands.py.)"""
+tests/compat/sentinel/test_commands.py.)"""
 
 import pytest
 from tests.unit.sentinel.client_bench import Bench

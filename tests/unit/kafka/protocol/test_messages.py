@@ -1,4 +1,4 @@
-"""Messages that follow the tables: what is filled in, left out and refused. Kafka's own classes judge the bytes (tests/originals)."""
+"""Messages that follow the tables: what is filled in, left out and refused. Kafka's own classes judge the bytes (tests/compat)."""
 
 import re
 from importlib import import_module

@@ -1,0 +1,219 @@
+"""Producing, fetching, offsets: what is refused, and how."""
+
+import struct
+from typing import Any
+from uuid import UUID
+
+from kafka.record.default_records import DefaultRecordBatch
+from tests.compat.kafka.cases.place import ATTRIBUTES_AT, NOW, UNKNOWN_ID, Case, Place, batch, patched
+from tests.support.rawbatches import LENGTHS, MALFORMED, framed, record
+
+HOUR = 3_600_000
+MAGIC_AT, DELTA_AT, COUNT_AT = 16, 23, 57
+CONTROL, TRANSACTIONAL, UNKNOWN_CODEC = 0x20, 0x10, 0x07
+
+
+def produced(topic: str, data: Any, **fields: Any) -> Any:
+    return lambda place: place.produce(topic, data, **fields)
+
+
+def fetched(topic: str, offset: int = 0, **fields: Any) -> Any:
+    return lambda place: place.fetch(topic, offset, **fields)
+
+
+def offsets(topic: str, *timestamps: int, **fields: Any) -> Any:
+    return lambda place: tuple(place.offsets(topic, timestamp, **fields) for timestamp in timestamps)
+
+
+def epochs(topic: str, epoch: int, current: int = -1, partition: int = 0, node: int = 1) -> Any:
+    asked = {"partition": partition, "current_leader_epoch": current, "leader_epoch": epoch}
+    topics = [{"topic": topic, "partitions": [asked]}]
+    return lambda place: place.ask("OffsetForLeaderEpoch", 4, node, replica_id=-1, topics=topics)
+
+
+def deleted(topic: str, offset: int, partition: int = 0, node: int = 1) -> Any:
+    topics = [{"name": topic, "partitions": [{"partition_index": partition, "offset": offset}]}]
+    return lambda place: place.ask("DeleteRecords", 2, node, topics=topics, timeout_ms=30_000)
+
+
+def _lying(place: int, form: str, value: int) -> bytearray:
+    return patched(batch(b"x"), place, form, value)
+
+
+def _wrong_crc() -> bytearray:
+    data = batch(b"x")
+    data[-1] ^= 1
+    return data
+
+
+def _with_offset(offset: int) -> bytearray:
+    data = batch(b"x")
+    struct.pack_into(">q", data, 0, offset)
+    return data
+
+
+def _with_magic(magic: int) -> bytearray:
+    data = batch(b"x")
+    data[MAGIC_AT] = magic
+    return data
+
+
+def _with_unreadable_payload() -> bytearray:
+    """It says that it is gzip, and is not."""
+    return patched(batch(b"x"), ATTRIBUTES_AT, ">h", 1)
+
+
+def _producer_id(place: Place) -> int:
+    """Drawn anew until the broker has a block of them."""
+    while True:
+        answer = place.ask("InitProducerId", 4, transactional_id=None, transaction_timeout_ms=0)
+        if answer["error_code"] == 0:
+            found: int = answer["producer_id"]
+            return found
+        assert answer["error_code"] == 14
+
+
+def _idempotent(place: Place) -> Any:
+    """In order: first, next, the same again, an older one again, a gap, an old epoch, a new epoch, one that begins it wrongly."""
+    one = _producer_id(place)
+    sent = [(0, 0), (0, 1), (0, 1), (0, 0), (0, 5), (1, 0), (0, 2), (2, 3)]
+    return tuple(place.produce("idempotent", batch(b"x", producer=(one, epoch, sequence))) for epoch, sequence in sent)
+
+
+def _idempotent_old_ones(place: Place) -> Any:
+    """Of one producer the last five batches are known."""
+    one = _producer_id(place)
+    sent = [*range(7), 6, 2, 1, 0]
+    return tuple(place.produce("idempotent", batch(b"x", producer=(one, 0, number))) for number in sent)
+
+
+def _stranger(place: Place) -> Any:
+    """A producer that the partition has never heard of may begin anywhere."""
+    return place.produce("idempotent", batch(b"x", producer=(_producer_id(place), 0, 7)))
+
+
+def _fetch_by_id(place: Place, id: UUID | None = None) -> Any:
+    asked = {"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1 << 20}
+    topics = [{"topic_id": id or place.id("events"), "partitions": [asked]}]
+    return place.ask("Fetch", 13, max_wait_ms=0, min_bytes=0, topics=topics)
+
+
+def _session(place: Place) -> Any:
+    """Sessions: one that nobody has, one that is made, its second request, a wrong epoch."""
+
+    def fetch(session: int, epoch: int, *topics: Any) -> Any:
+        limits = {"max_wait_ms": 0, "min_bytes": 0}
+        return place.ask("Fetch", 12, session_id=session, session_epoch=epoch, topics=list(topics), **limits)
+
+    asked = {"partition": 0, "fetch_offset": 4, "partition_max_bytes": 1 << 20}
+    answers = [fetch(123456, 1), fetch(0, 0, {"topic": "events", "partitions": [asked]})]
+    session = answers[-1]["session_id"]
+    return (*answers, fetch(session, 1), fetch(session, 7))
+
+
+def _read_back(data: bytearray) -> Any:
+    """Produce a batch, and fetch what the broker has stored."""
+
+    def ask(place: Place) -> Any:
+        answer = place.produce("validated", data)
+        offset = answer["responses"][0]["partition_responses"][0]["base_offset"]
+        stored = place.fetch("validated", offset)["responses"][0]["partitions"][0]["records"]
+        found = DefaultRecordBatch(bytes(stored))
+        assert found.validate_crc()
+        return answer, found.max_timestamp, tuple((each.offset, each.timestamp, each.value) for each in found)
+
+    return ask
+
+
+def _validation_cases(codec: int) -> list[Case]:
+    def case(name: str, codes: tuple[int, ...], data: bytearray, ours: tuple[int, ...] | None = None) -> Case:
+        topic = "small" if ours else "validated"  # only one side stores the batch, so the offsets differ afterwards
+        return Case(f"produce, codec {codec}: {name}", codes, produced(topic, data), ours)
+
+    def stored(name: str, data: bytearray) -> Case:
+        return Case(f"produce, codec {codec}: {name}", (), _read_back(data))
+
+    unordered = record(0, time=1) + record(1, time=90_000) + record(2, time=-7)
+    future = record(0) + record(1, time=2 * HOUR)
+    return [
+        *(
+            # Kafka does not compare the length of a compressed record with its fields, but consumers do
+            case(name, (), framed(body, count, NOW, codec), (87,))
+            if codec and name in LENGTHS
+            else case(name, (87,), framed(body, count, NOW, codec))
+            for name, (body, count) in MALFORMED.items()
+        ),
+        case("a timestamp that the header hides", (32,), framed(future, 2, NOW, codec)),
+        stored("no maximum timestamp", framed(unordered, 3, NOW, codec, -1)),
+        stored("a maximum timestamp that is too low", framed(unordered, 3, NOW, codec)),
+        stored("a maximum timestamp that is too high", framed(unordered, 3, NOW, codec, NOW + 2 * HOUR)),
+        stored("no timestamps", framed(record(0), 1, -1, codec)),
+        case("a header name that is not UTF-8", (), framed(record(0, headers=b"\2\2\xff\1"), 1, NOW, codec)),
+    ]
+
+
+CASES = [
+    Case("produce: unknown topic", (3,), produced("nope", batch(b"x"))),
+    Case("produce: unknown partition", (3,), produced("events", batch(b"x"), partition=9)),
+    Case("produce: not the leader", (6,), produced("events", batch(b"x"), partition=1)),
+    Case("produce: too large", (10,), produced("small", batch(b"x" * 2000))),
+    Case("produce: invalid acks", (21,), produced("events", batch(b"x"), acks=5)),
+    Case("produce: no key for a compacted topic", (87,), produced("compacted", batch(b"x", key=None))),
+    Case("produce: from the future", (32,), produced("events", batch(b"x", at=NOW + 2 * HOUR))),
+    Case("produce: stamped by the broker", (), produced("stamped", batch(b"x"))),
+    Case("produce: no records", (87,), produced("small", b"")),
+    Case("produce: two batches", (87,), produced("small", batch(b"x") + batch(b"y"))),
+    Case("produce: a base offset", (87,), produced("small", _with_offset(5))),
+    Case("produce: a control batch", (87,), produced("small", _lying(ATTRIBUTES_AT, ">h", CONTROL))),
+    Case("produce: wrong number of records", (87,), produced("small", _lying(COUNT_AT, ">i", 5))),
+    Case("produce: wrong last offset", (87,), produced("small", _lying(DELTA_AT, ">i", 5))),
+    Case("produce: a batch that is cut", (87,), produced("small", batch(b"x")[:-3])),
+    Case("produce: wrong checksum", (2,), produced("small", _wrong_crc())),
+    Case("produce: format 1", (87,), produced("small", _with_magic(1))),
+    Case("produce: format 3", (2,), produced("small", _with_magic(3))),
+    Case("produce: transactional without an id", (53,), produced("small", patched(batch(b"x", producer=(1, 0, 0)), ATTRIBUTES_AT, ">h", TRANSACTIONAL))),
+    Case("produce: an unknown codec", (-1,), produced("small", _lying(ATTRIBUTES_AT, ">h", UNKNOWN_CODEC))),
+    Case("produce: not what its codec makes", (-1,), produced("small", _with_unreadable_payload()), (-1,)),
+    *_validation_cases(0),
+    *_validation_cases(1),
+    Case("produce: no offset deltas", (), produced("validated", framed(record(0) * 3, 3, NOW))),
+    Case("produce: no offset deltas, compressed", (-1,), produced("validated", framed(record(0) * 3, 3, NOW, 4)), (87,)),
+    Case("produce: a large compressed record", (87,), produced("validated", batch(b"x" * 2000, codec=4))),
+    Case("produce: a large uncompressed record", (), _read_back(batch(b"x" * 2000))),
+    Case("produce: zstd in an old version", (76,), produced("small", batch(b"x", codec=4), version=6)),
+    Case("produce: every codec", (), lambda place: tuple(place.produce("compacted", batch(b"x" * 100, codec=codec)) for codec in (0, 1, 2, 4))),
+    Case("produce: idempotent", (45, 47, 45), _idempotent),
+    Case("produce: idempotent, older than five", (45, 45), _idempotent_old_ones, (46, 46)),
+    Case("produce: idempotent, from a stranger", (), _stranger, (45,)),
+    Case("fetch: records", (), fetched("events")),
+    Case("fetch: from within a batch", (), fetched("events", 2)),
+    Case("fetch: at the end", (), fetched("events", 4)),
+    Case("fetch: in an old version", (), fetched("events", version=4)),
+    Case("fetch: across leader epochs", (), fetched("moved", node=2)),
+    Case("fetch: beyond the end", (1,), fetched("events", 99)),
+    Case("fetch: before the beginning", (1,), fetched("events", -3)),
+    Case("fetch: unknown topic", (3,), fetched("nope")),
+    Case("fetch: unknown partition", (3,), fetched("events", partition=9)),
+    Case("fetch: by id", (), _fetch_by_id),
+    Case("fetch: unknown id", (100,), lambda place: _fetch_by_id(place, UNKNOWN_ID)),
+    Case("fetch: not the leader", (6,), fetched("events", version=10, partition=1)),
+    Case("fetch: fenced epoch", (74,), fetched("moved", node=2, current_leader_epoch=0)),
+    Case("fetch: unknown epoch", (75,), fetched("moved", node=2, current_leader_epoch=9)),
+    Case("fetch: diverging", (), fetched("moved", 3, node=2, last_fetched_epoch=0, current_leader_epoch=1)),
+    Case("fetch: sessions", (70, 71), _session),
+    Case("offsets: ends, timestamps", (), offsets("events", -1, -2, -3, 0, NOW, NOW + 1, NOW + 5, NOW + 6)),
+    Case("offsets: of other storage", (), lambda place: tuple(place.offsets("events", timestamp, version=9) for timestamp in (-4, -5))),
+    Case("offsets: unknown topic", (3,), offsets("nope", -1)),
+    Case("offsets: unknown partition", (3,), offsets("events", -1, partition=9)),
+    Case("offsets: not the leader", (6,), offsets("events", -1, partition=1)),
+    Case("offsets: fenced and unknown epoch", (74, 75), lambda place: tuple(place.offsets("moved", -1, node=2, epoch=epoch) for epoch in (0, 9))),
+    Case("epochs: each", (), lambda place: tuple(epochs("moved", epoch, node=2)(place) for epoch in (0, 1, 2))),
+    Case("epochs: unknown topic", (3,), epochs("nope", 0)),
+    Case("epochs: not the leader", (6,), epochs("events", 0, partition=1)),
+    Case("epochs: fenced", (74,), epochs("moved", 0, current=0, node=2)),
+    Case("delete records: unknown topic", (3,), deleted("nope", 0)),
+    Case("delete records: beyond the end", (1,), deleted("events", 99)),
+    Case("delete records: not the leader", (6,), deleted("events", 0, partition=1)),
+    Case("delete records, and fetch them", (1,), lambda place: (deleted("moved", 1, node=2)(place), place.fetch("moved", 0, node=2), place.offsets("moved", -2, node=2))),
+    Case("producers of a partition", (3,), lambda place: place.ask("DescribeProducers", 0, topics=[{"name": "nope", "partition_indexes": [0]}])),
+]  # fmt: skip

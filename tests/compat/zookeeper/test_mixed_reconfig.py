@@ -1,0 +1,195 @@
+"""A reconfig by an Apache leader stops our members, and never splits the ensemble (``zookeeper.server.membership``)."""
+
+import shutil
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from tests.compat.zookeeper.test_mixed_ensemble import SETTINGS, exists, new_output, start, write
+from tests.support.ensembles import OURS, THEIRS, Ensemble, Member
+from tests.support.processes import free_ports, wait_until
+from tests.support.raw import RawClient, path_watch_body
+
+from quorate.common.jute import LONG, Reader, pack_buffer
+from quorate.zookeeper.persistence.txn_log import FOLDER
+from quorate.zookeeper.protocol.constants import CONFIG_NODE, Op
+
+RECONFIG = {**SETTINGS, "reconfigEnabled": "true", "skipACL": "yes", "preAllocSize": "64"}
+
+
+def set_members(member: Member, lines: list[str]) -> None:
+    """Replace the member list in the zoo.cfg of a stopped member."""
+    replaced = ("server.", "version=", "dynamicConfigFile=")
+    kept = [line for line in member.config.read_text().splitlines() if not line.startswith(replaced)]
+    member.config.write_text("\n".join([*kept, *lines, ""]))
+
+
+def server_line(member: Member, role: str = "participant", host: str = "127.0.0.1") -> str:
+    return f"server.{member.sid}={host}:{member.quorum_port}:{member.election_port}:{role};{member.client_port}"
+
+
+def with_client_ports(ensemble: Ensemble, observers: tuple[int, ...] = ()) -> list[str]:
+    """Give every member the list with client ports, which a reconfig needs."""
+    lines = [server_line(one, "observer" if one.sid in observers else "participant") for one in ensemble.members]
+    for member in ensemble.members:
+        set_members(member, lines)
+    return lines
+
+
+def absent_server(sid: int, role: str = "participant") -> str:
+    quorum, election, client = free_ports(3)
+    return f"server.{sid}=127.0.0.1:{quorum}:{election}:{role};{client}"
+
+
+def reconfig_body(joining: str | None = None, leaving: str | None = None) -> bytes:
+    return b"".join(pack_buffer(text.encode() if text else None) for text in (joining, leaving, None)) + LONG.pack(-1)
+
+
+def config_lines(member: Member) -> list[str]:
+    with RawClient(member.host, member.client_port) as client:
+        reply = client.call(Op.GET_DATA, path_watch_body(CONFIG_NODE))[-1]
+    return Reader(reply.body).text().splitlines()
+
+
+def assert_stops(member: Member, status: int, *phrases: str) -> None:
+    wait_until(lambda: not member.process.alive, 60, f"member {member.sid} stops")
+    output = member.process.output()
+    error = [line for line in output.splitlines() if "this member stops" in line][-1]
+    assert all(phrase in error for phrase in phrases), error
+    assert member.stop() == status
+    assert "Traceback" not in output
+
+
+def has_logged_a_reconfig(member: Member) -> bool:
+    return any(CONFIG_NODE.encode() in log.read_bytes() for log in (member.folder / FOLDER).glob("log.*"))
+
+
+@pytest.fixture
+def ours(tmp_path: Path) -> Iterator[Ensemble]:
+    """Five of our members, not started."""
+    with closing(Ensemble([OURS] * 5, tmp_path, SETTINGS)) as ensemble:
+        yield ensemble
+
+
+def test_a_reconfig_that_needs_our_acknowledgement_does_not_commit(tmp_path: Path) -> None:
+    with closing(Ensemble([OURS, OURS, THEIRS], tmp_path, {**RECONFIG, "initLimit": "16"})) as ensemble:
+        one, two, apache = ensemble.members
+        lines = with_client_ports(ensemble)
+        start(apache, one)
+        start(two)
+        assert apache.mode == "leader"
+        write(one, "/before", 2)
+        ensemble.wait_converged()
+        with RawClient(apache.host, apache.client_port) as client:
+            client.send(Op.RECONFIG, reconfig_body(joining=f"{absent_server(4)},{absent_server(5)}"))
+            for member in (one, two):
+                assert_stops(member, 1, "leader 3 has a reconfig", "voters 1, 2, 3, 4, 5", "has voters 1, 2, 3 (")
+        wait_until(lambda: not apache.mode, 60, "the leader loses its quorum")
+        # Apache's member has the longest log, so it is elected and offers the reconfig again.
+        before = one.process.output()
+        one.start()
+        wait_until(lambda: "FOLLOWING" in new_output(one, before), 60, "member 1 votes for Apache's")
+        two.start()
+        for member in (one, two):
+            assert_stops(member, 1, "leader 3", "voters 1, 2, 3, 4, 5")
+            assert not has_logged_a_reconfig(member)
+
+        # The documented way out: our members get the proposed list.
+        proposed = Path(f"{apache.config}.dynamic.next").read_text().splitlines()
+        assert len(proposed) == len(lines) + 3, "two more servers, and the version"
+        for member in (one, two):
+            set_members(member, proposed)
+        start(one, two)
+        apache.wait_serving()
+        write(two, "/after", 2)
+        assert all(exists(member, "/before") and exists(member, "/after") for member in ensemble.members)
+
+
+def test_a_reconfig_that_commits_without_us_stops_our_members_until_they_have_the_list(tmp_path: Path) -> None:
+    """Voters 2 and 3 are Apache's. Ours are voter 1, which is down during the change, and observer 4."""
+    with closing(Ensemble([OURS, THEIRS, THEIRS, OURS], tmp_path, RECONFIG, observers=(4,))) as ensemble:
+        voter, two, three, observer = ensemble.members
+        old = with_client_ports(ensemble, observers=(4,))
+        start(two, three)
+        start(voter, observer)
+        write(voter, "/before", 2)
+        voter.stop()
+        with RawClient(three.host, three.client_port) as client:
+            assert client.call(Op.RECONFIG, reconfig_body(joining=server_line(observer)))[-1].err != 0, "no quorum"
+            assert client.call(Op.RECONFIG, reconfig_body(leaving="1"))[-1].err == 0
+        assert_stops(observer, 1, "has a reconfig", "voters 2, 3 (")  # by INFORMANDACTIVATE
+        for member in (voter, observer):
+            member.start()
+            assert_stops(member, 1, "has voters 2, 3 (", "after a reconfig")  # by a vote
+
+        # The voters are ours again, but the DIFF holds two reconfigs.
+        with RawClient(three.host, three.client_port) as client:
+            assert client.call(Op.RECONFIG, reconfig_body(joining=absent_server(1)))[-1].err == 0
+            assert client.call(Op.RECONFIG, reconfig_body(joining=server_line(voter)))[-1].err == 0
+        voter.start()
+        assert_stops(voter, 1, "has a reconfig at zxid")
+        assert not has_logged_a_reconfig(voter)
+
+        current = config_lines(three)
+        for member in (voter, observer):
+            set_members(member, current)
+        start(voter, observer)
+        write(observer, "/after", 2)
+        assert exists(voter, "/after")
+
+        # Our member takes over an Apache member's data folder: only with the version of the last reconfig.
+        two.stop()
+        ensemble.replace(two, OURS)
+        shutil.copy(two.config, tmp_path / "rewritten.cfg")
+        set_members(two, old)
+        two.start()
+        assert_stops(two, 2, f"the data folder {two.folder} has a reconfig", current[-1])
+        shutil.copy(tmp_path / "rewritten.cfg", two.config)
+        start(two)
+        assert exists(two, "/after")
+
+
+def test_a_rolling_restart_adds_one_voter_at_a_time(ours: Ensemble) -> None:
+    """Each member spells its own address as 0.0.0.0."""
+
+    def restart(member: Member, count: int) -> None:
+        member.stop()
+        listed = ours.members[:count]
+        set_members(member, [server_line(one, host="0.0.0.0" if one is member else "localhost") for one in listed])
+        member.start()
+
+    for member in ours.members[:3]:
+        restart(member, 3)
+    for count in (4, 5):
+        restart(ours.members[count - 1], count)
+        ours.members[0].wait_serving()
+        # if the new voter becomes the leader, a member with the old list serves only after its own restart
+        for member in ours.members[: count - 1]:
+            restart(member, count)
+            member.wait_serving()
+        write(ours.members[0], f"/with-{count}", 1)
+    assert all(exists(member, "/with-4") and exists(member, "/with-5") for member in ours.members)
+
+
+def test_a_member_does_not_follow_a_leader_whose_list_allows_a_separate_majority(ours: Ensemble) -> None:
+    one, two, three, *_ = ours.members
+    for member in (two, three):
+        set_members(member, [server_line(listed) for listed in (one, two, three)])
+    start(two, three)
+    one.start()
+    assert_stops(one, 1, "has voters 1, 2, 3 (", "has voters 1, 2, 3, 4, 5 (", "two leaders")
+    write(two, "/still-serving", 1)
+
+
+def test_an_apache_follower_with_a_later_reconfig_stops_our_leader(tmp_path: Path) -> None:
+    with closing(Ensemble([THEIRS, OURS, OURS], tmp_path, RECONFIG)) as ensemble:
+        apache, two, three = ensemble.members
+        lines = with_client_ports(ensemble)
+        start(two, three)
+        leader = ensemble.leader()
+        dynamic = tmp_path / "1.cfg.dynamic.100000005"
+        dynamic.write_text("\n".join([*lines, absent_server(4), absent_server(5)]))
+        set_members(apache, [f"dynamicConfigFile={dynamic}"])
+        apache.start()
+        assert_stops(leader, 1, "server 1 has voters 1, 2, 3, 4, 5 (version=100000005)")

@@ -1,0 +1,64 @@
+"""Upgrades: on the folders of an old ZooKeeper, every member of ours comes up with the tree that Apache's 3.8 makes of them."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+from kazoo.client import KazooClient
+from tests.compat.zookeeper.make_old_folders import TESTDATA
+from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.trees import Tree, assert_equal_trees
+
+OLD = "3.4.14"
+SNAPSHOTS = [TESTDATA / f"{OLD}-snapshots" / str(sid) for sid in (1, 2, 3)]
+LOG_ALONE = [TESTDATA / f"{OLD}-log"] * 3
+
+
+def upgraded(kind: str, old: list[Path], folder: Path, settings: dict[str, str]) -> tuple[Tree, list[list[str]]]:
+    """The tree, which all members have alike, and what each has below /zookeeper."""
+    ensemble = Ensemble([kind] * len(old), folder, settings)
+    for member, files in zip(ensemble.members, old, strict=True):
+        shutil.copytree(files, member.folder / "version-2")
+    system: list[list[str]] = []
+    with ensemble:
+        for (
+            member
+        ) in ensemble.members:  # these sessions are the first transactions: Apache's members show one zxid only then
+            client = KazooClient(member.address, timeout=10)
+            client.start(30)
+            system.append(sorted(client.get_children("/zookeeper")))
+            if "config" in system[-1]:
+                assert b"server.1=" in client.get("/zookeeper/config")[0]
+            client.stop()
+            client.close()
+        tree = assert_equal_trees(ensemble)
+        if settings:
+            for member in ensemble.members:
+                # it is an upgrade once: from now on there is a snapshot
+                assert list((member.folder / "version-2").glob("snapshot.*")), member.sid
+    return tree, system
+
+
+@pytest.mark.parametrize(
+    ("old", "settings"),
+    [(SNAPSHOTS, {}), (LOG_ALONE, {"snapshot.trust.empty": "true"})],
+    ids=["snapshots", "a log alone"],
+)
+def test_an_ensemble(old: list[Path], settings: dict[str, str], tmp_path: Path) -> None:
+    tree, system = upgraded(OURS, old, tmp_path / "ours", settings)
+    assert system == [["config", "quota"]] * 3
+    theirs, _ = upgraded(THEIRS, old, tmp_path / "theirs", settings)
+    assert tree == theirs
+    assert tree["/app/n1"].data == b"changed"
+
+
+def test_a_standalone_server(tmp_path: Path) -> None:
+    """It has no membership to tell, and Apache's adds no node for it."""
+    ours = upgraded(OURS, SNAPSHOTS[:1], tmp_path / "ours", {})
+    assert ours == upgraded(THEIRS, SNAPSHOTS[:1], tmp_path / "theirs", {})
+    assert ours[1] == [["quota"]]
+
+
+def test_a_log_alone_needs_the_setting(tmp_path: Path) -> None:
+    with pytest.raises(AssertionError, match=r"no snapshot that they go on from; expected one, or snapshot\.trust"):
+        upgraded(OURS, LOG_ALONE[:1], tmp_path, {})

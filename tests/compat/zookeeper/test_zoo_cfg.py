@@ -1,0 +1,300 @@
+"""The same zoo.cfg for Apache ZooKeeper's parser and for ours: both start or both refuse, and they read the same values.
+
+The files are those that people have: what images, charts, operators, roles and distributions write, what guides tell them to
+add, and each value in the spellings that Java takes. REFUSED lists the only files that Apache starts on and we do not.
+"""
+
+import os
+import re
+import shutil
+import subprocess
+from collections.abc import Mapping
+from ipaddress import ip_address
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+from tests.support.processes import JAVA_FOLDER, QUICK_JAVA, classpath, why_no_apache
+
+from quorate.errors import ConfigError
+from quorate.zookeeper.config import parser
+from quorate.zookeeper.config.member_config import MemberConfig
+
+PROBE = Path(__file__).parents[2] / "support" / "ApacheConfig.java"
+
+THREE = "initLimit=10\nsyncLimit=5\nserver.1=a:2888:3888\nserver.2=b:2888:3888\nserver.3=c:2888:3888\n"
+PORT = "clientPort=2181\n"
+PROVIDERS = "org.apache.zookeeper.server.auth"
+
+FILES = {
+    # what others write
+    "sample": PORT + "tickTime=2000\ninitLimit=10\nsyncLimit=5\n",
+    "Debian": PORT + "tickTime=2000\ninitLimit=10\nsyncLimit=5\n#server.1=zookeeper1:2888:3888\n\n#leaderServes=yes\n",
+    "container": "dataLogDir={folder}/log\ntickTime=2000\ninitLimit=5\nsyncLimit=2\nautopurge.snapRetainCount=3\n"
+    "autopurge.purgeInterval=0\nmaxClientCnxns=60\nstandaloneEnabled=true\nadmin.enableServer=true\n"
+    "server.1=localhost:2888:3888;2181\n",
+    "Bitnami": PORT + THREE + "tickTime=2000\nmaxClientCnxns=60\nmaxCnxns=0\n4lw.commands.whitelist=srvr, mntr, ruok\n"
+    "preAllocSize=65536\nsnapCount=100000\nadmin.serverPort=8080\nadmin.enableServer=true\nreconfigEnabled=false\n"
+    "quorumListenOnAllIPs=true\nmaxSessionTimeout=40000\nlistenOnAllIPs=true\n",
+    "Pravega's operator": "standaloneEnabled=false\nreconfigEnabled=true\nskipACL=yes\ninitLimit=10\ntickTime=2000\nsyncLimit=2\n"
+    "metricsProvider.className=org.apache.zookeeper.metrics.impl.DefaultMetricsProvider\nmetricsProvider.httpPort=7000\n"
+    "metricsProvider.exportJvmInfo=true\nglobalOutstandingLimit=1000\ncommitLogCount=500\nsnapSizeLimitInKb=4194304\n"
+    "maxCnxns=0\nminSessionTimeout=4000\nmaxSessionTimeout=40000\nquorumListenOnAllIPs=false\nadmin.serverPort=8080\n"
+    "4lw.commands.whitelist=cons, envi, conf, crst, srvr, stat, mntr, ruok\ndynamicConfigFile={folder}/dynamic\n",
+    "Kafka": PORT + "maxClientCnxns=0\nadmin.enableServer=false\n# admin.serverPort=8080\n",
+    "Cloudera": PORT
+    + THREE
+    + "tickTime=2000\nleaderServes=yes\nquorum.auth.enableSasl=false\nquorum.cnxn.threads.size=20\n"
+    "admin.enableServer=false\nadmin.serverPort=5181\nmaxClientCnxns=60\nminSessionTimeout=4000\nmaxSessionTimeout=60000\n",
+    "ClickHouse": PORT
+    + THREE
+    + "tickTime=2000\ninitLimit=30000\nsyncLimit=10\nmaxClientCnxns=2000\nmaxSessionTimeout=60000000\n"
+    "autopurge.snapRetainCount=10\nautopurge.purgeInterval=1\npreAllocSize=131072\nsnapCount=3000000\nleaderServes=yes\n",
+    "Windows line ends": "tickTime=2000\r\nclientPort=2181\r\n\r\ninitLimit=5\r\n",
+    # what guides tell people to add
+    "guide to SASL, without it": PORT
+    + f"authProvider.0={PROVIDERS}.DigestAuthenticationProvider\njaasLoginRenew=3600000\n"
+    "requireClientAuthScheme=sasl\nkerberos.removeHostFromPrincipal=true\nkerberos.removeRealmFromPrincipal=true\n",
+    "built-in providers": PORT + f"authProvider.1={PROVIDERS}.IPAuthenticationProvider\n"
+    f"authProvider.digest={PROVIDERS}.DigestAuthenticationProvider\n",
+    "a client's settings": PORT + "clientCnxnSocket=org.apache.zookeeper.ClientCnxnSocketNetty\nclient.secure=true\n"
+    "zookeeper.sasl.client=true\n",
+    "settings of old": PORT + "traceFile=tracelog\nrandomExtra=value\nticktime=5\nmaxClientCnxn=5\n",
+    "security that is off": PORT + "secureClientPort=0\nsslQuorum=false\nportUnification=FALSE\nssl.clientAuth=none\n"
+    "ssl.quorum.hostnameVerification=false\nquorum.auth.enableSasl=false\nquorum.auth.learnerRequireSasl=false\n"
+    "quorum.auth.serverRequireSasl=false\nenforce.auth.enabled=no\nenforce.auth.schemes=sasl\naudit.enable=0\n"
+    "sessionRequireClientSASLAuth=false\nclient.portUnification=false\n",
+    "keys for TLS without TLS": PORT
+    + "ssl.keyStore.location=/k.jks\nssl.trustStore.location=/t.jks\nssl.keyStore.password=x\n"
+    "ssl.quorum.keyStore.location=/q.jks\nserverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory\n",
+    "TLS for clients": PORT
+    + "secureClientPort=2281\nsecureClientPortAddress=127.0.0.1\nssl.keyStore.location=/k.jks\nssl.keyStore.password=x\n"
+    "ssl.trustStore.location=/t.jks\nssl.clientAuth=want\nssl.enabledProtocols=TLSv1.2,TLSv1.3\n"
+    f"authProvider.x509={PROVIDERS}.X509AuthenticationProvider\n",
+    "TLS for members": PORT + THREE + "sslQuorum=true\nssl.quorum.keyStore.location=/k.jks\n"
+    "ssl.quorum.trustStore.location=/t.jks\nsslQuorumReloadCertFiles=true\n",
+    "TLS only": "secureClientPort=2281\nssl.keyStore.location=/k.pem\nssl.trustStore.location=/t.pem\n",
+    "a TLS port's address without a port": PORT + "secureClientPortAddress=127.0.0.1\n",
+    # the syntax of properties
+    "separators": "clientPort : 2181\ntickTime 1234\n  initLimit\t=\t7  \nmaxClientCnxns=\\\n    7\\\n    0\nsyncLimit=\\u0037\n",
+    "escapes": PORT
+    + THREE.replace("server.1=a:2888:3888", "server.1=a\\:2888\\:3888")
+    + "snapCount\\=5\nquorum\\ x=y\n",
+    "a line without a key": PORT + "=5\n",
+    "a key twice": PORT + "tickTime=1000\ntickTime=3500\n",
+    "comments of both kinds": PORT + "! tickTime=1\n  # tickTime=2\n",
+    "a comment behind a property": PORT + "snapCount=5000 # often\npreAllocSize=100 # KiB\n",
+    "a comment behind a number": PORT + "tickTime=2000 # ms\n",
+    # numbers
+    "hexadecimal properties": PORT + "snapCount=0x10\nglobalOutstandingLimit=#ff\nsnapSizeLimitInKb=0X100\n"
+    "fsync.warningthresholdms=0x64\nadmin.serverPort=0x1f90\nadmin.idleTimeout=0x3E8\n",
+    "octal properties": PORT + "snapCount=010\nglobalOutstandingLimit=+0777\n",
+    "hexadecimal where Java reads decimals": PORT + "preAllocSize=0x10\ncommitLogCount=0x400\n",
+    "hexadecimal tickTime": PORT + "tickTime=0x7d0\n",
+    "signs and zeros": "clientPort=+02181\ntickTime=+2000\ninitLimit=0010\nmaxClientCnxns=-7\nclientPortListenBacklog=-9\n",
+    "blanks inside a number": PORT + "snapCount=100 000\n",
+    "blanks inside a tickTime": PORT + "tickTime=2 000\n",
+    "blanks around numbers": "clientPort= 2181 \ntickTime =\t2000\t\nsnapCount =  5000  \n",
+    "too great for a property": PORT + "snapCount=9999999999\nglobalOutstandingLimit=0x80000000\n",
+    "too great for tickTime": PORT + "tickTime=9999999999\n",
+    "no number at all": PORT + "snapCount=many\nglobalOutstandingLimit=\ncommitLogCount=some\npreAllocSize=64M\n",
+    "raised": PORT + "snapCount=0\ncommitLogCount=7\nautopurge.snapRetainCount=-1\n",
+    "no limits": PORT + "snapSizeLimitInKb=-1\nminSessionTimeout=0\nmaxClientCnxns=0\nautopurge.purgeInterval=-1\n",
+    "sessions of any length": PORT + "minSessionTimeout=-1\nmaxSessionTimeout=-1\n",
+    "session bounds that cross": PORT + "minSessionTimeout=9000\nmaxSessionTimeout=8000\n",
+    "tickTime 0": PORT + "tickTime=0\n",
+    "port 65536": "clientPort=65536\n",
+    "empty values, as templates leave them": PORT + "clientPortAddress=\nadmin.serverPort=\nsnapCount=\n"
+    "admin.commandURL=\nmetricsProvider.httpPort=\nleaderServes=\nforceSync=\nautopurge.snapRetainCount=3\n",
+    "no idle limit": PORT + "admin.idleTimeout=0\n",
+    # switches
+    "booleans of properties": PORT
+    + "enforceQuota=TRUE\ndigest.enabled=yes\nextendedTypesEnabled=1\nadmin.enableServer=no\n",
+    "yes and no": PORT + "skipACL=YES\nforceSync=false\nleaderServes=false\n",
+    "strict booleans": PORT + "standaloneEnabled=True\nquorumListenOnAllIPs=TRUE\n",
+    "a strict boolean that is none": PORT + "quorumListenOnAllIPs=yes\n",
+    "four-letter words": PORT + "4lw.commands.whitelist= stat ,ruok, nosuch,*x\n",
+    "every four-letter word": PORT + "4lw.commands.whitelist=*\n",
+    "no four-letter word": PORT + "4lw.commands.whitelist=\n",
+    # members
+    "numbers above 255": PORT + THREE + "server.256=d:1:2\nserver.9223372036854775806=e:1:2\n",
+    "a member's number above 255": PORT + THREE + "server.1012=d:1:2\n",
+    "a number with TTL nodes": PORT + THREE + "server.1012=d:1:2\nextendedTypesEnabled=false\n",
+    "numbers with zeros": PORT + THREE.replace("server.3", "server.003"),
+    "no number": PORT + THREE + "server.x=d:1:2\n",
+    "not listed in hexadecimal": PORT + THREE + "server.0x4=d:1:2\n",
+    "roles": PORT + THREE + "server.4=d:1:2:Observer\nserver.5=e:1:2:PARTICIPANT\npeerType=participant\n",
+    "an unknown role": PORT + THREE + "server.4=d:1:2:voter\n",
+    "client addresses": THREE.replace("a:2888:3888", "a:2888:3888;2181").replace(
+        "b:2888:3888", "b:2888:3888;0.0.0.0:2181"
+    ),
+    "client port 0 and an address": "clientPort=0\n"
+    + THREE.replace("a:2888:3888", "a:2888:3888:participant;127.0.0.1:2181"),
+    "empty parts": PORT + THREE.replace("a:2888:3888", "a:2888:3888:;;"),
+    "IPv6": "clientPortAddress=::1\n" + PORT + THREE.replace("=a:", "=[2001:db8::1]:").replace("=b:", "=[::1]:"),
+    "an open bracket": PORT + THREE.replace("=a:", "=[::1:"),
+    "equal ports": PORT + THREE.replace("a:2888:3888", "a:2888:2888"),
+    "one port": PORT + THREE.replace("a:2888:3888", "a:2888"),
+    "several addresses without the switch": PORT + THREE.replace("a:2888:3888", "a:2888:3888|d:2888:3888"),
+    "several addresses with the switch": PORT
+    + THREE.replace("a:2888:3888", "a:2888:3888|d:2888:3888")
+    + "multiAddress.enabled=true\n",
+    "the switch for several addresses": PORT + THREE + "multiAddress.enabled=true\n",
+    "members in both files": PORT + THREE + "dynamicConfigFile={folder}/dynamic\n",
+    "a dynamic file": PORT + "initLimit=10\nsyncLimit=5\ndynamicConfigFile={folder}/zoo.cfg.dynamic.1f\n",
+    "observers without voters": PORT + "server.1=a:1:2:observer\n",
+    "without limits": PORT + THREE.replace("initLimit=10", ""),
+    "electionAlg": PORT + "electionAlg=3\n",
+    "an election of old": PORT + "electionAlg=0\n",
+    "an address without a port": "clientPortAddress=127.0.0.1\n",
+    "a version": PORT + THREE + "version=1a\n",
+    # what would be unsafe to leave out
+    "TLS without a key": PORT + "secureClientPort=2281\n",
+    "TLS for members without a key": PORT + THREE + "sslQuorum=true\n",
+    "SASL for clients": PORT + f"authProvider.1={PROVIDERS}.SASLAuthenticationProvider\n",
+    "authentication enforced": PORT + "enforce.auth.enabled=true\nenforce.auth.schemes=digest\n",
+    "an audit log": PORT + "audit.enable=true\n",
+    "weights": PORT + THREE + "group.1=1:2:3\nweight.1=2\nweight.2=1\nweight.3=1\n",
+}
+
+REFUSED = {
+    "TLS without a key": "a port with TLS needs ssl.keyStore.location",
+    "TLS for members without a key": "a port with TLS needs ssl.quorum.keyStore.location",
+    "SASL for clients": "authProvider.1 needs java.security.auth.login.config",
+    "an audit log": "audit.enable is refused: there is no audit log yet",
+    "weights": "group.1 is refused: only plain majorities are supported",
+}
+"""Files that Apache starts on, and why we do not."""
+
+MY_ID = {"a member's number above 255": "1012", "a number with TTL nodes": "1012"}
+
+
+class Verdicts(NamedTuple):
+    """What both parsers say of one file: its values, or ``{"error": reason}``."""
+
+    apache: Mapping[str, str]
+    ours: Mapping[str, str]
+
+
+@pytest.fixture(scope="module")
+def verdicts(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Verdicts]:
+    """All files, read by one Java process and by us."""
+    if reason := why_no_apache() or ("" if shutil.which("javac") else "no Java compiler is installed (make test-deps)"):
+        pytest.skip(reason)
+    paths: dict[str, Path] = {}
+    for index, (name, text) in enumerate(FILES.items()):
+        folder = tmp_path_factory.mktemp(f"file{index}")
+        members = (
+            "server.1=a:2888:3888:participant;2181\nserver.2=b:2888:3888;2181\nserver.3=c:2888:3888:observer;2181\n"
+        )
+        (folder / "dynamic").write_text(members)
+        (folder / "zoo.cfg.dynamic.1f").write_text(members)
+        (folder / "myid").write_text(MY_ID.get(name, "1") + "\n")
+        paths[name] = folder / "zoo.cfg"
+        paths[name].write_bytes(f"dataDir={folder}\n{text.replace('{folder}', str(folder))}".encode())
+    jars = [str(JAVA_FOLDER / f"{name}.jar") for name in ("zookeeper", "zookeeper-jute")]
+    libraries = ":".join([jar for jar in classpath().split(":") if jar not in jars])
+    options = ["-Dorg.slf4j.simpleLogger.defaultLogLevel=off", *QUICK_JAVA]
+    answer = subprocess.run(
+        ["java", *options, "-cp", libraries, str(PROBE), *jars],
+        input="".join([f"{path}\n" for path in paths.values()]),
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert answer.returncode == 0, answer.stderr[-2000:]
+    blocks = [block.splitlines() for block in answer.stdout.split("\n\n") if block]
+    assert len(blocks) == len(paths), answer.stdout[-2000:]
+    return {
+        name: Verdicts({key: value for key, _, value in [line.partition("=") for line in block]}, read(path))
+        for (name, path), block in zip(paths.items(), blocks, strict=True)
+    }
+
+
+def read(path: Path) -> dict[str, str]:
+    try:
+        config = parser.load(os.fspath(path))
+    except ConfigError as error:
+        return {"error": str(error)}
+    return {key: shown(value) for key, value in values(config).items()}
+
+
+def shown(value: object) -> str:
+    if value is None:
+        return "null"
+    return str(value).lower() if isinstance(value, bool) else str(value)
+
+
+def values(config: MemberConfig) -> dict[str, object]:
+    """Our configuration by the names of ApacheConfig.java."""
+    fields: dict[str, object] = {
+        "DataDir": config.data_dir,
+        "DataLogDir": config.data_log_dir,
+        "TickTime": config.tick_time,
+        "InitLimit": config.init_limit_ticks,
+        "SyncLimit": config.sync_limit_ticks,
+        "ConnectToLearnerMasterLimit": config.connect_to_leader_limit_ticks,
+        "MaxClientCnxns": config.max_client_connections,
+        "MinSessionTimeout": config.min_session_timeout,
+        "MaxSessionTimeout": config.max_session_timeout,
+        "ClientPortListenBacklog": config.client_port_listen_backlog,
+        "SnapRetainCount": config.purge_snapshots_kept,
+        "PeerType": config.peer_type.name,
+        "QuorumListenOnAllIPs": config.quorum_listen_on_all_ips,
+        "ServerId": config.my_id,
+        "ClientPortAddress": config.client_address,
+        "SecureClientPortAddress": config.secure_address,
+        "Distributed": not config.standalone,
+        "SnapCount": config.snap_count,
+        "SnapSize": config.snap_size_limit,
+        "GlobalOutstandingLimit": config.global_outstanding_limit,
+        "SkipAcl": config.skip_acl,
+        "EnforceQuota": config.enforce_quota,
+        "DigestEnabled": config.digest_enabled,
+        "ExtendedTypes": config.extended_types_enabled,
+        "PreAllocSize": config.preallocate,
+        "FsyncWarning": config.fsync_warning_threshold,
+        "CommitLogCount": config.commit_log_count,
+        "Words": " ".join(sorted(config.four_letter_words)),
+        "AdminEnabled": config.admin_enabled,
+        "QuorumVerifier": " ".join(sorted(config.ensemble_text().splitlines())),
+    }
+    if config.admin_enabled:
+        fields["Admin.address"] = config.admin_address.host
+        fields["Admin.port"] = config.admin_address.port
+        fields["Admin.idleTimeout"] = config.admin_idle_timeout
+        fields["Admin.commandUrl"] = config.admin_command_url
+    return fields
+
+
+def comparable(values: Mapping[str, str]) -> dict[str, str]:
+    """What both print alike: the members in one order, IPv6 addresses in one form, no names that Java looked up."""
+    same = {key: value for key, value in values.items() if key not in ("AuthProviders", "PurgeInterval")}
+    same["QuorumVerifier"] = " ".join(sorted(re.sub(r"\[(.*?)]", short, same["QuorumVerifier"]).split()))
+    for key in ("ClientPortAddress", "SecureClientPortAddress"):
+        same[key] = re.sub(r"\[(.*?)]", short, same[key].rpartition("/")[2])
+    if same["SecureClientPortAddress"] == "0.0.0.0:0":  # a port that nobody could know; here it stands for none
+        same["SecureClientPortAddress"] = "null"
+    return same
+
+
+def short(match: re.Match[str]) -> str:
+    return f"[{ip_address(match[1])}]"
+
+
+@pytest.mark.parametrize("name", FILES)
+def test_a_file_means_the_same_to_both(name: str, verdicts: dict[str, Verdicts]) -> None:
+    apache, ours = verdicts[name]
+    if name in REFUSED:
+        assert "error" not in apache
+        assert REFUSED[name] in ours["error"]
+        assert "zoo.cfg:" in ours["error"], "the line is told"
+    elif "error" in apache:
+        assert "error" in ours, f"Apache refuses it: {apache['error']}"
+    else:
+        assert "error" not in ours, f"Apache starts on it, ours: {ours['error']}"
+        assert comparable(ours) == comparable(apache)
+
+
+def test_a_built_in_provider_adds_none(verdicts: dict[str, Verdicts]) -> None:
+    assert verdicts["built-in providers"].apache["AuthProviders"] == verdicts["sample"].apache["AuthProviders"]

@@ -1,0 +1,60 @@
+"""Processes that die, one for each point of a commit. They are forked from one that has imported everything: that takes longer than what each does.
+
+    python -m tests.faults.chaos.dying tests.faults.chaos.txn_worker 6 < tasks.json
+
+``die(task)`` of that module must not return.
+"""
+
+import importlib
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Sequence
+from typing import Any
+
+from tests.support.processes import ROOT
+
+SECONDS = 180.0
+
+
+def die_each(module: str, tasks: Sequence[dict[str, Any]], at_once: int) -> None:
+    """Have a process die of every task, so many side by side."""
+    command = [sys.executable, "-m", __name__, module, str(at_once)]
+    done = subprocess.run(
+        command, cwd=ROOT, input=json.dumps(tasks), capture_output=True, text=True, timeout=SECONDS, check=False
+    )
+    assert done.returncode == 0, f"{done.stdout}{done.stderr}"
+
+
+def _child(die: Any, task: dict[str, Any]) -> int:
+    process = os.fork()
+    if process:
+        return process
+    try:
+        die(task)
+    finally:
+        os._exit(1)
+
+
+def main() -> int:
+    die = importlib.import_module(sys.argv[1]).die
+    tasks, at_once = json.load(sys.stdin), int(sys.argv[2])
+    running: dict[int, int] = {}
+    survived = []
+    for number in range(len(tasks) + at_once):
+        if number < len(tasks):
+            running[_child(die, tasks[number])] = number
+        if running and (len(running) == at_once or number >= len(tasks)):
+            process, status = os.wait()
+            task = tasks[running.pop(process)]
+            if os.waitstatus_to_exitcode(status) != -signal.SIGKILL:
+                survived.append(task["strike"])
+    if survived:
+        sys.stdout.write(f"not reached, or lived on: {survived}\n")
+    return 1 if survived else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

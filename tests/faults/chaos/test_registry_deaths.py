@@ -1,0 +1,98 @@
+"""An instance dies, and so does the member that took its registration and its last heartbeat.
+
+The test asserts that the instance stays for its TTL and then goes. It prints the seconds (``pytest -s``); the simulation judges their upper bound.
+"""
+
+import contextlib
+import json
+import signal
+import time
+import urllib.request
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from tests.faults.chaos.test_registry import TTL, passing
+from tests.support.ensembles import OURS, THEIRS, Ensemble
+from tests.support.namespaces import network_or_skip
+from tests.support.processes import wait_until
+from tests.support.registrynodes import RegistryNode
+
+pytestmark = pytest.mark.soak
+
+PATIENCE = 120
+CHECK = {"ID": "consul", "Name": "web", "Port": 80, "Check": {"TTL": f"{TTL}s", "Status": "passing"}}
+LEASE = {
+    "instanceId": "eureka",
+    "app": "WEB",
+    "hostName": "host",
+    "ipAddr": "10.0.0.5",
+    "status": "UP",
+    "dataCenterInfo": {"@class": "com.netflix.appinfo.InstanceInfo$DefaultDataCenterInfo", "name": "MyOwn"},
+    "leaseInfo": {"durationInSecs": TTL},
+}
+HEARTBEATS = {"consul": "/v1/agent/check/pass/service:consul", "eureka": "/eureka/apps/WEB/eureka"}
+
+
+def live(node: RegistryNode, sent: dict[str, float]) -> bool:
+    """Register both instances and keep them for longer than a TTL. ``sent`` gets the times of their last heartbeats."""
+    with contextlib.suppress(OSError):
+        node.ask("PUT", "/v1/agent/service/register", CHECK)
+        body, headers = json.dumps({"instance": LEASE}).encode(), {"Content-Type": "application/json"}
+        request = urllib.request.Request(f"http://{node.address}/eureka/apps/WEB", body, headers)
+        urllib.request.urlopen(request, timeout=30).close()
+        for _ in range(4):
+            time.sleep(TTL / 3)
+            for id, path in HEARTBEATS.items():
+                sent[id] = time.monotonic()
+                node.ask("PUT", path)
+        return True
+    return False
+
+
+def measure(name: str, nodes: list[RegistryNode], fault: Callable[[], object]) -> None:
+    """The first node takes the heartbeats. The fault comes at once after the last one."""
+    sent: dict[str, float] = {}
+    gone: dict[str, float] = {}
+
+    def all_gone() -> bool:
+        for node in nodes[1:]:
+            with contextlib.suppress(OSError):
+                for id in sent.keys() - passing(node, timeout=0.5):
+                    gone.setdefault(id, time.monotonic() - sent[id])
+        return gone.keys() == sent.keys()
+
+    wait_until(lambda: live(nodes[0], sent), PATIENCE, "the heartbeats are acknowledged")
+    fault()
+    wait_until(all_gone, PATIENCE, "the dead instances are gone")
+    print(f"{name}: TTL {TTL} s, gone after", ", ".join(f"{gone[id]:.2f} s ({id})" for id in sent))  # noqa: T201
+    assert min(gone.values()) >= TTL
+
+
+@pytest.mark.parametrize("kind", [OURS, THEIRS])
+def test_an_instance_that_dies_with_its_member_stays_for_its_ttl_and_goes(kind: str, tmp_path: Path) -> None:
+    with network_or_skip(4) as network, contextlib.ExitStack() as stack:
+        ensemble = Ensemble([kind] * 3, tmp_path / "zk", hosts=[network.host(3)] * 3, prefixes=[network.prefix(3)] * 3)
+        stack.enter_context(ensemble)
+        nodes = [
+            RegistryNode(tmp_path, at + 1, ensemble, host=network.host(at), prefix=network.prefix(at))
+            for at in range(3)
+        ]
+        for node in nodes:
+            stack.callback(node.process.kill)
+            node.start()
+        first = nodes[0].process
+        measure(f"{kind}, no fault", nodes, lambda: None)
+        measure(f"{kind}, member killed", nodes, first.kill)
+        nodes[0].start()
+        measure(f"{kind}, member paused", nodes, lambda: first.signal(signal.SIGSTOP))
+        first.signal(signal.SIGCONT)
+        measure(f"{kind}, member cut off", nodes, lambda: network.cut(0, [1, 2, 3]))
+        network.heal()
+        leader = ensemble.leader()
+
+        def kill_both() -> None:
+            first.kill()
+            leader.kill()
+
+        measure(f"{kind}, member and leader killed", nodes, kill_both)

@@ -1,0 +1,148 @@
+"""Random faults on everything at once, under ``consistency strict``: what WAIT 1 acknowledged is there in the end, wherever the client wrote it.
+
+One client asks the sentinels for the master. One more sits beside each server, and writes there whenever that server takes it, also while it is cut off. Servers keep an
+append-only file, so that a killed one comes back with what it had. The seed is told; the same seed gives the same faults, though not the same moments.
+With QUORATE_TEST_SENTINEL=redis and QUORATE_CHAOS_SEED=11 the original loses thousands of these writes, so the test can find losses.
+"""
+
+import os
+import random
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from tests.faults.chaos.sentinel_cases import PREFERRED, SENTINELS, SERVERS, STRICT, Result, Scene, count, lines, settle
+from tests.support import soaking
+from tests.support.namespaces import network_or_skip
+from tests.support.redis import MASTER_NAME, OURS, REDIS, Fleet, Node, why_no
+
+SECONDS = float(os.environ.get("QUORATE_CHAOS_SECONDS", "25"))
+SEED = soaking.seed("QUORATE_CHAOS_SEED")
+KIND = os.environ.get("QUORATE_TEST_SENTINEL", STRICT)
+DURABLE = {"appendonly": "yes", "appendfsync": "no"}
+
+Undo = Callable[[], None]
+
+
+class Faults:
+    """Hurts ``scene``; each fault returns what ends it."""
+
+    def __init__(self, scene: Scene, chance: random.Random) -> None:
+        self._scene = scene
+        self._chance = chance
+        self.history: list[str] = []
+
+    def one(self) -> Undo:
+        often = (self._kill, self._isolate, self._split)
+        fault = self._chance.choice([*often, *often, self._freeze, self._cut, self._ask, self._sentinel])
+        return fault()
+
+    def _server(self) -> Node:
+        """The master half of the time."""
+        servers = self._scene.fleet.servers
+        masters = [server for server in servers if server.info().get("role") == "master"]
+        return self._chance.choice(masters if masters and self._chance.random() < 0.5 else servers)
+
+    def _note(self, what: str, node: Node | None = None) -> None:
+        self.history.append(f"{time.strftime('%H:%M:%S')} {what} {node.folder.name if node else ''}")
+
+    def _kill(self) -> Undo:
+        server = self._server()
+        self._note("kill", server)
+        server.kill()
+        return lambda: None if server.process.alive else server.start(wait=False)
+
+    def _freeze(self) -> Undo:
+        server = self._server()
+        self._note("freeze", server)
+        server.freeze()
+        return server.thaw
+
+    def _isolate(self) -> Undo:
+        nodes = [*self._scene.fleet.servers, *self._scene.fleet.sentinels]
+        node = self._server() if self._chance.random() < 0.7 else self._chance.choice(nodes)
+        self._note("isolate", node)
+        self._scene.network.isolate(nodes.index(node))
+        return self._scene.network.heal
+
+    def _cut(self) -> Undo:
+        """One server and one to three other processes do not hear each other."""
+        one = self._chance.randrange(SERVERS)
+        others = [index for index in range(SERVERS + SENTINELS) if index != one]
+        chosen = self._chance.sample(others, self._chance.randint(1, 3))
+        self._note(f"cut {one} from {chosen}")
+        self._scene.network.cut(one, chosen)
+        return self._scene.network.heal
+
+    def _split(self) -> Undo:
+        """Two sides, each with a server at least; a master and a replica may keep each other company on the smaller one."""
+        everybody = list(range(SERVERS + SENTINELS))
+        side = {self._chance.randrange(SERVERS), *self._chance.sample(everybody, self._chance.randint(1, 2))}
+        self._note(f"cut {sorted(side)} from all others")
+        for index in side:
+            self._scene.network.cut(index, [other for other in everybody if other not in side])
+        return self._scene.network.heal
+
+    def _ask(self) -> Undo:
+        sentinel = self._chance.choice(self._scene.fleet.sentinels)
+        if sentinel.answers():
+            self._note("ask for a failover at", sentinel)
+            sentinel.try_to_ask("SENTINEL", "FAILOVER", MASTER_NAME)
+        return lambda: None
+
+    def _sentinel(self) -> Undo:
+        sentinel = self._chance.choice(self._scene.fleet.sentinels)
+        self._note("kill", sentinel)
+        sentinel.kill()
+        return lambda: None if sentinel.process.alive else sentinel.start(wait=False)
+
+
+@pytest.mark.chaos
+@pytest.mark.timeout(SECONDS + 300)
+def test_random_faults(tmp_path: Path, report: list[str]) -> None:
+    if reason := why_no(REDIS):
+        pytest.skip(reason)
+    chance = random.Random(SEED)
+    result = Result(f"random faults, seed {SEED}", KIND, 1)
+    with network_or_skip(SERVERS + SENTINELS) as network:
+        fleet = Fleet(
+            tmp_path / "fleet",
+            [OURS if KIND == STRICT else KIND] * SENTINELS,
+            replicas=SERVERS - 1,
+            settings=DURABLE,
+            down_after_ms=700,
+            lines=lambda _: lines(KIND),
+            place=lambda index: (network.host(index), network.prefix(index)),
+        )
+        # so that the better place in the order is no sign of more data
+        with fleet.servers[-1].config.open("a") as config:
+            config.write(f"replica-priority {PREFERRED}\n")
+        scene = Scene(tmp_path / "fleet", network, fleet, result)
+        faults = Faults(scene, chance)
+        try:
+            with fleet:
+                fleet.ready()
+                scene.outside()
+                for server in fleet.servers:
+                    scene.beside(server, flowing=False)
+                end = time.monotonic() + soaking.seconds(SECONDS)
+                while time.monotonic() < end:
+                    undo = [faults.one() for _ in range(chance.choice((1, 1, 2)))]
+                    time.sleep(chance.uniform(0.2, 4))
+                    for each in undo:
+                        each()
+                    time.sleep(chance.uniform(0, 3))
+                settle(scene)
+                # every switch has an epoch of its own, some epochs have none
+                result.masters = int(fleet.sentinels[0].master()["config-epoch"])
+                scene.stop()
+                count(scene)
+        except AssertionError as error:
+            error.add_note("\n".join(faults.history))
+            raise
+        finally:
+            scene.stop()
+    report.append(str(result))
+    assert result.acknowledged
+    assert result.lost == 0, f"{result}\n" + "\n".join(faults.history)

@@ -1,0 +1,149 @@
+"""The corruption matrix for the Paxos journal and snapshots, which the store and Kafka's controllers share."""
+
+import struct
+from abc import abstractmethod
+from pathlib import Path
+
+from tests.faults.corruption.damage import cut, cut_in, flip, flip_in, old_copy, remove, zero_sector
+from tests.faults.corruption.matrix import ABSENT, DAMAGED, LAGGING, REPLICAS, TIMEOUT, Matrix, Outcome, Service
+from tests.support.corruption import swap_in
+from tests.support.processes import wait_until
+
+REFUSES, _, SERVES, UNDETECTED = Outcome
+_SEGMENTS = {"oldest segment": 0, "middle segment": 1, "newest segment": -1}
+_WATERMARK = "quorate.watermark"
+
+
+class PaxosService(Service):
+    @abstractmethod
+    def paxos_folder(self) -> Path:
+        """Return the folder of ``DAMAGED`` that holds ``journal`` and ``groups``."""
+
+    @abstractmethod
+    def fill(self) -> None:
+        """Write about a quarter of a journal segment, without changing the items."""
+
+    def _segments(self) -> list[Path]:
+        return sorted(self.paxos_folder().glob("journal/*"))
+
+    def _snapshots(self) -> list[Path]:
+        return sorted(self.paxos_folder().glob("groups/*/snapshot-*"))
+
+    def file(self, name: str) -> Path:
+        if name in _SEGMENTS:
+            return self._segments()[_SEGMENTS[name]]
+        return self._snapshots()[-1] if name == "snapshot" else self.paxos_folder() / name
+
+    def records(self, log: Path) -> list[int]:
+        data, offsets = log.read_bytes() + bytes(4), [16]
+        while length := struct.unpack_from(">I", data, offsets[-1])[0]:
+            offsets.append(offsets[-1] + 22 + length)
+        return offsets
+
+    def prepare(self) -> None:
+        """Leave ``DAMAGED`` with a snapshot and three segments, after the first segment was removed."""
+        self.start(*REPLICAS)
+        self.write(DAMAGED, 10)
+        while not self._snapshots():
+            self._grow()
+        self.keep("first snapshot")
+        while self._segments()[0].name == "00000001" or len(self._segments()) != 3:
+            self._grow()
+        self.write(DAMAGED, 10)
+        self.check(*REPLICAS)
+        self.keep("before the last writes")
+        self.process(LAGGING).kill()
+        self.wait_serving(DAMAGED, ABSENT)
+        self.write(DAMAGED, 10)
+        self.check(DAMAGED, ABSENT)
+        self.process(ABSENT).kill()
+        wait_until(self._watermark_is_current, TIMEOUT, "the watermark reaches the end of the journal")
+        self.save()
+
+    def _grow(self) -> None:
+        self.fill()
+        self.check(DAMAGED)
+
+    def _watermark_is_current(self) -> bool:
+        newest = self.file("newest segment")
+        position = struct.unpack_from(">IQ", self.file(_WATERMARK).read_bytes(), 22)
+        return position == (int(newest.name, 16), self.records(newest)[-1])
+
+
+def first_snapshot(service: Service, path: Path) -> None:
+    """Put the contents of the first snapshot under the name of the newest."""
+    swap_in(min(service.old("first snapshot", path.parent).glob("snapshot-*")), path)
+
+
+SEGMENT = r"journal/\w{8}: offset \d+: "
+NO_SEGMENT = r"journal/\w{8} is (no|a) journal"
+SHORT = SEGMENT + "the journal ends here"
+SNAPSHOT = r"snapshot-\w{16}: offset \d+: "
+NO_SNAPSHOT = r"snapshot-\w{16} is (no|a) snapshot"
+MISSING = r"groups/1: offset 0: no snapshot of what the log lacks"
+RECORD_FIELDS = {"length": 3, "group": 7, "kind": 8, "durable": 12, "body CRC": 16, "header CRC": 20, "body": 28}
+SNAPSHOT_FIELDS = {
+    "group": 15,
+    "index": 23,
+    "members' length": 27,
+    "members": 32,
+    "piece": -12,
+    "end": -5,
+    "end CRC": -1,
+}
+
+MATRIX: Matrix = {
+    **{
+        (segment, f"flip {field} of {which} record"): (flip_in(record, offset), REFUSES, SEGMENT)
+        for segment, which, record in (
+            ("newest segment", "the first", 0),
+            ("newest segment", "the last", -2),
+            ("middle segment", "the last", -2),
+        )
+        for field, offset in RECORD_FIELDS.items()
+    },
+    **{
+        (segment, name): row
+        for segment in ("newest segment", "middle segment")
+        for name, row in {
+            "flip magic": (flip(0), REFUSES, NO_SEGMENT),
+            "flip version": (flip(11, 1), REFUSES, NO_SEGMENT),
+            "flip number": (flip(15, 4), REFUSES, SEGMENT),
+            "flip end mark": (flip_in(-1, -1), REFUSES, SEGMENT),
+        }.items()
+    },
+    **{
+        (segment, name): (damage, REFUSES, SHORT if segment == "newest segment" else SEGMENT)
+        for segment in _SEGMENTS
+        for name, damage in {
+            "truncate at a record": cut_in(-9 if segment == "newest segment" else -3, 0),
+            "truncate in a record": cut_in(-9 if segment == "newest segment" else -3, 25),
+            "truncate the last record": cut_in(-2, 0),
+            "truncate to nothing": cut(0),
+            "delete": remove,
+        }.items()
+    },
+    ("newest segment", "zero the last sector"): (zero_sector(-2), REFUSES, SEGMENT),
+    ("newest segment", "flip padding"): (flip_in(-1, 2000), SERVES, ""),
+    ("newest segment", "old copy"): (old_copy("before the last writes"), REFUSES, SHORT),
+    ("middle segment", "zero a sector"): (zero_sector(-2), REFUSES, SEGMENT),
+    ("oldest segment", "flip body"): (flip_in(-2, 28), REFUSES, SEGMENT),
+    ("journal", "delete"): (remove, REFUSES, SHORT),
+    ("journal", "old copy"): (old_copy("before the last writes"), REFUSES, SHORT),
+    ("snapshot", "flip magic"): (flip(0), REFUSES, NO_SNAPSHOT),
+    ("snapshot", "flip version"): (flip(11, 1), REFUSES, NO_SNAPSHOT),
+    **{("snapshot", f"flip {field}"): (flip(offset), REFUSES, SNAPSHOT) for field, offset in SNAPSHOT_FIELDS.items()},
+    ("snapshot", "truncate at a piece"): (cut(-8), REFUSES, SNAPSHOT),
+    ("snapshot", "truncate in a piece"): (cut(-12), REFUSES, SNAPSHOT),
+    ("snapshot", "truncate to nothing"): (cut(0), REFUSES, SNAPSHOT),
+    ("snapshot", "delete"): (remove, REFUSES, MISSING),
+    ("snapshot", "old copy"): (first_snapshot, REFUSES, SNAPSHOT),
+    ("groups", "delete"): (remove, REFUSES, MISSING),
+    ("groups", "old copy"): (old_copy("first snapshot"), REFUSES, MISSING),
+    (_WATERMARK, "flip"): (flip(30), SERVES, "watermark: offset 0: "),
+    (_WATERMARK, "truncate"): (cut(30), SERVES, "watermark: offset 0: "),
+    (_WATERMARK, "delete"): (remove, SERVES, ""),
+    (_WATERMARK, "old copy"): (old_copy("before the last writes"), SERVES, ""),
+    (".", "delete"): (remove, UNDETECTED, ""),
+    (".", "old copy"): (old_copy("before the last writes"), UNDETECTED, ""),
+}

@@ -1,0 +1,61 @@
+"""Bodies of every shape to the Eureka face: each has an answer, and what was taken leaves all reads whole."""
+
+import http.client
+import json
+import random
+from collections.abc import Iterator
+from xml.etree import ElementTree
+
+import pytest
+from tests.faults.fuzz.test_consul_services import spoilt
+from tests.support import soaking
+from tests.support.registrynodes import RegistryNodes
+
+SEED = soaking.seed("QUORATE_FUZZ_SEED")
+CENTER = {"@class": "com.netflix.appinfo.AmazonInfo", "name": "Amazon", "metadata": {"instance-id": "i"}}
+LEASE = {"renewalIntervalInSecs": 30, "durationInSecs": 90, "registrationTimestamp": 0}
+INSTANCE = {"instanceId": "i", "hostName": "h", "app": "FUZZ", "ipAddr": "1.1.1.1", "sid": "na", "status": "UP", "overriddenstatus": "UNKNOWN", "port": {"$": 80, "@enabled": "true"}, "securePort": {"$": 443, "@enabled": "false"}, "countryId": 1, "dataCenterInfo": CENTER, "leaseInfo": LEASE, "metadata": {"a": "b", "c d": "<"}, "homePageUrl": "http://h/", "vipAddress": "v", "lastDirtyTimestamp": "1", "asgName": "g"}  # fmt: skip
+CALL = {"appName": "FUZZ", "id": "i", "lastDirtyTimestamp": 5, "status": "UP", "overriddenStatus": "UP"}
+ACTIONS = ("Register", "Heartbeat", "StatusUpdate", "DeleteStatusOverride", "Cancel")
+LARGE = 600_000
+
+
+@pytest.fixture(scope="module")
+def connection(tmp_path_factory: pytest.TempPathFactory) -> Iterator[http.client.HTTPConnection]:
+    with RegistryNodes(tmp_path_factory.mktemp("registry")) as nodes:
+        yield http.client.HTTPConnection(nodes.http[0], timeout=60)
+
+
+def ask(
+    connection: http.client.HTTPConnection, method: str, path: str, body: str = "", type: str = "application/json"
+) -> tuple[int, bytes]:
+    connection.request(method, f"/eureka/{path}", body, {"Content-Type": type, "Accept": type})
+    answer = connection.getresponse()
+    return answer.status, answer.read()
+
+
+def test_no_body_harms_what_others_read(connection: http.client.HTTPConnection) -> None:
+    draw = random.Random(SEED)
+    for number in range(1500):
+        if draw.random() < 0.7:
+            path, body = "apps/FUZZ", json.dumps(spoilt(draw, {"instance": INSTANCE}))
+        else:
+            calls = [CALL | {"action": action, "instanceInfo": INSTANCE} for action in ACTIONS]
+            path, body = "peerreplication/batch/", json.dumps(spoilt(draw, {"replicationList": calls}))
+        status, text = ask(connection, "POST", path, body)
+        # Eureka, too, fails for a batch without calls
+        may_fail = path != "apps/FUZZ" and "replicationList" not in body
+        assert status in (200, 204, 400) or (status == 500 and may_fail), (SEED, path, body, status, text)
+        if number % 20 == 0:
+            for read in ("apps", "apps/delta", "apps/FUZZ", "vips/v"):
+                status, text = ask(connection, "GET", read)
+                assert status in (200, 404), (SEED, path, body, read, text)
+                json.loads(text)
+                ElementTree.fromstring(ask(connection, "GET", read, type="application/xml")[1])
+
+
+def test_an_instance_that_is_too_large_is_refused(connection: http.client.HTTPConnection) -> None:
+    large = INSTANCE | {"instanceId": "large", "metadata": {"a": "b" * LARGE}}
+    assert ask(connection, "POST", "apps/FUZZ", json.dumps({"instance": large}))[0] == 500
+    assert ask(connection, "POST", "apps/FUZZ", json.dumps({"instance": INSTANCE | {"instanceId": "ok"}}))[0] == 204
+    assert ask(connection, "DELETE", "apps/FUZZ/ok")[0] == 200

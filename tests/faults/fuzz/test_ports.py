@@ -1,0 +1,266 @@
+"""Spoilt input to every port of a running platform: no member dies, memory levels off, writes go on, and no log has a traceback.
+
+An input is what one connection says, or one datagram. ``make test`` sends a slice of them, ``make soak`` at least a million for an hour of its budget.
+``QUORATE_FUZZ_SEED`` repeats a run, and ``QUORATE_FUZZ_INPUTS`` sets the number.
+"""
+
+import contextlib
+import http.client
+import os
+import socket
+import sys
+import time
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+from random import Random
+
+import psutil
+import pytest
+import redis
+from kafka import KafkaProducer
+from kafka.admin import KafkaAdminClient, NewTopic
+from tests.faults.fuzz.annex import SECRET, Annex
+from tests.faults.fuzz.conftest import MEBIBYTE
+from tests.faults.fuzz.ports import NESTED
+from tests.faults.fuzz.recording import PATIENCE
+from tests.faults.fuzz.targets import targets_of
+from tests.faults.fuzz.waves import Target, Waves
+from tests.support import soaking
+from tests.support.processes import wait_until
+from tests.support.raw import RawClient, create_body, path_version_body
+
+from quorate.kafka.protocol import Api, encode_request
+from quorate.kv.server.admin import SOCKET
+from quorate.runtime.net import unix_socket
+from quorate.sentinel.protocol.resp import command as resp
+from quorate.testing import Cluster
+from quorate.zookeeper.protocol.constants import Op
+
+SEED = soaking.seed("QUORATE_FUZZ_SEED")
+INPUTS = int(os.environ.get("QUORATE_FUZZ_INPUTS") or soaking.count(2000, hourly=1_000_000))
+CHECKS = 3 if INPUTS < 10_000 else 10
+"""So often everything is looked at."""
+GROWTH = 64 * MEBIBYTE
+"""What a member may hold more at the end than after a part of the inputs."""
+TOPIC = "kept"
+
+
+@pytest.fixture(scope="module")
+def annex(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Annex]:
+    with Annex(tmp_path_factory.mktemp("annex")).running() as found:
+        yield found
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    with Cluster(zookeeper=3, kv=3, sentinel=3, kafka=3) as found:
+        admin = KafkaAdminClient(bootstrap_servers=found.kafka.hosts)
+        admin.create_topics([NewTopic(TOPIC, 1, 3)])
+        admin.close()
+        yield found
+        # a clean end would wait for seconds to hand partitions over
+        for member in found.kafka.members:
+            member.kill()
+
+
+@pytest.fixture(scope="module")
+def targets(annex: Annex, cluster: Cluster) -> list[Target]:
+    annex.check()
+    return list(targets_of(cluster, annex))
+
+
+class Watched:
+    """The processes of the members of our making, as they were at the beginning."""
+
+    def __init__(self, cluster: Cluster, annex: Annex | None = None) -> None:
+        self.cluster = cluster
+        self._annex = annex
+        services = (cluster.zookeeper, cluster.kv, cluster.sentinel, cluster.kafka)
+        self.members = [member for service in services for member in service.members]
+        self.processes = {member.name: psutil.Process(member.pid) for member in self.members}
+        self.ports = {member.name: member.ports for member in self.members}
+        self.processes["up"] = psutil.Process(self.processes["kv/1"].ppid())
+        self.logs = cluster.logs()
+        for name, server in annex.servers.items() if annex else ():
+            self.processes[f"{name}/annex"] = psutil.Process(server.pid)
+            self.logs[f"{name}/annex"] = server.log
+
+    def sizes(self) -> dict[str, int]:
+        """Bytes that each holds."""
+        return {name: process.memory_info().rss for name, process in self.processes.items()}
+
+    def check(self) -> None:
+        """All live, nothing that they met was a bug, and every service takes writes."""
+        for name, path in self.logs.items():
+            log = path.read_text(errors="replace")
+            assert "Traceback" not in log, f"seed {SEED}, {name}: {log[log.index('Traceback') - 500 :][:4000]}"
+        for member in self.members:
+            assert member.pid == self.processes[member.name].pid, f"seed {SEED}: {member.name} died"
+        self._write()
+        if self._annex is not None:
+            self._annex.check()
+
+    def _write(self) -> None:
+        with RawClient("127.0.0.1", self.cluster.zookeeper.leader.ports["client"], patience=PATIENCE) as client:
+            assert client.call(Op.CREATE, create_body("/judged"))[-1].err == 0
+            assert client.call(Op.DELETE, path_version_body("/judged", -1))[-1].err == 0
+            assert client.call(Op.CLOSE_SESSION)[-1].err == 0
+        for member in self.cluster.kv.members:
+            connection = http.client.HTTPConnection("127.0.0.1", member.ports["http"], timeout=PATIENCE)
+            connection.request("PUT", "/v1/kv/z/judged", member.name)
+            assert connection.getresponse().read() == b"true"
+            connection.close()
+        for member in self.cluster.sentinel.members:
+            with redis.Redis(port=member.ports["client"], socket_timeout=PATIENCE) as client_:
+                assert client_.sentinel_get_master_addr_by_name("mymaster")
+        producer = KafkaProducer(bootstrap_servers=self.cluster.kafka.hosts, acks="all")
+        assert producer.send(TOPIC, b"judged").get(PATIENCE).topic == TOPIC
+        producer.close()
+
+
+def test_the_fuzzer_knows_every_port(annex: Annex, cluster: Cluster, targets: list[Target]) -> None:
+    pids = {process.pid for process in Watched(cluster, annex).processes.values()}
+    listening = {
+        (each.laddr[1], each.type)
+        for each in psutil.net_connections()
+        if each.pid in pids and each.laddr and not each.raddr and each.status in (psutil.CONN_LISTEN, psutil.CONN_NONE)
+    }
+    assert listening == {(target.address, target.kind) for target in targets if isinstance(target.address, int)}
+
+
+def rounds(random: Random, targets: list[Target]) -> Iterator[Target]:
+    while True:
+        yield from random.sample(targets, len(targets))
+
+
+@pytest.mark.chaos(first=True)
+def test_no_input_harms_a_member(annex: Annex, cluster: Cluster, targets: list[Target], report: list[str]) -> None:
+    sys.stdout.write(f"QUORATE_FUZZ_SEED={SEED} repeats this\n")
+    watched = Watched(cluster, annex)
+    random = Random(SEED)
+    turns = rounds(random, targets)
+    sizes = []
+    began = time.monotonic()
+    seconds = soaking.seconds(0.0)
+    with contextlib.closing(Waves(random)) as waves:
+        for part in range(1, CHECKS + 1):
+            while waves.sent.total() < INPUTS * part // CHECKS or time.monotonic() - began < seconds * part / CHECKS:
+                waves.send(next(turns))
+            if part == CHECKS:
+                for target in targets:
+                    wait_until(partial(waves.reaches, target), 2 * PATIENCE, f"{target.name} takes an input")
+                waves.close()
+            watched.check()
+            sizes.append(watched.sizes())
+    report.append(f"ports, seed {SEED}: {waves.sent.total():,} damaged inputs in {time.monotonic() - began:.0f} s")
+    sys.stdout.write(f"inputs: {dict(waves.sent)}\n")
+    sys.stdout.write(f"bytes held: {sizes[0]}, {sizes[-1]}\n")
+    early = sizes[(CHECKS - 1) // 3]
+
+    def grown() -> dict[str, int]:
+        return {name: size - early[name] for name, size in watched.sizes().items() if size - early[name] >= GROWTH}
+
+    wait_until(lambda: not grown(), PATIENCE, f"no member holds {GROWTH >> 20} MiB more than early on: {grown()}")
+
+
+LARGE = 900_000
+READERS = 20
+UNREAD = 160 * MEBIBYTE
+"""What a member may hold more while clients do not take their answers: a few MiB for each, and what it gives back late."""
+DEAR = {
+    "zookeeper/admin": b"GET /commands/monitor HTTP/1.1\r\nHost: localhost\r\n\r\n",
+    "kv/http": b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n",
+    "sentinel/client": resp(b"command", b"docs"),
+    "kafka/client": encode_request(
+        Api.FETCH,
+        11,
+        1,
+        "fuzz",
+        {
+            "replica_id": -1,
+            "max_wait_ms": 0,
+            "max_bytes": 1 << 30,
+            "topics": [{"topic": TOPIC, "partitions": [{"partition": 0, "partition_max_bytes": 1 << 30}]}],
+        },
+    ),
+    "kafka/controller": encode_request(
+        Api.DESCRIBE_CONFIGS, 4, 1, "fuzz", {"resources": [{"resource_type": 4, "resource_name": "1"}]}
+    ),
+}
+"""Requests that are small and have large answers. Those of ZooKeeper's and the store's own protocol are in test_flood and test_kv."""
+
+
+@pytest.mark.parametrize("name", DEAR)
+def test_answers_that_nobody_reads(cluster: Cluster, name: str) -> None:
+    producer = KafkaProducer(bootstrap_servers=cluster.kafka.hosts, acks="all")
+    for _ in range(5):
+        producer.send(TOPIC, bytes(LARGE)).get(PATIENCE)
+    producer.close()
+    service, _, port = name.partition("/")
+    watched = Watched(cluster)
+    member = cluster.kafka.leader_of(TOPIC).name if name == "kafka/client" else f"{service}/1"
+    process = watched.processes[member]
+    before = most = process.memory_info().rss
+    with contextlib.ExitStack() as opened:
+        for _ in range(READERS):
+            sock = opened.enter_context(socket.create_connection(("127.0.0.1", watched.ports[member][port]), PATIENCE))
+            sock.settimeout(0.2)
+            with contextlib.suppress(TimeoutError):
+                sock.sendall(DEAR[name] * 3000)
+            most = max(most, process.memory_info().rss)
+        for _ in range(3):
+            watched.check()
+            most = max(most, process.memory_info().rss)
+    assert most - before < UNREAD
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "body"),
+    [
+        ("PUT", "leader/88888", ""),
+        ("DELETE", "members/88888", ""),
+        pytest.param("PUT", "members/8", NESTED, id="nested"),
+    ],
+)
+def test_what_it_found_in_the_administration(cluster: Cluster, method: str, path: str, body: str) -> None:
+    with contextlib.closing(http.client.HTTPConnection("localhost")) as connection:
+        connection.sock = unix_socket.connect(
+            f"{cluster.data_dir}/{cluster.kv.followers[0].name}/data/{SOCKET}", PATIENCE
+        )
+        connection.request(method, f"/quorate/v1/groups/1/{path}", body)
+        assert connection.getresponse().status == 400
+
+
+@pytest.mark.usefixtures("targets")
+def test_txn_serve_refuses_an_unknown_name(annex: Annex) -> None:
+    answer = annex.ask("txn", "metrics", b"GET /metrics HTTP/1.1\r\nHost: other.example\r\n\r\n")
+    assert answer.startswith(b"HTTP/1.1 403")
+
+
+def test_secrets_are_in_no_process_list_log_or_page(annex: Annex, cluster: Cluster) -> None:
+    annex.check()
+    watched = Watched(cluster, annex)
+    shown = {f"log of {name}": path.read_bytes() for name, path in watched.logs.items()}
+    for process in {*watched.processes.values(), *watched.processes["up"].children()}:
+        shown[f"process {process.pid}"] = repr((process.cmdline(), process.environ())).encode()
+    commands = ("configuration", "environment", "system_properties", "initial_configuration")
+    pages = [
+        *[(service, "metrics", "/metrics") for service in ("zookeeper", "sentinel", "txn")],
+        *[("zookeeper", "admin_tls", f"/commands/{name}") for name in commands],
+        *[("kv", "http_tls", path) for path in ("/", "/metrics", "/v1/agent/self", "/quorate/v1/status")],
+    ]
+    for page in pages:
+        status, shown[str(page)] = annex.http(*page)
+        assert status == 200, page
+    shown["health"] = annex.http("txn", "metrics", "/health")[1]
+    shown["sentinel"] = annex.ask("sentinel", "client_tls", b"SENTINEL MASTERS\r\nINFO\r\n")
+    keys = [Path(folder, "cluster.key").read_bytes().strip() for folder in (cluster.data_dir, annex.folder)]
+    assert [where for where, text in shown.items() for secret in (SECRET.encode(), *keys) if secret in text] == []
+
+
+def test_only_the_owner_reads_the_files_of_up(cluster: Cluster) -> None:
+    for folder, _, files in os.walk(cluster.data_dir):
+        for name in (".", *files):
+            with contextlib.suppress(FileNotFoundError):
+                assert not Path(folder, name).stat().st_mode & 0o077, (folder, name)

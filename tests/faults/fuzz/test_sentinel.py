@@ -1,0 +1,69 @@
+"""Requests of every command with arguments of every kind, and hellos that nobody sane would send: each is answered, and the sentinel lives on."""
+
+from random import Random
+
+import pytest
+from tests.faults.fuzz.sentinelrequests import request
+from tests.unit.sentinel.client_bench import Bench, Wire
+
+from quorate.sentinel.protocol.resp import Value, command
+
+SEEDS = 30
+REQUESTS = 400
+
+
+def answered(bench: Bench, client: Wire) -> list[Value]:
+    """What comes until the answer to a last ping does."""
+    for _ in range(100):
+        bench.saved()
+        bench.env.go(random_pause(bench))
+        found = client.heard()
+        if found or not client.open:
+            return found
+    raise AssertionError("no answer")
+
+
+def random_pause(bench: Bench) -> int:
+    return bench.env.random.choice((0, 1, 100, 5000))
+
+
+@pytest.mark.parametrize("seed", range(SEEDS))
+def test_every_request_is_answered(seed: int) -> None:
+    random = Random(seed)
+    bench = Bench()
+    client = bench.client()
+    for _ in range(REQUESTS):
+        words = request(random)
+        if words[:2] in ([b"client", b"reply"], [b"client", b"pause"]):
+            continue  # they keep answers back, which is tested elsewhere
+        client.send(command(*words))
+        assert answered(bench, client) or not client.open, words
+        if not client.open or random.random() < 0.02:
+            client.abort()
+            bench.env.go()
+            bench.clients.users.change("default", ["reset", "on", "nopass", "+@all", "~*", "&*"])
+            client = bench.client()
+    assert bench.client().ask("ping") == ["PONG"]
+
+
+@pytest.mark.parametrize("seed", range(SEEDS))
+def test_damaged_requests_end_at_most_their_connection(seed: int) -> None:
+    random = Random(seed)
+    bench = Bench()
+    for _ in range(200):
+        data = bytearray(b"".join(command(*request(random)) for _ in range(3)))
+        for _ in range(random.randrange(1, 4)):
+            data[random.randrange(len(data))] = random.choice(b"*$\r\n0129-\"' \xff")
+        client = bench.client()
+        at = 0
+        while at < len(data) and client.open and client.reading:
+            size = random.choice((1, 7, 100, len(data)))
+            client.send(bytes(data[at : at + size]))
+            bench.saved()
+            bench.env.go(1)
+            at += size
+        client.abort()
+        bench.env.go()
+        bench.clients.unpause()
+        bench.clients.users.change("default", ["reset", "on", "nopass", "+@all", "~*", "&*"])
+    assert bench.client().ask("ping") == ["PONG"]

@@ -1,0 +1,92 @@
+"""Ctrl-C ends every command that runs long, at whatever moment it comes."""
+
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from tests.support.processes import free_ports
+
+from quorate.cli.interrupts import INTERRUPTED
+
+PATIENCE = 60.0
+SIMULATE = ["simulate", "zab", "--seeds", "1..1000000", "--workers", "1"]
+MOMENTS = {
+    "simulate": [("cb", 1), ("cb", 30), ("_execute_child", 1), ("select", 1), ("_hear", 2), ("select", 5)],
+    "explore": [("cb", 1), ("cb", 30), ("any", 100_000)],
+    "watch": [("cb", 1), ("cb", 30), ("_watch", 1)],
+    "up": [("cb", 1), ("cb", 30), ("_execute_child", 2), ("_set_role", 4)],
+    "serve": [("cb", 1), ("cb", 30), ("new_event_loop", 1), ("recover", 1), ("call_at", 1)],
+    "zookeeper": [("cb", 1), ("cb", 30), ("new_event_loop", 1), ("call_at", 1)],
+}
+"""Functions, and which of their calls is interrupted."""
+
+
+def words(command: str, folder: Path) -> list[str]:
+    ports = free_ports(3)
+    if command == "simulate":
+        return SIMULATE
+    if command == "explore":
+        return ["explore", "zab", "--transactions", "9", "--crashes", "9"]
+    if command == "watch":
+        return ["kv", "watch", "--address", f"127.0.0.1:{ports[0]}", "--timeout", "1000"]
+    if command == "up":
+        return ["up", "--data-dir", str(folder / "data"), "--services", "zookeeper", "--nodes", "3"]
+    if command == "zookeeper":
+        (folder / "zoo.cfg").write_text(f"dataDir={folder}\nclientPort={ports[0]}\nadmin.enableServer=false\n")
+        return ["zookeeper", str(folder / "zoo.cfg")]
+    addresses = "\n".join(
+        f'{name} = "127.0.0.1:{port}"' for name, port in zip(("peer", "client", "http"), ports, strict=True)
+    )
+    (folder / "node.toml").write_text(f'[node]\nid = 1\ndata_dir = "data"\n[[kv.members]]\nid = 1\n{addresses}\n')
+    return ["serve", str(folder / "node.toml")]
+
+
+@pytest.mark.parametrize("command", MOMENTS)
+def test_a_command_ends_whenever_ctrl_c_comes(command: str, tmp_path: Path) -> None:
+    runner = str(Path(__file__).with_name("interrupted.py"))
+    running: dict[str, subprocess.Popen[bytes]] = {}
+    try:
+        for function, times in MOMENTS[command]:
+            moment = f"{function} {times}"
+            folder = tmp_path / moment.replace(" ", "-")
+            folder.mkdir()
+            running[moment] = subprocess.Popen(
+                [sys.executable, "-P", runner, function, str(times), *words(command, folder)],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.PIPE,
+            )
+        for moment, process in running.items():
+            _, err = process.communicate(timeout=PATIENCE)
+            assert process.returncode in (0, INTERRUPTED), (moment, err)
+            assert b"KeyboardInterrupt" not in err, (moment, err)
+    finally:
+        for process in running.values():
+            if process.poll() is None:
+                process.kill()
+                process.communicate()
+
+
+def test_a_command_that_waits_for_its_input_ends(tmp_path: Path) -> None:
+    pipe = tmp_path / "history"
+    os.mkfifo(pipe)
+    command = [sys.executable, "-m", "quorate", "check", str(pipe), "--model", "register"]
+    # the pipe opens once the program has opened the other end
+    with subprocess.Popen(command) as process, pipe.open("wb"):
+        process.send_signal(signal.SIGINT)
+        assert process.wait(PATIENCE) == INTERRUPTED
+
+
+def test_ctrl_c_that_was_to_be_ignored_is_ignored() -> None:
+    """As in a script that starts the program with ``&``."""
+    command = [sys.executable, "-m", "quorate", "simulate", "tests.mutation.bugs.zab:acknowledge-before-durable"]
+    command += ["--seeds", "1..1000000", "--workers", "1", "--stop-after", "2"]
+    ignoring = ["sh", "-c", 'trap "" INT; exec "$@"', "sh", *command]
+    with subprocess.Popen(ignoring, stdout=subprocess.PIPE) as process:
+        assert process.stdout is not None
+        assert process.stdout.readline().startswith(b"seed ")
+        process.send_signal(signal.SIGINT)
+        assert process.wait(PATIENCE) == 1

@@ -1,0 +1,455 @@
+"""`quorate up` as a script uses it: the lines it prints, its data after a restart, its refusals, its end."""
+
+import contextlib
+import json
+import os
+import re
+import select
+import signal
+import socket
+import ssl
+import subprocess
+import sys
+import urllib.request
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import psutil
+import pytest
+import redis
+import trustme
+from kazoo.client import KazooClient
+from tests.support.authority import issue
+from tests.support.processes import wait_until
+
+from quorate.cluster.data_dir import CONTROL, MARKER
+from quorate.kv.client.sync import Client
+from quorate.simulation import protocols
+
+PATIENCE = 60.0
+
+
+class Up:
+    """A running `quorate up`."""
+
+    def __init__(self, *words: str, lines: int = 1, program: Sequence[str] = ("-m", "quorate")) -> None:
+        """``lines``: how many follow ``ready``."""
+        self.lines = lines
+        self.process = subprocess.Popen(
+            [sys.executable, *program, "up", *words],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+        )
+
+    def services(self) -> dict[str, list[str]]:
+        """Wait for the lines, which come in one write: the addresses of each service."""
+        assert self.process.stdout is not None
+        if not select.select([self.process.stdout], [], [], PATIENCE)[0]:
+            pytest.fail(f"not ready within {PATIENCE:g} s: {self.end()}")
+        first = self.process.stdout.readline()
+        if not first:
+            pytest.fail(f"ended without being ready: {self.ended()}")
+        assert first == "ready\n"
+        found: dict[str, list[str]] = {}
+        while len(found) < self.lines:
+            name, _, addresses = self.process.stdout.readline().strip().partition(" ")
+            found[name] = addresses.split(",")
+        return found
+
+    def addresses(self) -> list[str]:
+        """The same, of ZooKeeper alone."""
+        return self.services()["zookeeper"]
+
+    def members(self) -> list[psutil.Process]:
+        return psutil.Process(self.process.pid).children()
+
+    def end(self, number: signal.Signals = signal.SIGTERM) -> tuple[int, str, str]:
+        self.process.send_signal(number)
+        return self.ended()
+
+    def ended(self) -> tuple[int, str, str]:
+        out, err = self.process.communicate(timeout=PATIENCE)
+        return self.process.returncode, out, err
+
+
+@pytest.fixture
+def up() -> Iterator[Callable[..., Up]]:
+    started: list[Up] = []
+
+    def starter(*words: str) -> Up:
+        started.append(Up("--services", "zookeeper", *words))
+        return started[-1]
+
+    yield starter
+    for one in started:
+        if one.process.poll() is None:
+            one.process.kill()
+        one.process.communicate()
+
+
+def client(addresses: list[str]) -> KazooClient:
+    return KazooClient(",".join(addresses), timeout=10.0)
+
+
+def wait_gone(processes: list[psutil.Process]) -> None:
+    _, alive = psutil.wait_procs(processes, timeout=PATIENCE)
+    assert alive == []
+
+
+def test_all_services_serve_and_have_their_data_after_a_restart(tmp_path: Path) -> None:
+    folder = str(tmp_path / "data")
+    first = Up("--data-dir", folder, lines=7)
+    try:
+        services = first.services()
+        assert list(services) == ["zookeeper", "kv", "consul", "eureka", "sentinel", "redis", "kafka"]
+        assert [len(addresses) for addresses in services.values()] == [3] * 7
+        with Client(services["kv"], timeout=PATIENCE) as kv:
+            assert kv.put("kept", b"across restarts") == 1
+        assert len(first.members()) == 15
+        assert first.end(signal.SIGINT)[0] == 0
+        second = Up("--data-dir", folder, "--services", "kv", lines=3)
+        assert second.services() == {"kv": services["kv"], "consul": services["consul"], "eureka": services["eureka"]}
+        with Client(services["kv"][0], timeout=PATIENCE) as kv:
+            item = kv.get("kept")
+            assert item is not None
+            assert (item.value, item.version) == (b"across restarts", 1)
+        for address in services["consul"]:
+            with urllib.request.urlopen(f"http://{address}/quorate/v1/status") as answer:
+                assert len(json.load(answer)["groups"][0]["members"]) == 3
+        assert second.end()[0] == 0
+    finally:
+        for one in (first, locals().get("second")):
+            if isinstance(one, Up) and one.process.poll() is None:
+                one.process.kill()
+                one.process.communicate()
+
+
+def test_the_elected_master_is_the_master_after_a_restart(tmp_path: Path) -> None:
+    words = ("--data-dir", str(tmp_path / "data"), "--services", "sentinel,redis")
+    first = Up(*words, lines=2)
+    second = None
+    try:
+        services = first.services()
+        host, port = services["sentinel"][0].split(":")
+        sentinel = client_of(host, int(port), PATIENCE)
+
+        def master() -> tuple[str, int]:
+            found = sentinel.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
+            return found[0], int(found[1])
+
+        done = subprocess.run(
+            [sys.executable, "-m", "quorate", "status", *services["sentinel"], *services["redis"]],
+            capture_output=True, text=True, timeout=PATIENCE,
+        )  # fmt: skip
+        assert done.returncode == 0
+        assert re.findall(r"^\S+ +(sentinel|master|replica) ", done.stdout, re.MULTILINE) == [
+            *["sentinel"] * 3, "master", "replica", "replica",
+        ]  # fmt: skip
+        old = master()
+        with client_of(*old, PATIENCE) as connection:
+            connection.set("kept", "across a failover and a restart")
+        # the sentinel has to have heard from a replica
+        wait_until(lambda: accepted(sentinel, "SENTINEL", "FAILOVER", "mymaster"), PATIENCE, "the failover begins")
+        wait_until(lambda: master() != old, PATIENCE, "it ends")
+        new = master()
+        assert first.end()[0] == 0
+        second = Up(*words, lines=2)
+        assert second.services() == services
+        assert master() == new
+        with client_of(*new, PATIENCE) as connection:
+            assert connection.role()[0] == "master"
+            assert connection.get("kept") == "across a failover and a restart"
+        assert second.end()[0] == 0
+    finally:
+        for one in (first, second):
+            if one is not None and one.process.poll() is None:
+                one.process.kill()
+                one.process.communicate()
+
+
+def client_of(host: str, port: int, timeout: float) -> Any:
+    return redis.Redis(host, port, socket_timeout=timeout, decode_responses=True)
+
+
+def accepted(connection: Any, *words: str) -> bool:
+    try:
+        connection.execute_command(*words)
+    except redis.ResponseError:
+        return False
+    return True
+
+
+@pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls"])
+def test_a_service_is_a_row_in_the_table_and_a_process(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, tls: bool
+) -> None:
+    trusted = str(tmp_path / "ca.pem")
+    if tls:
+        authority = trustme.CA()
+        authority.cert_pem.write_to_path(trusted)
+        monkeypatch.setenv("GREETER_TLS", os.pathsep.join((*issue(authority, tmp_path, "greeter"), trusted)))
+    program = str(Path(__file__).with_name("greeter.py"))
+    folder = str(tmp_path / "data")
+    running = Up("--data-dir", folder, "--services", "greeter", program=(program,))
+    try:
+        addresses = running.services()["hello"]
+        host, port = addresses[0].split(":")
+        connection = socket.create_connection((host, int(port)), PATIENCE)
+        if tls:
+            connection = ssl.create_default_context(cafile=trusted).wrap_socket(connection, server_hostname=host)
+        with connection:
+            connection.sendall(b"?")
+            assert connection.recv(100) == b"hello"
+        words = [sys.executable, program, "status", *(("--cacert", trusted, "--wait", "50") if tls else ()), *addresses]
+        done = subprocess.run(words, capture_output=True, text=True, timeout=PATIENCE)
+        assert [line.split() for line in done.stdout.splitlines()] == [
+            ["member", "role", "says"],
+            *[[address, "greeting", "hello"] for address in addresses],
+        ]
+        assert running.end()[0] == 0
+    finally:
+        running.process.kill()
+        running.process.communicate()
+
+
+def test_the_simulation_kit_works_for_that_service() -> None:
+    simulation = protocols.load("tests.integration.cli.greeterworld:SIMULATION")
+    results = [simulation.run(seed) for seed in range(10)]
+    assert [result.failure for result in results] == [""] * 10
+    assert min(result.operations for result in results) > 50
+    struck = {name for result in results for name in result.probes}
+    assert struck >= {f"fault: {name}" for name in ("crash", "power", "reset", "pause", "loss")}
+    assert simulation.run(1).digest == results[1].digest != results[2].digest
+    # a promise that holds only without faults is found broken, and its schedule breaks it again
+    assert simulation.run(1, {"always": True, "enabled": []}).failure == ""
+    broken = simulation.run(1, {"always": True, "enabled": ["crash"], "faults": 200})
+    assert broken.failure.startswith("a greeting is missing")
+    assert simulation.run(1, broken.options).failure == broken.failure
+
+
+def test_only_a_platform_for_faults_is_reset(up: Callable[..., Up], tmp_path: Path) -> None:
+    folder = str(tmp_path / "data")
+    zk = client(up("--data-dir", folder, "--nodes", "1").addresses())
+    zk.start(PATIENCE)
+    zk.create("/kept")
+    words = [sys.executable, "-m", "quorate", "fault", "--data-dir", folder, "reset"]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=PATIENCE)
+    assert done.returncode == 1
+    assert "started with `quorate up --faults`" in done.stderr
+    assert zk.retry(zk.exists, "/kept")
+    zk.stop()
+    zk.close()
+
+
+def test_without_any_redis_the_others_are_started(tmp_path: Path) -> None:
+    hidden = (
+        "from quorate.cluster.services import redis; redis._PACKAGE, redis._PROGRAMS = 'missing', ('missing',) * 2;"
+    )
+    program = ("-c", f"import sys; {hidden} from quorate.cli.main import main; sys.exit(main())")
+    words = ("--data-dir", str(tmp_path / "data"), "--services", "sentinel,redis", "--nodes", "1")
+    running = Up(*words, program=program)
+    try:
+        assert list(running.services()) == ["sentinel"]
+        status, out, err = running.end()
+        assert (status, out) == (0, "")
+        assert err.startswith("no Redis is started: there is no missing or missing on the PATH: ")
+    finally:
+        running.process.kill()
+        running.process.communicate()
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_it_serves_and_has_its_data_after_a_restart(up: Callable[..., Up], tmp_path: Path, nodes: int) -> None:
+    folder = str(tmp_path / "data")
+    first = up("--data-dir", folder, "--nodes", str(nodes))
+    addresses = first.addresses()
+    assert len(addresses) == nodes
+    zk = client(addresses)
+    zk.start(PATIENCE)
+    zk.create("/kept", b"across restarts")
+    zk.stop()
+    zk.close()
+    members = first.members()
+    assert len(members) == nodes
+    status, out, err = first.end(signal.SIGINT)
+    assert (status, out) == (0, "")
+    # a slow start shows them before, too
+    _, _, err = err.partition(f"{nodes} of {nodes} serve")
+    assert err.count("leader") + err.count("standalone") == 1
+    assert "killed" not in err
+    wait_gone(members)
+
+    second = up("--data-dir", folder)
+    assert second.addresses() == addresses
+    zk = client(addresses)
+    zk.start(PATIENCE)
+    assert zk.get("/kept")[0] == b"across restarts"
+    zk.stop()
+    zk.close()
+    assert second.end()[0] == 0
+
+
+def test_every_member_tells_its_status(up: Callable[..., Up], tmp_path: Path) -> None:
+    running = up("--data-dir", str(tmp_path / "data"))
+    addresses = running.addresses()
+    words = [sys.executable, "-m", "quorate", "status"]
+    done = subprocess.run([*words, *addresses], capture_output=True, text=True, timeout=PATIENCE)
+    assert (done.returncode, done.stderr) == (0, "")
+    rows = [line.split() for line in done.stdout.splitlines()[1:]]
+    assert [row[0] for row in rows] == addresses
+    assert sorted(row[1] for row in rows) == ["follower", "follower", "leader"]
+    for row in rows:
+        assert re.fullmatch(r"[1-9]\d*", row[2])
+        assert int(row[3], 16) >> 32 == int(row[2])
+        assert row[4].isdigit()
+        assert row[5].isdigit()
+    assert running.end()[0] == 0
+
+
+def test_a_killed_member_comes_back(up: Callable[..., Up], tmp_path: Path) -> None:
+    running = up("--data-dir", str(tmp_path / "data"))
+    addresses = running.addresses()
+    victim = running.members()[0]
+    victim.kill()
+    wait_gone([victim])
+    zk = client(addresses)
+    zk.start(PATIENCE)
+    zk.create("/while-one-is-down", b"")
+    zk.stop()
+    zk.close()
+    zk = client(addresses[:1])
+    zk.start(PATIENCE)
+    zk.sync("/while-one-is-down")
+    assert zk.exists("/while-one-is-down") is not None
+    zk.stop()
+    zk.close()
+    _, _, err = running.end()
+    assert "zookeeper/1 was killed by SIGKILL and starts again at once" in err
+
+
+def test_members_that_are_killed_again_and_again_serve_again_each_time(tmp_path: Path) -> None:
+    """All at once: ports, locks, elections and clients have to bear it, and no member waits longer than before."""
+    running = Up("--services", "kv", "--data-dir", str(tmp_path / "data"))
+    try:
+        with Client(running.services()["kv"], timeout=PATIENCE) as store:
+            for number in range(3):
+                store.put(f"key/{number}", b"")
+                killed = running.members()
+                for member in killed:
+                    member.kill()
+                wait_gone(killed)
+            assert [item.key for item in store.list("key/")] == ["key/0", "key/1", "key/2"]
+    finally:
+        _, _, err = running.end()
+    assert "starts again at once" in err
+    # a member that was killed before it served again is started after the shortest delay
+    assert set(re.findall(r"starts again in (\S+) s", err)) <= {"0.1", "0.2"}
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's parent-death signal")
+def test_killed_itself_it_leaves_nothing_and_starts_again(up: Callable[..., Up], tmp_path: Path) -> None:
+    folder = str(tmp_path / "data")
+    first = up("--data-dir", folder)
+    addresses = first.addresses()
+    members = first.members()
+    first.process.kill()
+    # its lock goes with it, and it is not gone at once
+    first.process.wait()
+    second = up("--data-dir", folder)
+    assert second.addresses() == addresses
+    wait_gone(members)
+    assert second.end()[0] == 0
+
+
+def test_two_on_one_folder(up: Callable[..., Up], tmp_path: Path) -> None:
+    folder = str(tmp_path / "data")
+    running = up("--data-dir", folder, "--nodes", "1")
+    running.addresses()
+    status, out, err = up("--data-dir", folder).ended()
+    assert (status, out) == (75, "")
+    assert err == f"quorate: the data folder {folder} is already in use by process {running.process.pid}\n"
+    assert running.end()[0] == 0
+
+
+def test_a_taken_port_ends_it_before_anything_starts(up: Callable[..., Up], tmp_path: Path) -> None:
+    running = up("--data-dir", str(tmp_path / "one"), "--nodes", "1")
+    port = int(running.addresses()[0].rpartition(":")[2])
+    status, out, err = up("--data-dir", str(tmp_path / "two"), "--port-base", str(port)).ended()
+    assert (status, out) == (2, "")
+    assert err == f"quorate: port {port} of --port-base {port} is unavailable: address already in use\n"
+    assert not (tmp_path / "two" / MARKER).exists()
+    assert running.end()[0] == 0
+
+
+def test_nobody_reads_what_it_says(up: Callable[..., Up], tmp_path: Path) -> None:
+    """A script that read the lines and closed its ends does not end the platform."""
+    running = up("--data-dir", str(tmp_path / "data"), "--nodes", "1")
+    addresses = running.addresses()
+    assert running.process.stdout is not None
+    assert running.process.stderr is not None
+    running.process.stdout.close()
+    running.process.stderr.close()
+    (member,) = running.members()
+    member.kill()
+    wait_gone([member])
+    zk = client(addresses)
+    zk.start(PATIENCE)
+    zk.stop()
+    zk.close()
+    running.process.terminate()
+    assert running.process.wait(PATIENCE) == 0
+    # communicate would read the closed ends
+    running.process.stdout = running.process.stderr = None
+
+
+def test_it_does_not_need_its_directory_on_the_path(tmp_path: Path) -> None:
+    """The package is found by the members wherever `quorate` was started."""
+    process = subprocess.Popen(
+        [sys.executable, "-m", "quorate", "up", "--nodes", "1"],
+        cwd=tmp_path, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
+        env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[3] / "src")},
+    )  # fmt: skip
+    try:
+        assert process.stdout is not None
+        assert process.stdout.readline() == "ready\n"
+        assert (tmp_path / "data" / MARKER).is_file()
+    finally:
+        process.terminate()
+        process.communicate(timeout=PATIENCE)
+    assert process.returncode == 0
+
+
+def test_no_request_for_a_fault_ends_it(up: Callable[..., Up], tmp_path: Path) -> None:
+    """Each is answered by what is wrong with it."""
+    running = up("--data-dir", str(tmp_path / "data"), "--nodes", "1", "--faults")
+    running.addresses()
+    path = (tmp_path / "data" / CONTROL).read_text()
+    wrong = [
+        b'{"do":' + b"[" * 30_000 + b"]" * 30_000 + b"}",
+        b'{"do":"delay","member":"zookeeper/1","ms":Infinity}',
+        b'{"do":"delay","member":"zookeeper/1","ms":1e300}',
+        b'{"do":"delay","member":"zookeeper/1","ms":-1}',
+        b'{"do":"advance","service":"zookeeper","seconds":NaN}',
+        b'{"do":"cut","member":"zookeeper/1","others":5}',
+        b"\xff",
+        b"[]",
+    ]
+    for request in wrong:
+        with socket.socket(socket.AF_UNIX) as line:
+            line.settimeout(PATIENCE)
+            line.connect(path)
+            line.sendall(request + b"\n")
+            assert line.recv(1 << 16).startswith(b'{"error":'), request[:60]
+    with contextlib.ExitStack() as opened:
+        crowd = [opened.enter_context(socket.socket(socket.AF_UNIX)) for _ in range(150)]
+        for line in crowd:
+            line.connect(path)
+        crowd[-1].settimeout(PATIENCE)
+        with contextlib.suppress(ConnectionError):
+            assert crowd[-1].recv(1) == b"", "it is one too many"
+        crowd[0].sendall(b'{"do":"members"}\n')
+        assert crowd[0].recv(1 << 16).startswith(b'{"ok":')
+    assert running.end()[0] == 0

@@ -1,0 +1,183 @@
+"""Consul's API for services through unmodified clients, on different members of the registry."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import threading
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+
+import consul
+import pytest
+from tests.integration.consul.test_kv import CONSUL_TEMPLATE, built
+from tests.support.ensembles import THEIRS_IN_SOAK
+from tests.support.processes import ROOT, wait_until
+from tests.support.registrynodes import RegistryNodes, node_with_store
+
+PYTHON_CONSUL = ROOT / ".deps" / "python-consul"
+
+
+@pytest.fixture(scope="module", params=THEIRS_IN_SOAK)
+def nodes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
+    with RegistryNodes(tmp_path_factory.mktemp("registry"), 2, kind=request.param) as running:
+        yield running
+
+
+@pytest.fixture
+def members(nodes: RegistryNodes) -> list[consul.Consul]:
+    return [consul.Consul(port=int(address.rpartition(":")[2])) for address in nodes.http]
+
+
+def test_programs_in_go(nodes: RegistryNodes) -> None:
+    """Consul's own client library: registration, heartbeats, filters, watches, maintenance, hosts without agents, events."""
+    folder = Path(__file__).with_name("consulgo")
+    program = built("consulservices", ["go", "install", "./consulservices"], folder)
+    ended = subprocess.run([program, *nodes.http], capture_output=True, text=True, timeout=90, check=False)
+    assert (ended.stderr, ended.returncode) == ("", 0)
+    assert ended.stdout.split() == ["register", "watching", "maintenance", "catalog", "events", "ending"]
+
+
+def test_a_change_wakes_readers_at_another_member(members: list[consul.Consul]) -> None:
+    one, two = members
+    one.agent.service.register("py-web", service_id="p1", port=80, tags=["a"], check=consul.Check.ttl("60s"))
+    index, found = two.health.service("py-web")
+    assert [entry["Service"]["ID"] for entry in found] == ["p1"]
+    assert two.health.service("py-web", passing=True)[1] == []
+    told: list[tuple[str, list[object]]] = []
+    reader = threading.Thread(
+        target=lambda: told.append(two.health.service("py-web", passing=True, index=index, wait="60s"))
+    )
+    reader.start()
+    one.agent.check.ttl_pass("service:p1")
+    reader.join()
+    assert len(told[0][1]) == 1
+    assert int(told[0][0]) > int(index)
+    two.agent.service.deregister("p1")
+    assert one.health.service("py-web")[1] == []
+    assert "py-web" not in one.catalog.services()[1]
+
+
+@pytest.mark.skipif(not PYTHON_CONSUL.exists(), reason="no python-consul: scripts/python-consul fetches it")
+def test_python_consul(nodes: RegistryNodes) -> None:
+    program = Path(__file__).with_name("python_consul.py")
+    environment = {**os.environ, "PYTHONPATH": str(PYTHON_CONSUL)}
+    ended = subprocess.run(
+        [sys.executable, program, nodes.http[1]], capture_output=True, text=True, timeout=90, env=environment
+    )
+    assert (ended.stderr, ended.returncode) == ("", 0)
+
+
+def test_a_lock_ends_with_its_service(tmp_path: Path) -> None:
+    """One address serves the store and the registry, and a session may depend on a service's check."""
+    with node_with_store(tmp_path) as address:
+        agent = consul.Consul(port=int(address.rpartition(":")[2]))
+        agent.agent.service.register("worker", check=consul.Check.ttl("600s"))
+        with pytest.raises(consul.ConsulException, match="Check 'service:worker' is in critical state"):
+            agent.session.create(checks=["serfHealth", "service:worker"], lock_delay=0)
+        agent.agent.check.ttl_pass("service:worker")
+        session = agent.session.create(checks=["serfHealth", "service:worker"], lock_delay=0)
+        assert agent.kv.put("lock", "mine", acquire=session)
+        index, held = agent.kv.get("lock")
+        assert held["Session"] == session
+        agent.agent.check.ttl_fail("service:worker")
+        _, free = agent.kv.get("lock", index=index, wait="60s")
+        assert "Session" not in free
+
+
+def test_any_member_takes_the_next_call(members: list[consul.Consul]) -> None:
+    """As behind a load balancer: what one member has just written, another one knows."""
+    one, two = members
+    for number in range(50):
+        one.agent.service.register("next", service_id=f"n{number}", check=consul.Check.ttl("600s"))
+        two.agent.check.ttl_pass(f"service:n{number}")
+        assert f"n{number}" in one.agent.services()
+        two.agent.service.deregister(f"n{number}")
+        assert one.agent.services() == {}
+        one, two = two, one
+
+
+def test_consul_template_follows_a_service(members: list[consul.Consul], nodes: RegistryNodes, tmp_path: Path) -> None:
+    """The real program: it lists services, and waits for the healthy instances of one."""
+    program = built("consul-template", ["go", "install", CONSUL_TEMPLATE])
+    source, target = tmp_path / "in", tmp_path / "out"
+    source.write_text(
+        '{{ range service "ct-web" }}{{ .Address }}:{{ .Port }} {{ end }}|{{ range services }}{{ if eq .Name "ct-web" }}{{ .Tags | join "," }}{{ end }}{{ end }}'
+    )
+    one, two = members
+    command = [program, f"-consul-addr={nodes.http[0]}", f"-template={source}:{target}"]
+    with open(tmp_path / "log", "wb") as log:
+        process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+    try:
+
+        def written(text: str) -> None:
+            wait_until(lambda: target.exists() and target.read_text() == text, 60, f"{target} is {text!r}")
+
+        written("|")
+        passing = {**consul.Check.ttl("600s"), "Status": "passing"}
+        two.agent.service.register("ct-web", service_id="ct1", address="10.0.0.1", port=80, tags=["a"], check=passing)
+        written("10.0.0.1:80 |a")
+        one.agent.service.register("ct-web", service_id="ct2", address="10.0.0.2", port=80, check=passing)
+        written("10.0.0.1:80 10.0.0.2:80 |a")
+        two.agent.check.ttl_fail("service:ct1")
+        written("10.0.0.2:80 |a")
+        one.agent.service.deregister("ct1")
+        two.agent.service.deregister("ct2")
+        written("|")
+    finally:
+        # it takes SIGTERM for nothing
+        process.send_signal(signal.SIGINT)
+        process.wait(30)
+
+
+@pytest.mark.parametrize("api", ["consul", "eureka"])
+def test_prometheus_finds_its_targets(
+    api: str, members: list[consul.Consul], nodes: RegistryNodes, tmp_path: Path
+) -> None:
+    """Its own discovery, by either API, of what Consul's client registers."""
+    program = built("prometheussd", ["go", "install", "."], Path(__file__).with_name("prometheussd"))
+    address = nodes.http[0] if api == "consul" else f"http://{nodes.http[0]}/eureka"
+    label = {"consul": "__meta_consul_service", "eureka": "__meta_eureka_app_name"}[api]
+    out = tmp_path / "targets"
+    with out.open("wb") as lines, (tmp_path / "log").open("wb") as log:
+        process = subprocess.Popen([program, api, address], stdin=subprocess.DEVNULL, stdout=lines, stderr=log)
+
+    def targets() -> list[str]:
+        """Addresses of the service's instances, after the last change."""
+        whole = out.read_text().rpartition("\n")[0].splitlines()
+        found = json.loads(whole[-1]) if whole else {}
+        return sorted(target for target, labels in found.items() if labels.get(label, "").lower() == "prom-web")
+
+    try:
+        passing = {**consul.Check.ttl("600s"), "Status": "passing"}
+        members[1].agent.service.register("prom-web", service_id="t1", address="10.0.0.1", port=80, check=passing)
+        wait_until(lambda: targets() == ["10.0.0.1:80"], 60, "one target")
+        members[1].agent.service.register("prom-web", service_id="t2", address="10.0.0.2", port=81, check=passing)
+        wait_until(lambda: targets() == ["10.0.0.1:80", "10.0.0.2:81"], 60, "two targets")
+        members[0].agent.service.deregister("t1")
+        wait_until(lambda: targets() == ["10.0.0.2:81"], 60, "the other target")
+    finally:
+        members[0].agent.service.deregister("t2")
+        process.terminate()
+        process.wait(30)
+
+
+def test_old_answers_without_the_ensemble(tmp_path: Path) -> None:
+    """A client that takes them is told so, and can still find services; all others are refused."""
+    with RegistryNodes(tmp_path) as nodes:
+        client = consul.Consul(port=int(nodes.http[0].rpartition(":")[2]))
+        client.agent.service.register("left", port=80)
+        nodes.ensemble.members[0].kill()
+
+        def told() -> str:
+            with urllib.request.urlopen(f"http://{nodes.http[0]}/v1/health/service/left?stale", timeout=30) as answer:
+                assert len(json.loads(answer.read())) == 1
+                return str(answer.headers["X-Consul-KnownLeader"])
+
+        wait_until(lambda: told() == "false", 30, "the member knows that it is alone")
+        with pytest.raises(consul.ConsulException, match="No cluster leader"):
+            client.health.service("left")
+        nodes.ensemble.start()
+        assert len(client.health.service("left")[1]) == 1

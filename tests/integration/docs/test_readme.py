@@ -1,0 +1,150 @@
+"""The README and the page for operations do what they say: its program prints what stands below it, its transcript is that of a real run, and the Chinese one is equal."""
+
+import os
+import re
+import signal
+import subprocess
+import sys
+import tomllib
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from tests.support.processes import ROOT, free_ports
+
+from quorate.testing import Cluster
+
+README, CHINESE = (ROOT / name for name in ("README.md", "README.zh-CN.md"))
+PATIENCE = 60
+ADDRESSES = "127.0.0.1:31101,127.0.0.1:31102,127.0.0.1:31103"
+"""As the README has them."""
+
+
+class Up:
+    """``quorate up`` with an ensemble alone."""
+
+    def __init__(self, folder: Path) -> None:
+        self._said = folder / "said"
+        with self._said.open("wb") as said:
+            self.process = subprocess.Popen(
+                [sys.executable, "-m", "quorate", "up", "--services", "zookeeper", "--data-dir", str(folder / "data")],
+                stdout=subprocess.PIPE,
+                stderr=said,
+                text=True,
+            )
+        assert self.process.stdout is not None
+        assert self.process.stdout.readline() == "ready\n", self._said.read_text()
+        self.addresses = self.process.stdout.readline().split()[1]
+
+    def leader(self) -> int:
+        """Its process id, by the table that is shown."""
+        return int(re.findall(r"^zookeeper/\d +(\d+) +leader ", self._said.read_text(), re.MULTILINE)[-1])
+
+
+@pytest.fixture(scope="module")
+def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
+    running = Up(tmp_path_factory.mktemp("up"))
+    yield running
+    running.process.terminate()
+    running.process.communicate(timeout=PATIENCE)
+
+
+def indented_after(text: str, what: str) -> str:
+    """The block that follows ``what``, without its indentation."""
+    block = re.match(r"\n*((?:    .*\n|\n)+)", text.partition(what)[2])
+    assert block is not None
+    return re.sub(r"^    ", "", block[1], flags=re.MULTILINE).strip() + "\n"
+
+
+def test_the_program_for_kazoo_prints_what_it_says(up: Up) -> None:
+    text = README.read_text()
+    program = re.search(r"```python\n(from kazoo.*?)```", text, re.DOTALL)
+    assert program is not None
+    code = program[1].replace(ADDRESSES, up.addresses)
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=PATIENCE)
+    assert done.stdout == indented_after(text, "It prints\n"), done.stderr
+
+
+def test_the_program_with_a_fenced_lock_prints_what_it_says(up: Up) -> None:
+    text = (ROOT / "docs/locks.md").read_text()
+    code = text.partition("```python\n")[2].partition("```")[0].replace(ADDRESSES, up.addresses)
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=PATIENCE)
+    assert done.stdout == indented_after(text, "It prints\n"), done.stderr
+
+
+def test_the_transcript_of_a_failover_is_a_real_one(up: Up) -> None:
+    shown = indented_after(README.read_text(), "with `pip install kazoo`:\n").splitlines()
+    command, *lines = shown
+    words = command.removeprefix("$ python ").replace(ADDRESSES, up.addresses).split()
+    with subprocess.Popen(
+        [sys.executable, *words], cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
+    ) as writer:
+        assert writer.stdout is not None
+        assert writer.stdout.readline() == f"{lines[0]}\n"
+        # its client may be connected to any member, and notices only the death of its own or of the leader
+        subprocess.run(["kill", f"-{signal.SIGKILL:d}", str(up.leader())], check=True)
+        line = writer.stdout.readline()
+        writer.kill()
+    assert re.sub(r"\d+", "N", line) == re.sub(r"\d+", "N", lines[1]) + "\n"
+
+
+def test_the_test_is_the_one_that_the_docs_have() -> None:
+    """Which runs (tests/integration/testing/test_cluster.py)."""
+    found = [
+        re.sub(r"  # .*", "", path.read_text().partition("```python\n# test_orders.py\n")[2].partition("```")[0])
+        for path in (README, ROOT / "docs/testing.md")
+    ]
+    assert found[0] == found[1] != ""
+
+
+def test_the_first_example_of_operations(tmp_path: Path) -> None:
+    text = (ROOT / "docs/operations.md").read_text()
+    shown = indented_after(text, "It prints\n")
+    example = text.partition("```sh\n")[2].partition("```")[0].replace("2181", str(free_ports(1)[0]))
+    path = os.pathsep.join((os.path.dirname(sys.executable), os.environ["PATH"]))
+    done = subprocess.run(
+        ["sh", "-e", "-c", example],
+        cwd=tmp_path,
+        env={**os.environ, "PATH": path},
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE,
+    )
+    assert done.returncode == 0, done.stderr
+    first, *_, last = done.stdout.splitlines()
+    assert first.split() == shown.splitlines()[0].split()
+    assert last == shown.splitlines()[-1]
+
+
+def test_the_first_example_of_kafka() -> None:
+    example = (ROOT / "docs/kafka.md").read_text().partition("```python\n")[2].partition("```")[0]
+    with Cluster(kafka=1) as cluster:
+        code = example.replace("127.0.0.1:31201,127.0.0.1:31202,127.0.0.1:31203", cluster.kafka.hosts)
+        code = code.replace("poll(10)", f"poll({2 * PATIENCE})")  # for a busy machine
+        done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=4 * PATIENCE)
+    assert (done.returncode, done.stdout) == (0, "b'apples'\n"), done.stderr
+
+
+def test_the_readme_names_every_extra() -> None:
+    extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+    rows = README.read_text().partition("| brings |\n")[2].partition("\n\n")[0].splitlines()
+    assert {name for row in rows for name in re.findall(r"`(.+?)`", row.split("|")[1])} == set(extras)
+
+
+def code_of(path: Path) -> list[str]:
+    """Every block of code, without the comments of shells, which are translated."""
+    blocks = re.findall(r"```[\s\S]*?```|(?:^    .*\n)+", path.read_text(), re.MULTILINE)
+    return [re.sub(r" +# .*", "", block) if not block.startswith("```") else block for block in blocks]
+
+
+def names_of(path: Path) -> list[list[str]]:
+    """Of each row of a table what stands in backquotes, and whether a cell is empty."""
+    rows = [line for line in path.read_text().splitlines() if line.startswith("| ")]
+    return [[*re.findall(r"`[^`]+`", row), *["" for cell in row.split("|")[1:-1] if not cell.strip()]] for row in rows]
+
+
+def test_the_chinese_readme_has_the_same_commands_tables_and_links() -> None:
+    assert code_of(CHINESE) == code_of(README)
+    assert names_of(CHINESE) == names_of(README)
+    links = [re.findall(r"\((docs/[^)]*|(?!README)[A-Z]+\.md)\)", path.read_text()) for path in (README, CHINESE)]
+    assert links[0] == links[1]

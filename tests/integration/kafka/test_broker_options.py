@@ -1,0 +1,486 @@
+"""The settings of server.properties have their effect in real processes. test_kafka_logs.py has those of the log."""
+
+import json
+import socket
+import struct
+import urllib.request
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from typing import ClassVar
+
+import jwt
+import pytest
+import trustme
+from confluent_kafka import Producer
+from cryptography.hazmat.primitives.asymmetric import rsa
+from tests.integration.kafka.raw_requests import HOUR, TIMEOUT_S, Topic, ask, commit, configure, now_ms, when_loaded
+from tests.support.kafka import OURS, Cluster, Node
+from tests.support.kafkatokens import PACKAGE
+from tests.support.kafkawire import Fields, Wire
+from tests.support.processes import free_ports, wait_until
+from tests.support.sockets import is_closed_by_peer, negotiated, tls_client
+from tests.support.stores import PASSWORD, Holder, encrypted_key, pkcs12_trust_store, replaced
+
+from quorate.kafka.metadata.image import GROUP
+from quorate.kafka.protocol import Api, ErrorCode, decode_response, encode_request
+from quorate.kafka.protocol.batches import Record, build
+
+TRANSACTIONAL = 0x10
+"""An attribute of a batch."""
+
+
+def find_coordinator(node: Node, key: str, key_type: int = 0) -> None:
+    assert when_loaded(lambda: ask(node, "FindCoordinator", 2, key=key, key_type=key_type)["error_code"]) == 0
+
+
+def init_producer(node: Node, name: str, timeout_ms: int = 1000) -> Fields:
+    responses: list[Fields] = []
+
+    def request() -> int:
+        responses.append(ask(node, "InitProducerId", 1, transactional_id=name, transaction_timeout_ms=timeout_ms))
+        return int(responses[-1]["error_code"])
+
+    find_coordinator(node, name, 1)
+    when_loaded(request)
+    return responses[-1]
+
+
+def join(node: Node, group: str, session_ms: int = 60_000) -> int:
+    """Join with the classic protocol. Returns the error code."""
+    fields = {
+        "group_id": group,
+        "session_timeout_ms": session_ms,
+        "rebalance_timeout_ms": 60_000,
+        "protocol_type": "consumer",
+        "protocols": [{"name": "range", "metadata": struct.pack(">hii", 0, 0, -1)}],
+    }
+    find_coordinator(node, group)
+    return when_loaded(lambda: ask(node, "JoinGroup", 3, member_id="", **fields)["error_code"])
+
+
+def heartbeat(node: Node, group: str, member: str) -> Fields:
+    """Join with the consumer protocol, which kafka-python does not have."""
+    fields = {"group_id": group, "member_id": member, "member_epoch": 0, "rebalance_timeout_ms": 60_000}
+    request = {**fields, "subscribed_topic_names": ["none"], "topic_partitions": []}
+    responses: list[Fields] = []
+
+    def send() -> int:
+        with Wire(node.host, node.port) as wire:
+            wire.send_frame(encode_request(Api.CONSUMER_GROUP_HEARTBEAT, 1, 1, "test", request)[4:])
+            responses.append(decode_response(Api.CONSUMER_GROUP_HEARTBEAT, 1, wire.frame())[1])
+        return int(responses[-1]["error_code"])
+
+    find_coordinator(node, group)
+    when_loaded(send)
+    return responses[-1]
+
+
+class TestLimits:
+    """One node with many limits."""
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def cluster(cls, tmp_path_factory: pytest.TempPathFactory) -> Cluster:
+        cluster = Cluster(OURS, tmp_path_factory.mktemp("limits"))
+        [node] = cluster.nodes
+        settings = {
+            "broker.id": 1,
+            "log.dir": node.folder / "data",
+            "controller.quorum.bootstrap.servers": f"{node.host}:{node.controller_port}",
+            "num.partitions": 3,
+            "delete.topic.enable": "false",
+            "fetch.max.bytes": 1024,
+            "max.incremental.fetch.session.cache.slots": 0,
+            "socket.request.max.bytes": 100_000,
+            "queued.max.request.bytes": 100_000,
+            "quota.window.num": 3,
+            "quota.window.size.seconds": 4,
+            "group.max.session.timeout.ms": 60_000,
+            "group.max.size": 1,
+            "group.consumer.max.size": 1,
+            "group.consumer.migration.policy": "disabled",
+            "group.consumer.heartbeat.interval.ms": 7000,
+            "offset.metadata.max.bytes": 10,
+            "offsets.load.buffer.size": 1,
+            "offsets.topic.num.partitions": 1,
+            "offsets.topic.segment.bytes": 2 << 20,
+            "transaction.max.timeout.ms": 5000,
+            "transaction.partition.verification.enable": "false",
+            "transaction.state.log.load.buffer.size": 1,
+            "transaction.state.log.min.isr": 1,
+            "transaction.state.log.num.partitions": 2,
+            "transaction.state.log.segment.bytes": 3 << 20,
+        }
+        configure(node, settings, without=["node.id", "log.dirs", "controller.quorum.voters"])
+        return cluster
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def node(cls, cluster: Cluster) -> Iterator[Node]:
+        with cluster:
+            yield cluster.nodes[0]
+
+    def test_no_setting_of_the_file_is_reported_as_ineffective(self, node: Node) -> None:
+        assert not [line for line in node.log().splitlines() if node.config.name in line and "no effect" in line]
+
+    def test_a_topic_setting_without_effect_is_reported(self, node: Node) -> None:
+        Topic(node, "compressed").create({"compression.type": "zstd", "preallocate": "false", "segment.ms": 5})
+        [warning] = [line for line in node.log().splitlines() if "topic compressed" in line and "no effect" in line]
+        assert "compression.type" in warning
+
+    def test_topics_get_the_default_partitions_and_cannot_be_deleted(self, node: Node) -> None:
+        topics = [{"name": "kept", "num_partitions": -1, "replication_factor": -1}]
+        assert ask(node, "CreateTopics", 5, topics=topics, timeout_ms=60_000)["topics"][0]["num_partitions"] == 3
+        wait_until(lambda: bool(Topic(node, "kept").files("*.log")), TIMEOUT_S, "the partition is in log.dir")
+        [result] = ask(node, "DeleteTopics", 3, topic_names=["kept"], timeout_ms=60_000)["responses"]
+        assert result["error_code"] == ErrorCode.TOPIC_DELETION_DISABLED
+
+    def test_fetches_are_short_and_have_no_session(self, node: Node) -> None:
+        topic = Topic(node, "fetched").create()
+        assert [topic.produce(value=bytes(800)) for _ in range(3)] == [0] * 3
+        response = topic.fetch(session_id=0, session_epoch=0)
+        assert 800 < len(response["records"]) <= 1024
+        assert response["session_id"] == 0
+
+    def test_large_and_unfinished_requests_end_their_connections(self, node: Node) -> None:
+        with ExitStack() as stack:
+            large, larger, smaller = (
+                stack.enter_context(socket.create_connection((node.host, node.port))) for _ in range(3)
+            )
+            large.sendall(struct.pack(">i", 100_001))
+            larger.sendall(struct.pack(">i", 90_000) + bytes(80_000))
+            smaller.sendall(struct.pack(">i", 90_000) + bytes(30_000))
+            assert is_closed_by_peer(large, 25)
+            assert is_closed_by_peer(larger, 25)
+
+    def test_a_quota_is_averaged_over_its_windows(self, node: Node) -> None:
+        topic = Topic(node, "throttled").create()
+
+        def set_quota(remove: bool) -> None:
+            entity = [{"entity_type": "client-id", "entity_name": "wire"}]
+            entries = [{"entity": entity, "ops": [{"key": "producer_byte_rate", "value": 1000.0, "remove": remove}]}]
+            assert ask(node, "AlterClientQuotas", 0, entries=entries)["entries"][0]["error_code"] == 0
+
+        batch = build([Record(b"k", bytes(9000), now_ms())])
+        throttles: list[int] = []
+
+        def throttled() -> bool:
+            throttles.append(topic.send(batch)["throttle"])
+            return throttles[-1] > 0
+
+        set_quota(remove=False)
+        wait_until(throttled, TIMEOUT_S, "the broker knows the quota")
+        set_quota(remove=True)
+        assert 0 < throttles[-1] - (len(batch) - 8000) < 100, "a byte takes 1 ms, and two windows of 4 s are granted"
+
+    def test_groups_are_limited(self, node: Node) -> None:
+        assert join(node, "classic", session_ms=60_001) == ErrorCode.INVALID_SESSION_TIMEOUT
+        assert [join(node, "classic") for _ in range(2)] == [0, ErrorCode.GROUP_MAX_SIZE_REACHED]
+        assert heartbeat(node, "newer", "first")["heartbeat_interval_ms"] == 7000
+        assert heartbeat(node, "newer", "second")["error_code"] == ErrorCode.GROUP_MAX_SIZE_REACHED
+        assert heartbeat(node, "classic", "migrant")["error_code"] == ErrorCode.GROUP_ID_NOT_FOUND
+        assert Topic(node, "__consumer_offsets").setting("segment.bytes") == str(2 << 20)
+
+    def test_transactions_are_limited_and_not_verified(self, node: Node) -> None:
+        assert init_producer(node, "slow", 5001)["error_code"] == ErrorCode.INVALID_TRANSACTION_TIMEOUT
+        producer = init_producer(node, "unannounced")
+        identity = {"producer_id": producer["producer_id"], "producer_epoch": producer["producer_epoch"]}
+        batch = build([Record(b"k", b"v", now_ms())], attributes=TRANSACTIONAL, base_sequence=0, **identity)
+        assert Topic(node, "unverified").create().send(batch, transactional_id="unannounced")["error_code"] == 0
+        state = Topic(node, "__transaction_state")
+        assert len(state.partitions()) == 2
+        assert [state.setting(name) for name in ("segment.bytes", "min.insync.replicas")] == [str(3 << 20), "1"]
+
+    def test_coordinators_load_their_logs_with_buffers_smaller_than_a_batch(self, cluster: Cluster, node: Node) -> None:
+        Topic(node, "read").create()
+        find_coordinator(node, "readers")
+        assert when_loaded(lambda: commit(node, "readers", "read", 5, "x" * 11)) == ErrorCode.OFFSET_METADATA_TOO_LARGE
+        assert [commit(node, "readers", "read", offset, "x" * 10) for offset in (6, 7)] == [0, 0]
+        before = init_producer(node, "restarted")
+        assert node.stop() == 0
+        node.start()
+        cluster.serving()
+        after = init_producer(node, "restarted")
+        assert (after["producer_id"], after["producer_epoch"]) == (before["producer_id"], before["producer_epoch"] + 1)
+
+        def offsets() -> Fields:
+            return ask(node, "OffsetFetch", 3, group_id="readers", topics=None)
+
+        assert when_loaded(lambda: offsets()["error_code"]) == 0
+        assert offsets()["topics"][0]["partitions"][0]["committed_offset"] == 7
+
+
+def test_connections_are_limited_and_expire(tmp_path: Path) -> None:
+    settings = {
+        "max.connections": "5",
+        "max.connections.per.ip": "3",
+        "connections.max.idle.ms": "4000",
+        "group.consumer.session.timeout.ms": "100",
+        "group.consumer.heartbeat.interval.ms": "10",
+        "group.consumer.max.size": "1",
+        "offsets.topic.num.partitions": "1",
+    }
+    with Cluster(OURS, tmp_path, settings=settings) as cluster, ExitStack() as stack:
+        [node] = cluster.nodes
+        assert heartbeat(node, "group", "silent")["error_code"] == 0
+        wait_until(lambda: heartbeat(node, "group", "next")["error_code"] == 0, 40, "the session ends before 45 s")
+        node.pause()  # so that no connection expires before the last one has come
+        connections = [
+            stack.enter_context(socket.create_connection((node.host, node.port), source_address=(source, 0)))
+            for source in ["127.0.0.2"] * 4 + ["127.0.0.3"] * 3
+        ]
+        node.resume()
+        assert all(is_closed_by_peer(connection) for connection in connections)
+        assert "max.connections is 5" in node.log()
+        assert "max.connections.per.ip is 3" in node.log()
+
+
+class TestSecurity:
+    """Two nodes that replicate over SASL_SSL, with a certificate that names a foreign host."""
+
+    TOKENS: ClassVar[list[int]]
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def folder(cls, tmp_path_factory: pytest.TempPathFactory) -> Path:
+        return tmp_path_factory.mktemp("security")
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def secure(cls, folder: Path) -> Iterator[tuple[Node, int]]:
+        """The first node, and its port for other brokers."""
+        authority = trustme.CA()
+        authority.cert_pem.write_to_path(folder / "ca.pem")
+        holder = Holder(authority, folder, "node", host="elsewhere.example")
+        settings = {
+            "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL,TOKENS:SASL_PLAINTEXT,CONTROLLER:SSL",
+            "security.inter.broker.protocol": "SASL_SSL",
+            "sasl.mechanism.inter.broker.protocol": "PLAIN",
+            "sasl.enabled.mechanisms": "PLAIN",
+            "sasl.server.max.receive.size": "2000",
+            "listener.name.sasl_ssl.plain.sasl.jaas.config": "org.apache.kafka.common.security.plain.PlainLoginModule"
+            ' required username="node" password="hidden" user_node="hidden";',
+            "ssl.keystore.type": "PKCS12",
+            "ssl.keystore.location": str(holder.p12),
+            "ssl.keystore.password": PASSWORD,
+            "ssl.truststore.type": "PKCS12",
+            "ssl.truststore.location": str(pkcs12_trust_store(authority, folder / "trusted.p12")),
+            "ssl.truststore.password": PASSWORD,
+            "ssl.enabled.protocols": "TLSv1.2",
+            "ssl.cipher.suites": "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
+            "ssl.endpoint.identification.algorithm": "",
+            "listener.name.controller.ssl.keystore.type": "PEM",
+            "listener.name.controller.ssl.keystore.location": str(
+                replaced(folder / "encrypted.pem", encrypted_key(holder, "key") + holder.pem.read_bytes())
+            ),
+            "listener.name.controller.ssl.key.password": "key",
+            "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+            "super.users": "User:node;User:ANONYMOUS",
+            "allow.everyone.if.no.acl.found": "true",
+            "listener.name.tokens.sasl.enabled.mechanisms": "OAUTHBEARER",
+            "listener.name.tokens.oauthbearer.sasl.jaas.config": f"{PACKAGE}.OAuthBearerLoginModule required;",
+            "listener.name.tokens.oauthbearer.sasl.server.callback.handler.class": (
+                f"{PACKAGE}.OAuthBearerValidatorCallbackHandler"
+            ),
+            "sasl.oauthbearer.jwks.endpoint.url": (folder / "keys.json").as_uri(),
+            "sasl.oauthbearer.jwks.endpoint.refresh.ms": "100",
+            "sasl.oauthbearer.allow.unverified.audience": "true",
+            "sasl.oauthbearer.allow.unverified.issuer": "true",
+            "sasl.oauthbearer.sub.claim.name": "user",
+        }
+        cls.publish_key(folder)
+        cluster = Cluster(OURS, folder, 2, settings)
+        inside = free_ports(2)
+        cls.TOKENS = free_ports(2)
+        for node, port, tokens in zip(cluster.nodes, inside, cls.TOKENS, strict=True):
+            own = f"PLAINTEXT://{node.address},SASL_SSL://{node.host}:{port},TOKENS://{node.host}:{tokens}"
+            controller = f"CONTROLLER://{node.host}:{node.controller_port}"
+            configure(node, {"listeners": f"{own},{controller}", "advertised.listeners": own})
+        with cluster:
+            yield cluster.nodes[0], inside[0]
+
+    @staticmethod
+    def publish_key(folder: Path) -> rsa.RSAPrivateKey:
+        """Replace the identity provider's key with a new one of the same id."""
+        key = rsa.generate_private_key(65537, 2048)
+        public = jwt.algorithms.RSAAlgorithm.to_jwk(key.public_key(), as_dict=True)
+        keys = {"keys": [{**public, "kid": "k", "use": "sig", "alg": "RS256"}]}
+        replaced(folder / "keys.json", json.dumps(keys).encode())
+        return key
+
+    def test_brokers_replicate_with_one_protocol_and_suite(self, folder: Path, secure: tuple[Node, int]) -> None:
+        node, port = secure
+        assert Topic(node, "replicated").create({"min.insync.replicas": 2}, replicas=[1, 2]).produce() == 0
+        assert negotiated(port, tls_client(folder / "ca.pem")) == ("TLSv1.2", "ECDHE-ECDSA-AES128-GCM-SHA256")
+
+    def test_a_large_request_before_the_login_ends_its_connection(self, secure: tuple[Node, int]) -> None:
+        with socket.create_connection((secure[0].host, self.TOKENS[0])) as connection:
+            connection.sendall(struct.pack(">i", 2001))
+            assert is_closed_by_peer(connection, 25)
+
+    def test_a_token_of_a_new_key_lets_its_user_write(self, folder: Path, secure: tuple[Node, int]) -> None:
+        """The token has no issuer, audience or subject, and no access list names its user."""
+        node, _ = secure
+        Topic(node, "open").create()
+        expires = now_ms() // 1000 + 3600
+        token = jwt.encode({"user": "carol", "iat": 1, "exp": expires}, self.publish_key(folder), "RS256", {"kid": "k"})
+        producer = Producer(
+            {
+                "bootstrap.servers": f"{node.host}:{self.TOKENS[0]}",
+                "security.protocol": "SASL_PLAINTEXT",
+                "sasl.mechanism": "OAUTHBEARER",
+                "oauth_cb": lambda _: (token, expires),
+            }
+        )
+        errors: list[object] = []
+        producer.produce("open", b"a", on_delivery=lambda error, _: errors.append(error))
+        assert producer.flush(TIMEOUT_S) == 0
+        assert errors == [None]
+
+
+class TestReplication:
+    """Node 1 is the only controller. Followers cannot reach it: it advertises a socket of the test to them."""
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def trap(cls) -> Iterator[socket.socket]:
+        with socket.create_server(("127.0.0.1", free_ports(1)[0])) as trap:
+            trap.settimeout(TIMEOUT_S)
+            yield trap
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def cluster(cls, tmp_path_factory: pytest.TempPathFactory, trap: socket.socket) -> Iterator[Cluster]:
+        settings = {
+            "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,INSIDE:PLAINTEXT,CONTROLLER:PLAINTEXT",
+            "inter.broker.listener.name": "INSIDE",
+            "replica.fetch.wait.max.ms": "321",
+            "replica.fetch.min.bytes": "2",
+            "replica.fetch.max.bytes": "2000000",
+            "replica.fetch.response.max.bytes": "3000000",
+            "replica.fetch.backoff.ms": "100",
+            "replica.socket.timeout.ms": "1000",
+            "replica.lag.time.max.ms": "5000",
+            "replica.selector.class": "org.apache.kafka.common.replica.RackAwareReplicaSelector",
+            "offsets.commit.timeout.ms": "50",
+            "request.timeout.ms": "200",
+            "offsets.topic.num.partitions": "1",
+            "transaction.state.log.num.partitions": "1",
+            "broker.heartbeat.interval.ms": "200",
+            "broker.session.timeout.ms": "4000",
+            "unclean.leader.election.enable": "true",
+            "auto.leader.rebalance.enable": "true",
+            "leader.imbalance.check.interval.seconds": "1",
+        }
+        cluster = Cluster(OURS, tmp_path_factory.mktemp("replication"), 3, settings)
+        controller = f"127.0.0.1:{cluster.nodes[0].controller_port}"
+        for node, port in zip(cluster.nodes, free_ports(3), strict=True):
+            listeners = f"PLAINTEXT://{node.address},INSIDE://{node.host}:"
+            own = {"broker.rack": f"rack{node.number}", "controller.quorum.voters": f"1@{controller}"}
+            if node.number == 1:
+                own["listeners"] = f"{listeners}{port},CONTROLLER://{controller}"
+                own["advertised.listeners"] = f"{listeners}{trap.getsockname()[1]}"
+            else:
+                own["process.roles"] = "broker"
+                own["listeners"] = own["advertised.listeners"] = f"{listeners}{port}"
+            configure(node, own)
+        with cluster:
+            yield cluster
+
+    def test_coordinators_give_up_waiting_for_replicas(self, cluster: Cluster) -> None:
+        """With the default timeouts, the follower would leave the ISR first, and the writes would succeed."""
+        node = cluster.node(1)
+        Topic(node, "read").create()
+        for name in ("__consumer_offsets", "__transaction_state"):
+            Topic(node, name).create({"cleanup.policy": "compact"}, replicas=[1, 2])
+        codes = {commit(node, "readers", "read", 1)}
+        codes.add(ask(node, "InitProducerId", 1, transactional_id="t", transaction_timeout_ms=1000)["error_code"])
+        assert codes == {ErrorCode.COORDINATOR_NOT_AVAILABLE}
+
+    def test_a_follower_fetches_as_configured_and_gives_up(self, cluster: Cluster, trap: socket.socket) -> None:
+        Topic(cluster.node(1), "trapped").create(replicas=[1, 2])
+        with trap.accept()[0] as connection:
+            request = connection.recv(1 << 16)
+            assert struct.pack(">iii", 321, 2, 3_000_000) in request
+            assert struct.pack(">i", 2_000_000) in request
+            assert is_closed_by_peer(connection, 25), "the default timeout is 30 s"
+
+    def test_a_consumer_is_sent_to_the_replica_in_its_rack(self, cluster: Cluster) -> None:
+        topic = Topic(cluster.node(2), "near").create(replicas=[2, 3])
+        assert topic.produce() == 0
+        wait_until(lambda: topic.fetch(rack_id="rack3")["preferred_read_replica"] == 3, TIMEOUT_S, "a redirection")
+
+    def test_a_stale_replica_leads_and_the_preferred_one_takes_over_again(self, cluster: Cluster) -> None:
+        """The leader is paused, so only its session's timeout tells of its end."""
+        first, second = cluster.node(2), cluster.node(3)
+        topic = Topic(first, "unclean").create({"segment.ms": HOUR}, replicas=[2, 3])
+
+        def state() -> tuple[int, list[int]]:
+            [partition] = Topic(cluster.node(1), topic.name).partitions()
+            return partition["leader_id"], sorted(partition["isr_nodes"])
+
+        assert topic.produce(b"kept", age_ms=2 * HOUR) == 0
+        assert second.stop() == 0
+        assert [topic.produce(b"lost", age_ms=age) for age in (2 * HOUR, 0)] == [0, 0]  # in two segments
+        first.pause()
+        second.start()
+        wait_until(lambda: state() == (3, [3]), TIMEOUT_S, "an unclean election")
+        first.resume()
+        wait_until(lambda: state() == (2, [2, 3]), TIMEOUT_S, "the preferred replica leads")
+        wait_until(lambda: topic.fetch()["error_code"] == 0, TIMEOUT_S, "the leader serves")
+        assert topic.record_keys() == [b"kept"]
+
+    def test_a_follower_that_does_not_fetch_leaves_the_isr(self, cluster: Cluster) -> None:
+        topic = Topic(cluster.node(1), "__consumer_offsets")
+        wait_until(lambda: topic.partitions()[0]["isr_nodes"] == [1], 20, "the default lag is 30 s")
+
+
+def test_the_scrubber_reads_the_logs_again_and_again(tmp_path: Path) -> None:
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    settings = {
+        "log.initial.task.delay.ms": "0",
+        "quorate.log.scrub.interval.ms": "50",
+        "quorate.metrics.address": address,
+    }
+
+    def passes() -> float:
+        with urllib.request.urlopen(f"http://{address}/metrics", timeout=TIMEOUT_S) as response:
+            lines = response.read().decode().splitlines()
+        return sum(float(line.split()[-1]) for line in lines if line.startswith("quorate_kafka_scrubber_passes_total"))
+
+    with Cluster(OURS, tmp_path, settings=settings):
+        wait_until(lambda: passes() >= 3, TIMEOUT_S, "a third pass")
+
+
+def test_a_segment_of_the_metadata_log_may_be_larger(tmp_path: Path) -> None:
+    with Cluster(OURS, tmp_path, settings={"metadata.log.segment.bytes": str(16 << 20)}) as cluster:
+        [node] = cluster.nodes
+        for letter in "abcdefghijk":  # 1 MB of metadata each
+            configs = [{"name": "errors.deadletterqueue.topic.name", "value": letter * 32_000}]
+            groups = [{"resource_type": GROUP, "resource_name": f"g{n}", "configs": configs} for n in range(33)]
+            results = ask(node, "AlterConfigs", 1, resources=groups)["responses"]
+            assert {result["error_code"] for result in results} == {0}
+        assert max(path.stat().st_size for path in node.folder.glob("metadata/**/journal/*")) > 10 << 20
+
+
+def test_a_controller_joins_by_itself(tmp_path: Path) -> None:
+    cluster = Cluster(OURS, tmp_path, 2)
+    first, second = cluster.nodes
+    for node in cluster.nodes:
+        servers = {"controller.quorum.bootstrap.servers": f"{first.host}:{first.controller_port}"}
+        configure(node, servers, without=["controller.quorum.voters"])
+    configure(second, {"controller.quorum.auto.join.enable": "true"})
+
+    def voters() -> set[int]:
+        topics = [{"topic_name": "__cluster_metadata", "partitions": [{"partition_index": 0}]}]
+        with suppress(OSError):
+            for topic in ask(first, "DescribeQuorum", 0, topics=topics)["topics"]:
+                return {voter["replica_id"] for voter in topic["partitions"][0]["current_voters"]}
+        return set()
+
+    with closing(cluster):
+        first.start()
+        cluster.serving()
+        second.start("--cluster-id", ask(first, "Metadata", 9, topics=[])["cluster_id"])
+        wait_until(lambda: voters() == {1, 2}, TIMEOUT_S, "two voters")

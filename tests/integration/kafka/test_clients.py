@@ -1,0 +1,187 @@
+"""Unmodified Kafka clients against a cluster of three nodes: ours, or Apache Kafka with QUORATE_TEST_KIND=apache (to test the tests)."""
+
+import asyncio
+import os
+import shutil
+from collections.abc import Iterator
+
+import aiokafka
+import confluent_kafka
+import kafka
+import pytest
+from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
+from tests.integration.kafka.client_adapters import CODECS, PARTNERS, PATIENCE, Partner, Record
+from tests.support.kafka import OURS, Cluster, Tools, why_no_apache
+from tests.support.processes import wait_until
+
+MIB = 1 << 20
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    kind = os.environ.get("QUORATE_TEST_KIND", OURS)
+    with Cluster(kind, tmp_path_factory.mktemp("kafka"), 3, {"min.insync.replicas": "2"}) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def admin(cluster: Cluster) -> AdminClient:
+    return AdminClient({"bootstrap.servers": cluster.bootstrap})
+
+
+def make(cluster: Cluster, admin: AdminClient, name: str, partitions: int = 2, **configs: str) -> str:
+    topic = NewTopic(name, partitions, 3, config={key.replace("_", "."): value for key, value in configs.items()})
+    admin.create_topics([topic], operation_timeout=PATIENCE)[name].result(PATIENCE)
+    cluster.wait_for_topic(name)
+    return name
+
+
+def records_of(who: str, codec: str) -> list[Record]:
+    return [(f"{who}-{n}".encode(), f"{codec} {n} ".encode() * 20, {"by": who.encode()}) for n in range(10)]
+
+
+@pytest.mark.parametrize("codec", CODECS)
+def test_every_client_reads_what_every_client_wrote(cluster: Cluster, admin: AdminClient, codec: str) -> None:
+    if shutil.which("kcat") is None:
+        pytest.skip("kcat is not installed (make test-deps)")
+    topic = make(cluster, admin, f"all-{codec}")
+    written: list[Record] = []
+    partners = [partner for partner in PARTNERS if codec in partner.codecs]
+    for partner in partners:
+        records = records_of(partner.name, codec)
+        partner.write(cluster.bootstrap, topic, codec, records)
+        written += records
+    for partner in partners:
+        found = partner.read(cluster.bootstrap, topic, len(written))
+        assert sorted(found, key=repr) == sorted(written, key=repr), partner.name
+
+
+@pytest.mark.parametrize("partner", PARTNERS, ids=lambda partner: partner.name)
+def test_topics_are_made_for_who_writes(cluster: Cluster, partner: Partner) -> None:
+    topic = f"made-for-{partner.name}"
+    records = records_of(partner.name, "none")
+    partner.write(cluster.bootstrap, topic, "none", records)
+    cluster.wait_for_topic(topic)
+    assert sorted(partner.read(cluster.bootstrap, topic, len(records))) == sorted(records)
+
+
+def test_groups_of_librdkafka(cluster: Cluster, admin: AdminClient) -> None:
+    """Two members share the partitions; what one has committed, the next one goes on from."""
+    topic = make(cluster, admin, "shared", 4)
+    producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap})
+    for number in range(100):
+        producer.produce(topic, str(number), partition=number % 4)
+    assert producer.flush(PATIENCE) == 0
+    settings = {"bootstrap.servers": cluster.bootstrap, "group.id": "rdkafka", "auto.offset.reset": "earliest"}
+    own = {"enable.auto.commit": False, "partition.assignment.strategy": "cooperative-sticky"}
+    one, two = (confluent_kafka.Consumer({**settings, **own}) for _ in range(2))
+    try:
+        one.subscribe([topic])
+        seen: list[int] = []
+
+        def take(consumer: confluent_kafka.Consumer) -> None:
+            found = consumer.consume(100, 0.1)
+            assert not [message.error() for message in found if message.error()]
+            seen.extend(int(message.value() or b"") for message in found)
+
+        def all_seen() -> bool:
+            take(one)
+            return len(seen) == 100
+
+        wait_until(all_seen, PATIENCE, "one member reads all")
+        assert sorted(seen) == list(range(100))
+        one.commit(asynchronous=False)
+        two.subscribe([topic])
+
+        def shared() -> bool:
+            take(one)
+            take(two)
+            return len(one.assignment()) == len(two.assignment()) == 2
+
+        wait_until(shared, PATIENCE, "two members have two partitions each")
+        assert len(seen) == 100
+        described = admin.describe_consumer_groups(["rdkafka"])["rdkafka"].result(PATIENCE)
+        assert len(described.members) == 2
+        one.close()
+
+        def taken_over() -> bool:
+            take(two)
+            return len(two.assignment()) == 4
+
+        wait_until(taken_over, PATIENCE, "the other one has them all")
+        assert len(seen) == 100
+    finally:
+        one.close()
+        two.close()
+
+
+def test_groups_of_kafka_python_and_aiokafka(cluster: Cluster, admin: AdminClient) -> None:
+    """A member each in one group, of different libraries."""
+    topic = make(cluster, admin, "mixed", 2)
+
+    async def both() -> None:
+        first = kafka.KafkaConsumer(topic, bootstrap_servers=cluster.bootstrap, group_id="mixed")
+        second = aiokafka.AIOKafkaConsumer(topic, bootstrap_servers=cluster.bootstrap, group_id="mixed")
+        await second.start()
+        try:
+            async with asyncio.timeout(PATIENCE):
+                while {len(first.assignment()), len(second.assignment())} != {1}:
+                    await asyncio.to_thread(first.poll, 100)
+        finally:
+            await second.stop()
+            first.close()
+
+    asyncio.run(both())
+
+
+def test_administration_by_librdkafka(cluster: Cluster, admin: AdminClient) -> None:
+    topic = make(cluster, admin, "run", 1, cleanup_policy="compact")
+    resource = ConfigResource(ConfigResource.Type.TOPIC, topic)
+    configs = admin.describe_configs([resource])[resource].result(PATIENCE)
+    assert configs["cleanup.policy"].value == "compact"
+    assert len(admin.list_topics(timeout=PATIENCE).brokers) == 3
+    admin.delete_topics([topic])[topic].result(PATIENCE)
+    wait_until(lambda: topic not in admin.list_topics(timeout=PATIENCE).topics, PATIENCE, "the topic is gone")
+
+
+def test_a_record_of_many_mebibytes(cluster: Cluster, admin: AdminClient) -> None:
+    topic = make(cluster, admin, "large", 1, max_message_bytes=str(10 * MIB))
+    settings = {"bootstrap.servers": cluster.bootstrap, "message.max.bytes": 9 * MIB}
+    producer = confluent_kafka.Producer(settings)
+    value = bytes(range(256)) * (8 * MIB // 256)
+    errors: list[object] = []
+    producer.produce(topic, value, on_delivery=lambda error, _: errors.append(error))
+    assert producer.flush(PATIENCE) == 0
+    assert errors == [None]
+    ((_, found, _),) = PARTNERS[0].read(cluster.bootstrap, topic, 1)
+    assert found == value
+
+
+JAVA = """
+nodes: 3
+produced none: true
+produced gzip: true
+produced snappy: true
+produced lz4: true
+produced zstd: true
+too large: RecordTooLargeException
+consumed: 100 with their headers true
+shared: [java-0, java-1, java-2]
+committed: {java-0=35, java-1=35, java-2=30}
+EarliestSpec: 0
+LatestSpec: 35
+TimestampSpec: 0
+MaxTimestampSpec: true
+deleted records up to: 5
+configured: 7200000
+partitions: 4
+moved: 2
+log directories: 3
+deleted: java
+""".strip()
+
+
+@pytest.mark.skipif(bool(why_no_apache()), reason=why_no_apache())
+def test_java_client(cluster: Cluster) -> None:
+    with Tools(cluster) as tools:
+        assert tools.run("Client", cluster.bootstrap) == JAVA

@@ -1,0 +1,31 @@
+"""The criteria of the long-life tests notice what they are for, and nothing else."""
+
+import pytest
+from tests.integration.longlife.harness import MIB, Usage, leaks, unexpected
+
+STEADY = Usage(memory=30 * MIB, open_files=30, threads=3, disk=MIB, disk_files=10)
+
+
+@pytest.mark.parametrize(("name", "each"), [("memory", MIB // 2), ("open_files", 1), ("disk", MIB // 4)])
+def test_a_leak_in_every_round_is_found(name: str, each: int) -> None:
+    samples = [STEADY._replace(**{name: getattr(STEADY, name) + each * number}) for number in range(40)]
+    assert [leak.split()[0] for leak in leaks(samples)] == [name]
+
+
+def test_a_warm_up_a_single_step_and_a_sawtooth_are_no_leaks() -> None:
+    for extras in zip(*[(min(at, 20), 100 * (at > 25), at % 8 * at) for at in range(40)], strict=True):
+        assert not leaks([STEADY._replace(open_files=30 + extra) for extra in extras])
+
+
+def test_every_line_above_info_must_be_expected() -> None:
+    harmless = [
+        "2026-12-26 07:00:30,704 [myid:1] INFO  quorate.kafka: started",
+        "4711:X 26 Dec 2026 07:00:30.704 * +slave slave",
+        "4711:X 26 Dec 2026 07:00:30.704 # +sdown master",
+    ]
+    bad = [
+        "2026-12-26 07:00:30,704 [myid:1] WARN  quorate.kafka: INFO is missing",
+        "4711:X 26 Dec 2026 07:00:30.704 # the configuration could not be saved",
+        "Traceback (most recent call last):",
+    ]
+    assert unexpected([*harmless, *bad], [r"\+sdown"]) == bad

@@ -1,0 +1,52 @@
+"""Every service runs until each of its background jobs has shown its effect several times.
+
+``make test`` runs a slice of each. ``make soak ARGS="tests/integration/longlife -s"`` runs all side by side for an hour.
+"""
+
+import traceback
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from tests.integration.longlife.harness import Run, Workload
+from tests.integration.longlife.kafka import Kafka
+from tests.integration.longlife.kv import Store
+from tests.integration.longlife.registry import Registry
+from tests.integration.longlife.sentinel import Sentinel
+from tests.integration.longlife.transactions import Transactions
+from tests.integration.longlife.zookeeper import ZooKeeper
+from tests.support import soaking
+
+WORKLOADS: list[type[Workload]] = [Kafka, ZooKeeper, Store, Registry, Sentinel, Transactions]
+
+
+@pytest.mark.parametrize("kind", WORKLOADS)
+def test_background_jobs_keep_the_data_and_leak_nothing(
+    kind: type[Workload], tmp_path: Path, report: list[str]
+) -> None:
+    run = Run(kind, tmp_path)
+    try:
+        run.execute()
+    finally:
+        report += run.report()
+
+
+@pytest.mark.soak
+@pytest.mark.chaos
+def test_all_services_side_by_side(tmp_path: Path, report: list[str]) -> None:
+    runs = [Run(kind, tmp_path / kind.__name__, soaking.seconds(0)) for kind in WORKLOADS]
+
+    def passes(run: Run) -> bool:
+        try:
+            run.execute()
+        except Exception:
+            # at once, because the other services go on
+            print(*run.report(), traceback.format_exc(), sep="\n", flush=True)  # noqa: T201
+            return False
+        return True
+
+    with ThreadPoolExecutor(len(runs)) as threads:
+        passed = list(threads.map(passes, runs))
+    report += [line for run in runs for line in run.report()]
+    failed = [kind.__name__ for kind, ok in zip(WORKLOADS, passed, strict=True) if not ok]
+    assert not failed, f"the output has the details; the servers' logs are in {tmp_path}"

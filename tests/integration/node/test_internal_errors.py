@@ -1,0 +1,121 @@
+"""Bugs in real servers: the request gets an error, and the node shows it in status, on the page and in its metrics."""
+
+import json
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import redis
+from tests.integration.cli.test_up import Up
+from tests.support import planted
+from tests.support.kafkawire import Wire
+from tests.support.processes import wait_until
+from tests.support.raw import RawClient, create_body, path_watch_body
+
+from quorate.cluster.data_dir import recorded_ports
+from quorate.kv.protocol import commands, wire
+
+CREATE, GET_DATA = 1, 4
+HOST = "127.0.0.1"
+
+
+class Platform:
+    def __init__(self, folder: Path) -> None:
+        self.folder = str(folder)
+
+    def port(self, service: str, name: str = "client") -> int:
+        return recorded_ports(self.folder)[service][0][name]
+
+    def get(self, service: str, port: str, path: str) -> str:
+        with urllib.request.urlopen(f"http://{HOST}:{self.port(service, port)}{path}", timeout=60) as response:
+            return str(response.read().decode())
+
+    def shows(self, service: str, errors: int, metrics_port: str = "") -> None:
+        address, role = f"{HOST}:{self.port(service)}", f"(failing: {errors} recent internal errors)"
+        command = [sys.executable, "-m", "quorate", "status", "--timeout", "60", "--data-dir", self.folder]
+        status = subprocess.run(command, capture_output=True, text=True)
+        assert status.returncode == 1
+        assert re.search(rf"^{address} +\w+ {re.escape(role)}", status.stdout, re.MULTILINE), status
+
+        def on_page() -> bool:
+            parts = json.loads(self.get("kv", "http", "/quorate/page/members"))
+            (member,) = [member for part in parts for member in part["members"] if member["address"] == address]
+            return bool(member["state"] == "failing" and member["role"].endswith(role))
+
+        wait_until(on_page, 60, "the page shows the errors")
+        if metrics_port:
+            metrics = self.get(service, metrics_port, "/metrics")
+            assert re.search(rf"^quorate_internal_errors_total {errors}(\.0)?$", metrics, re.MULTILINE)
+
+
+@pytest.fixture(scope="module")
+def platform(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Platform]:
+    folder = tmp_path_factory.mktemp("planted")
+    shutil.copy(planted.__file__, folder / "sitecustomize.py")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONPATH", str(folder), prepend=os.pathsep)
+        up = Up("--data-dir", str(folder / "data"), "--nodes", "1", lines=7)
+    try:
+        up.services()
+        yield Platform(folder / "data")
+    finally:
+        up.end()
+
+
+def test_kafka(platform: Platform) -> None:
+    with Wire(HOST, platform.port("kafka")) as broker:
+        for name, code in (("bug", -1), ("lost", 7), ("bug", -1), ("other", 3)):
+            topics = [{"name": name, "partitions": [{"partition_index": 0, "timestamp": -1}]}]
+            (topic,) = broker.ask("ListOffsets", 7, replica_id=-1, topics=topics)["topics"]
+            assert (topic["name"], topic["partitions"][0]["error_code"]) == (name, code)
+    platform.shows("kafka", 3, "metrics")
+
+
+def test_zookeeper(platform: Platform) -> None:
+    """The last failing read waits behind a write, and runs while that write is applied."""
+    with RawClient(HOST, platform.port("zookeeper"), patience=60) as client:
+        for _ in range(2):
+            assert client.call(GET_DATA, path_watch_body("/bug"))[-1].err == -5
+        client.send(CREATE, create_body("/a", b""))
+        assert [frame.err for frame in client.call(GET_DATA, path_watch_body("/bug"))] == [0, -5]
+        assert client.call(GET_DATA, path_watch_body("/a"))[-1].err == 0
+    platform.shows("zookeeper", 3, "admin")
+
+
+def test_sentinel(platform: Platform) -> None:
+    with redis.Redis(HOST, platform.port("sentinel"), socket_timeout=60) as sentinel:
+        for name in ("bug", "lost", "bug"):
+            with pytest.raises(redis.ResponseError, match="internal error"):
+                sentinel.sentinel_master(name)
+        assert sentinel.ping()
+    platform.shows("sentinel", 3)
+
+
+def test_store_and_http(platform: Platform) -> None:
+    for name in ("bug", "lost"):
+        with pytest.raises(urllib.error.HTTPError, match="500") as failed:
+            platform.get("kv", "http", f"/v1/kv/{name}")
+        failed.value.close()
+    with socket.create_connection((HOST, platform.port("kv")), 60) as store, store.makefile("rb") as stream:
+        head = wire.GET_HEAD.pack(0, 0)
+        put = commands.pack_command(
+            commands.COMMIT, commands.commit_body([], [commands.Write(commands.PUT, b"bug", b"")])
+        )
+        for op, body, expected in (
+            (wire.GET, head + b"bug", wire.REFUSED),
+            (wire.WRITE, wire.TWO_U32.pack(0, 0) + put, wire.UNKNOWN),
+            (wire.GET, head + b"other", wire.DONE),
+        ):
+            store.sendall(wire.request(1, op, body))
+            size, _, status = wire.HEAD.unpack(stream.read(wire.HEAD.size))
+            stream.read(size - 5)
+            assert status == expected
+    platform.shows("kv", 4, "http")

@@ -1,0 +1,67 @@
+"""Requests leave no reference cycles behind.
+
+Servers collect garbage only after 200,000 new objects (``runtime.loop``). Until then a cycle keeps all that it refers
+to, such as the body of a request or a whole response.
+"""
+
+import asyncio
+import contextlib
+import gc
+from collections.abc import Iterator
+from pathlib import Path
+from types import FunctionType
+
+from tests.integration.consul.test_hosts import WEB, Member
+from tests.support.ensembles import OURS, Ensemble
+from tests.support.registry import run
+from tests.support.virtualconsul import MEMBERS, VirtualConsul
+
+from quorate.net.backlog import Backlog
+from quorate.registry.registry import Registry
+from quorate.runtime.net.asyncio_environment import AsyncioEnvironment
+
+
+@contextlib.contextmanager
+def no_cycles() -> Iterator[None]:
+    """Fails if the block leaves a function of ours that only the garbage collector can free."""
+    while gc.collect():
+        pass
+    gc.set_debug(gc.DEBUG_SAVEALL)
+    try:
+        yield
+        gc.collect()
+        functions = [found for found in gc.garbage if isinstance(found, FunctionType)]
+    finally:
+        gc.set_debug(0)
+        gc.garbage.clear()
+    assert not {one.__qualname__ for one in functions if str(one.__module__).startswith("quorate.")}
+
+
+def test_writes_through_consuls_api() -> None:
+    with VirtualConsul() as consul, no_cycles():
+        for sid in MEMBERS:
+            assert consul.ask(sid, "PUT", "/v1/kv/key", "value").status == 200
+            assert consul.ask(sid, "PUT", f"/v1/session/renew/{consul.session(sid, TTL='10s')}").status == 200
+
+
+def test_registrations(tmp_path: Path) -> None:
+    async def main(one: Registry, two: Registry) -> None:
+        member = Member(one)
+        entry = {"Node": "outside", "Address": "10.0.0.9", "Service": {"Service": "db"}}
+        with no_cycles():
+            await member.ask("10.0.0.5", "PUT", "agent/service/register", WEB)
+            await member.ask("10.0.0.5", "PUT", "catalog/register", entry)
+            await member.ask("10.0.0.5", "PUT", "catalog/deregister", {"Node": "outside"})
+
+    with Ensemble([OURS], tmp_path) as ensemble:
+        run(ensemble, main)
+
+
+def test_a_response_that_is_made_in_parts() -> None:
+    async def main() -> None:
+        backlog, done = Backlog(AsyncioEnvironment(asyncio.get_running_loop())), asyncio.Event()
+        with no_cycles():
+            backlog.run_parts(iter([None] * 3), done.set)
+            await done.wait()
+
+    asyncio.run(main())

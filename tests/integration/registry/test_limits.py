@@ -1,0 +1,94 @@
+"""What our registry refuses: names that belong to others, and malformed parameters."""
+
+import http.client
+import json
+from collections.abc import Iterator
+
+import pytest
+from tests.integration.registry.test_tokens import ACL, ask
+from tests.support.registrynodes import RegistryNodes
+
+from quorate.eureka.instance_info import DATA_CENTER_CLASS
+
+ALL, WEB = "secret", "other"
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with RegistryNodes(tmp_path_factory.mktemp("limits"), 1, extra=ACL) as running:
+        yield running.http[0]
+
+
+def put(node: str, token: str, path: str, body: object = None) -> int:
+    return ask(node, "PUT", f"/v1/{path}", body, token)[0]
+
+
+def statuses(node: str, id_: str) -> dict[str, str]:
+    """Of the checks with that name, by their services."""
+    found = json.loads(ask(node, "GET", "/v1/health/state/any", None)[1])
+    return {check["ServiceName"]: check["Status"] for check in found if check["Name"] == id_}
+
+
+def service(name: str, id_: str) -> dict[str, object]:
+    return {"Name": name, "Check": {"CheckID": id_, "Name": id_, "TTL": "1h"}}
+
+
+@pytest.mark.parametrize("field", ["vipAddress", "secureVipAddress"])
+@pytest.mark.parametrize(("vip", "status"), [("db", 401), ("web,db", 401), ("WEB,web-2", 204), ("", 204), (None, 204)])
+def test_a_vip_address_needs_the_right_to_its_name(node: str, field: str, vip: str | None, status: int) -> None:
+    center = {"@class": DATA_CENTER_CLASS, "name": "MyOwn"}
+    instance = {"app": "WEB", "hostName": "h", "ipAddr": "10.0.0.5", "dataCenterInfo": center, field: vip}
+    headers = {"X-Consul-Token": WEB, "Content-Type": "application/json"}
+    connection = http.client.HTTPConnection(node, timeout=60)
+    try:
+        connection.request("POST", "/eureka/apps/WEB", json.dumps({"instance": instance}), headers)
+        assert connection.getresponse().status == status
+    finally:
+        connection.close()
+
+
+def test_the_id_of_a_check_needs_the_right_to_its_owner(node: str) -> None:
+    assert put(node, ALL, "agent/check/register", {"Name": "disk", "TTL": "1h"}) == 200
+    assert put(node, ALL, "agent/service/register", service("db", "alive")) == 200
+    assert put(node, WEB, "agent/service/register", {"Name": "web-1"}) == 200
+    for id_, status in (("disk", 403), ("alive", 403), ("free", 200)):
+        check = {"Name": id_, "ServiceID": "web-1"}
+        entry = {"Node": "quorate", "Address": "127.0.0.1", "SkipNodeUpdate": True, "Check": check}
+        assert put(node, WEB, "agent/service/register", service("web-1", id_)) == status
+        assert put(node, WEB, "agent/check/register", {**check, "TTL": "1h"}) == status
+        assert put(node, WEB, "catalog/register", entry) == status
+
+
+def test_a_node_gets_its_heartbeats_though_a_service_had_the_id_first(node: str) -> None:
+    assert put(node, WEB, "agent/service/register", service("web-2", "memory")) == 200
+    assert put(node, ALL, "agent/check/register", {"Name": "memory", "TTL": "1h"}) == 200
+    assert put(node, ALL, "agent/check/pass/memory") == 200
+    assert put(node, WEB, "agent/check/warn/memory") == 200
+    assert statuses(node, "memory") == {"": "passing", "web-2": "warning"}
+
+
+def test_a_client_with_both_rights_moves_a_check_to_a_service(node: str) -> None:
+    assert put(node, ALL, "agent/check/register", {"Name": "load", "TTL": "1h"}) == 200
+    assert put(node, ALL, "agent/service/register", service("web-3", "load")) == 200
+    assert put(node, ALL, "agent/check/pass/load") == 200
+    assert statuses(node, "load") == {"web-3": "passing"}
+
+
+def test_the_name_of_a_template_is_bounded(node: str) -> None:
+    query = {"Name": "a" * 1025, "Template": {"Type": "name_prefix_match"}, "Service": {"Service": "web"}}
+    assert b"Name has 1025 characters, expected at most 1024" in ask(node, "POST", "/v1/query", query)[1]
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "status", "text"),
+    [
+        ("GET", "/v1/query/x/execute?limit=--1", 500, b'Bad limit: strconv.Atoi: parsing "--1": invalid syntax'),
+        ("PUT", "/eureka/apps/WEB/h?lastDirtyTimestamp=--1", 500, b'"path":"/eureka/apps/WEB/h"'),
+        ("GET", "/v1/catalog/services?index=" + "0" * 5000, 200, b'"consul"'),
+    ],
+    ids=["limit", "timestamp", "index"],
+)
+def test_an_odd_number_gets_a_proper_answer(node: str, method: str, path: str, status: int, text: bytes) -> None:
+    found, body = ask(node, method, path, None)
+    assert found == status
+    assert text in body

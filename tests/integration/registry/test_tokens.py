@@ -1,0 +1,156 @@
+"""Members with access control lists: clients of each API have a token where their protocols put it, and members have one for one another."""
+
+import http.client
+import json
+import subprocess
+import time
+import urllib.error
+import urllib.request
+from base64 import b64encode
+from collections.abc import Iterator
+from pathlib import Path
+
+import consul
+import pytest
+from tests.integration.consul.test_kv import built
+from tests.support.ensembles import THEIRS_IN_SOAK
+from tests.support.processes import wait_until
+from tests.support.registrynodes import RegistryNodes, refusals
+
+from quorate.registry.client.errors import RequestRejectedError
+from quorate.registry.client.sync import Client
+
+TTL = 4
+
+
+ACL = """credentials = "registry:password"
+[acl.tokens]
+initial_management = "secret"
+[acl.tokens.reader]
+secret = "look"
+rules = 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }'
+[acl.tokens.web]
+secret = "other"
+rules = 'service_prefix "web" { policy = "write" } node_prefix "" { policy = "read" }'
+"""
+
+
+@pytest.fixture(scope="module", params=THEIRS_IN_SOAK)
+def nodes(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RegistryNodes]:
+    with RegistryNodes(tmp_path_factory.mktemp("tokens"), 2, extra=ACL, kind=request.param) as running:
+        yield running
+
+
+def opened(nodes: RegistryNodes, path: str, password: str = "", method: str = "GET", body: bytes | None = None) -> int:
+    """The status, as Eureka's clients and browsers ask."""
+    headers = {"Authorization": f"Basic {b64encode(f'any:{password}'.encode()).decode()}"} if password else {}
+    request = urllib.request.Request(f"http://{nodes.http[0]}{path}", body, headers, method=method)
+    try:
+        with urllib.request.urlopen(request) as found:
+            return int(found.status)
+    except urllib.error.HTTPError as refused:
+        # a browser asks for the password only with that header
+        asked = refused.headers["WWW-Authenticate"] == 'Basic realm="quorate"'
+        return refused.code if asked == (refused.code == 401) else 0
+
+
+def ask(address: str, method: str, path: str, body: object, token: str = "secret") -> tuple[int, bytes]:
+    connection = http.client.HTTPConnection(address, timeout=30)
+    try:
+        connection.request(method, path, json.dumps(body), {"X-Consul-Token": token})
+        answer = connection.getresponse()
+        return answer.status, answer.read()
+    finally:
+        connection.close()
+
+
+def test_nobody_without_a_token_is_served(nodes: RegistryNodes) -> None:
+    with Client(nodes.http) as client:
+        assert client.services() == {}
+        with pytest.raises(RequestRejectedError, match="Permission denied: Missing service:write on web"):
+            client.define("web", port=80)
+    with Client(nodes.http, token="wrong") as client, pytest.raises(RequestRejectedError, match="ACL not found"):
+        client.services()
+    assert opened(nodes, "/v1/status/leader") == 200
+
+
+def test_a_password_opens_what_its_token_may_see(nodes: RegistryNodes) -> None:
+    paths = ("/", "/eureka/apps", "/quorate/registry/v2/votes")
+    asked = {password: [opened(nodes, path, password) for path in paths] for password in ("", "wrong", "other", "look", "secret")}  # fmt: skip
+    refused = [401, 401, 401]
+    assert asked == {
+        "": refused,
+        "wrong": refused,
+        "other": refused,
+        "look": [200, 200, 401],
+        "secret": [200, 200, 405],
+    }
+    leases = {app: opened(nodes, f"/eureka/apps/{app}/none", "other", "DELETE") for app in ("WEB-1", "DB")}
+    assert leases == {"WEB-1": 404, "DB": 401}
+
+
+def test_each_client_has_its_way_to_send_it(nodes: RegistryNodes) -> None:
+    host, _, port = nodes.http[1].partition(":")
+    with Client(nodes.http[0], token="other") as client, client.register("web", port=80, address="10.0.0.5"):
+        theirs = consul.Consul(host, int(port), token="secret")
+        assert [entry["Service"]["Port"] for entry in theirs.health.service("web")[1]] == [80]
+        manager = urllib.request.HTTPPasswordMgrWithDefaultRealm()
+        manager.add_password(None, f"http://{host}:{port}/", "any", "look")
+        opener = urllib.request.build_opener(urllib.request.HTTPBasicAuthHandler(manager))
+        with opener.open(f"http://{host}:{port}/eureka/apps/WEB") as found:
+            assert b"10.0.0.5" in found.read()
+
+
+def test_members_have_it_for_one_another(nodes: RegistryNodes) -> None:
+    one, two = [consul.Consul(port=int(address.rpartition(":")[2]), token="secret") for address in nodes.http]
+    one.agent.service.register("beats", port=80, check=consul.Check.ttl(f"{TTL}s"))
+    two.agent.check.ttl_pass("service:beats")
+    until = time.monotonic() + 2.5 * TTL
+    while time.monotonic() < until:
+        two.agent.check.ttl_pass("service:beats")
+        assert len(two.health.service("beats", passing=True)[1]) == 1
+    assert not refusals(nodes.nodes[1].process)
+
+
+def test_pages_of_other_people_reach_nothing(nodes: RegistryNodes) -> None:
+    """Neither by a name that they bind to the member's address, nor with a form that they send."""
+    host, _, port = nodes.http[0].partition(":")
+    connection = http.client.HTTPConnection(host, int(port))
+    found = []
+    for method, headers in (
+        ("GET", {"Host": f"evil.example:{port}"}),
+        ("GET", {"Host": f"localhost:{port}"}),
+        ("GET", {"Host": "registry.example"}),
+        ("POST", {"Origin": "http://evil.example"}),
+        ("POST", {}),
+    ):
+        connection.request(method, "/eureka/apps/WEB", b"", {"X-Consul-Token": "secret", **headers})
+        answer = connection.getresponse()
+        answer.read()
+        found.append(answer.status)
+    connection.close()
+    assert found == [403, 404, 404, 403, 415]
+
+
+def test_programs_are_run_only_where_that_is_allowed(
+    nodes: RegistryNodes, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    check = {"Args": ["sh", "-c", "echo from a program"], "Interval": "1s"}
+    refused = ask(nodes.http[0], "PUT", "/v1/agent/service/register", {"Name": "web", "Check": check})
+    assert refused == (500, b"Scripts are disabled on this agent from remote calls; to enable, configure 'enable_script_checks' to true")  # fmt: skip
+    with RegistryNodes(tmp_path_factory.mktemp("scripts"), extra="enable_script_checks = true\n") as allowed:
+        assert ask(allowed.http[0], "PUT", "/v1/agent/service/register", {"Name": "web", "Check": check})[0] == 200
+        node = allowed.nodes[0]
+        wait_until(lambda: node.ask("GET", "/v1/health/service/web?passing"), 30, "the program has passed")
+        found = node.ask("GET", "/v1/health/service/web")
+        assert found[0]["Checks"][1]["Output"] == "from a program\n"
+
+
+def test_programs_in_go_make_tokens(nodes: RegistryNodes) -> None:
+    """Consul's own client library."""
+    program = built(
+        "consultokens", ["go", "install", "./consultokens"], Path(__file__).parents[1] / "consul" / "consulgo"
+    )
+    ended = subprocess.run([program, nodes.http[0], "secret"], capture_output=True, text=True, timeout=90, check=False)
+    assert (ended.stderr, ended.returncode) == ("", 0)
+    assert ended.stdout.split() == ["policy", "token", "rights", "deleted"]

@@ -1,0 +1,29 @@
+"""Writes one new key after the other through redis-py's client, and notes each acknowledged write: its number and the time.
+
+python -m tests.integration.sentinel.sentinelclients.blocking OUT PREFIX HOST:PORT,HOST:PORT
+"""
+
+import os
+import sys
+import time
+from itertools import count
+
+import redis
+from redis.sentinel import Sentinel
+
+
+def main(path: str, prefix: str, addresses: str) -> None:
+    out = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+    places = [(host, int(port)) for host, _, port in (one.rpartition(":") for one in addresses.split(","))]
+    client: redis.Redis = Sentinel(places, socket_timeout=2.0).master_for("mymaster")
+    for number in count():
+        try:
+            client.set(f"{prefix}{number}", "x")
+        except (redis.RedisError, OSError):
+            time.sleep(0.004)
+        else:
+            os.write(out, f"{number} {time.time():.4f}\n".encode())
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,68 @@
+"""Paxos groups with the key-value store on them under faults. See ``support.simulating``."""
+
+import os
+import subprocess
+import sys
+
+from tests.support.simulating import found_again, passed
+
+from quorate.simulation.paxos.run import SIMULATION
+
+FIXED = 60
+EAGER = 10
+
+PROBES = (
+    "start",
+    "leads",
+    "snapshot adopted",
+    "snapshot sent in pieces",
+    "stopped by its disk",
+    "added: True",
+    "added: False",
+    "removed: True",
+    "handed over: True",
+    "lock taken",
+    "lease left to end",
+    "lease lost",
+    *[f"fault: {fault}" for fault in SIMULATION.faults],
+)
+"""What a batch of seeds must have come across, or it shows little."""
+
+
+def test_fixed_seeds_keep_every_promise_and_come_across_everything() -> None:
+    totals = passed("paxos", range(1, FIXED + 1))
+    assert totals.seeds == FIXED
+    assert [name for name in PROBES if name not in totals.probes] == []
+    assert totals.operations > 50 * FIXED
+    assert totals.commits > 20 * FIXED
+
+
+def test_runs_that_found_a_bug() -> None:
+    found_again("paxos")
+
+
+def test_eager_groups_keep_every_promise() -> None:
+    for seed in range(1, EAGER + 1):
+        assert not SIMULATION.run(seed, {"eager": True}).failure, f"seed {seed}"
+
+
+def test_one_seed_gives_one_trace_whatever_the_hash_seed() -> None:
+    program = (
+        "from quorate.simulation.paxos.run import SIMULATION\n"
+        "from zlib import crc32\n"
+        "for seed in range(1, 9):\n"
+        "    traced = SIMULATION.run(seed, None, True)\n"
+        "    assert traced.digest == SIMULATION.run(seed).digest, 'a trace changes the run'\n"
+        "    repeated = SIMULATION.run(seed, traced.options)\n"
+        "    assert not repeated.failure, 'its own faults, given, are another run'\n"
+        "    print(traced.digest, crc32(repr(traced.trace).encode()), traced.events)\n"
+    )
+    outputs = []
+    for hash_seed in ("1", "4242"):
+        environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": os.pathsep.join(sys.path)}
+        run = subprocess.run(
+            [sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=True
+        )
+        outputs.append(run.stdout)
+    assert outputs[0] == outputs[1]
+    assert len(set(outputs[0].splitlines())) == 8

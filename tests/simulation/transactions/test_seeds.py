@@ -1,0 +1,49 @@
+"""Two-phase commit under faults. See ``support.simulating``."""
+
+import pytest
+from tests.mutation.bugs import bugs
+from tests.support.simulating import found_again, passed
+
+from quorate.simulation.transactions.run import SIMULATION
+
+FIXED = (*range(1, 51), 65, 72, 73, 112)
+"""The last ones come across what is rare."""
+
+PROBES = (
+    "prepared and committed",
+    "prepared and rolled back",
+    "told committed",
+    "told aborted",
+    "told doubt",
+    "recovery committed",
+    "recovery aborted",
+    "left to recovery",
+    "forgotten",
+    "heuristic, commit",
+    "heuristic, abort",
+    *[f"fault: {fault}" for fault in ("die", "sleep", "crash", "store_away", "by_hand")],
+    *[f"{what} {point}" for what in ("die", "sleep") for point in ("before decide", "after commit", "before prepare")],
+)
+"""What a batch of seeds must have come across, or it shows little."""
+
+
+def test_fixed_seeds_are_all_or_nothing_and_come_across_everything() -> None:
+    totals = passed("txn", FIXED)
+    missing = [probe for probe in PROBES if probe not in totals.probes]
+    assert not missing
+
+
+def test_found_runs_pass_and_still_meet_their_bug() -> None:
+    found_again("txn")
+    with (
+        bugs("txn")["forgotten-means-aborted"].applied(),
+        pytest.raises(AssertionError, match="aborted, and it is not"),
+    ):
+        found_again("txn")
+
+
+def test_a_seed_gives_one_run() -> None:
+    first, second = SIMULATION.run(7), SIMULATION.run(7)
+    assert (first.digest, first.events, dict(first.probes)) == (second.digest, second.events, dict(second.probes))
+    scheduled = SIMULATION.run(7, dict(first.options))
+    assert scheduled.digest == first.digest

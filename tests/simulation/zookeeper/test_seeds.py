@@ -1,0 +1,63 @@
+"""ZooKeeper ensembles and their clients under faults. See ``support.simulating``."""
+
+import os
+import subprocess
+import sys
+
+from tests.support.simulating import found_again, passed
+
+from quorate.simulation.zookeeper.run import SIMULATION
+
+FIXED = 40
+
+PROBES = (
+    "Append",
+    "InstallSnapshot",
+    "StoreAcceptedEpoch",
+    "StoreCurrentEpoch",
+    "Truncate",
+    "start",
+    "refused to start on a damaged disk",
+    "stopped by its disk",
+    "looking: member ",
+    "looking: no word from the leader in syncLimit (serving)",
+    "looking: the leader cannot be reached",
+    "looking: the link to the leader is gone",
+    "looking: the member elected is looking for a leader again",
+    "looking: too few of its supporters are left",
+    "looking: too few voters are connected",
+    *[f"fault: {fault}" for fault in SIMULATION.faults],
+)
+"""What a batch of seeds must have come across, or it shows little."""
+
+
+def test_fixed_seeds_keep_every_promise_and_come_across_everything() -> None:
+    totals = passed("zab", range(1, FIXED + 1))
+    assert totals.seeds == FIXED
+    assert [name for name in PROBES if name not in totals.probes] == []
+    assert totals.operations > 20 * FIXED
+    assert totals.commits > 20 * FIXED
+
+
+def test_runs_that_found_a_bug() -> None:
+    found_again("zab")
+
+
+def test_one_seed_gives_one_trace_whatever_the_hash_seed() -> None:
+    program = (
+        "from quorate.simulation.zookeeper.run import SIMULATION\n"
+        "from zlib import crc32\n"
+        "for seed in range(12):\n"
+        "    traced = SIMULATION.run(seed, None, True)\n"
+        "    assert traced.digest == SIMULATION.run(seed).digest, 'a trace changes the run'\n"
+        "    print(traced.digest, crc32(repr(traced.trace).encode()), traced.events)\n"
+    )
+    outputs = []
+    for hash_seed in ("1", "4242"):
+        environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": os.pathsep.join(sys.path)}
+        run = subprocess.run(
+            [sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=True
+        )
+        outputs.append(run.stdout)
+    assert outputs[0] == outputs[1]
+    assert len(set(outputs[0].splitlines())) == 12

@@ -1,0 +1,74 @@
+"""The options that the documentation names as effective, by kind of configuration.
+
+docs/kafka.md and docs/sentinel.md name most options by a rule ("Kafka's settings, except those that cause a warning").
+For them, the tables that implement the rule are the source. The other options are read from the pages.
+"""
+
+import re
+import tomllib
+from collections.abc import Iterator
+from pathlib import Path
+
+from tests.support.measurement.recorder import toml_keys
+
+from quorate.kafka.config import definitions, parser, security
+from quorate.kafka.config.supported import SUPPORTED_SETTINGS
+from quorate.sentinel.config import directives, sentinel_directives
+from quorate.zookeeper.config import tls
+
+DOCS = Path(__file__).parents[3] / "docs"
+
+
+def documented() -> dict[str, set[str]]:
+    """Option names by kind, as :func:`normalized` spells them."""
+    zookeeper = (DOCS / "zookeeper.md").read_text().partition("### Done")[2].partition("### Warned of")[0]
+    sentinel = (DOCS / "sentinel.md").read_text().partition("## Settings")[2].partition("### Our own")[0]
+    by_hand = re.findall(r'name == "([\w-]+)"', Path(sentinel_directives.__file__).read_text())
+    return {
+        "zoo.cfg": {*_first_column(zookeeper), *tls.MEMBER_KEYS},
+        "server.properties": {
+            *SUPPORTED_SETTINGS,
+            *security.TLS,
+            *security.SASL,
+            "super.users",
+            "allow.everyone.if.no.acl.found",
+            *parser._QUORATE_SETTINGS,
+        },
+        "topic": {
+            name for name, each in definitions.topic().items() if SUPPORTED_SETTINGS.intersection(dict(each.synonyms))
+        },
+        "sentinel.conf": {
+            *[name for name in _first_column(sentinel) if "…" not in name and not name.startswith("-")],
+            *directives._SUPPORTED,
+            *directives._SUPPORTED_TLS,
+            *[
+                f"sentinel {name}"
+                for name in (*sentinel_directives._GLOBAL, *sentinel_directives._PER_MASTER, *by_hand)
+            ],
+        },
+        "node.toml": {normalized("node.toml", key) for page in ("kv.md", "registry.md") for key in _node_keys(page)},
+    }
+
+
+def normalized(kind: str, name: str) -> str:
+    """The name without the parts that a user chooses: member numbers, listeners, mechanisms and token names."""
+    if kind == "zoo.cfg":
+        return re.sub(r"\.\d+$", ".N", name.removeprefix("zookeeper."))
+    if kind == "server.properties":
+        return re.sub(r"^listener\.name\.[^.]+\.((plain|scram-sha-\d+|oauthbearer)\.)?", "", name)
+    return re.sub(r"^acl\.tokens\.(?!initial_management)[^.]+", "acl.tokens.NAME", name)
+
+
+def _first_column(text: str) -> list[str]:
+    cells = re.findall(r"^\| (`.*?) \|", text, re.MULTILINE)
+    return [name for cell in cells for name in re.findall(r"`([^`]+)`", cell)]
+
+
+def _node_keys(page: str) -> Iterator[str]:
+    """The keys of a page's TOML examples, and of the tables of keys that follow an example."""
+    parts = re.split(r"```toml\n(.*?)```", (DOCS / page).read_text(), flags=re.DOTALL)
+    for example, prose in zip(parts[1::2], parts[2::2], strict=True):
+        yield from toml_keys(tomllib.loads(example))
+        table = re.findall(r"^\[+([\w.]+)", example, re.MULTILINE)[-1]
+        for rows in re.findall(r"^\| key \| default .*?\n\n", prose, re.MULTILINE | re.DOTALL):
+            yield from (f"{table}.{key}" for key in _first_column(rows))
