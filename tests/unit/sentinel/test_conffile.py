@@ -85,7 +85,7 @@ def test_the_order_of_lines_does_not_matter(tmp_path: Path) -> None:
         ("nonsense 1", "knows this directive"),
         ("port 1 2", "expected one value"),
         ("protected-mode maybe", "expected yes or no"),
-        ("dir /nowhere", "is no folder"),
+        ("dir /nowhere", "is not a directory"),
         ("include /nowhere", "no such file"),
         ('requirepass "a', "unbalanced quotes"),
     ],

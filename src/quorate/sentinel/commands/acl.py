@@ -1,4 +1,4 @@
-"""AUTH, and ACL with its subcommands."""
+"""The handlers of AUTH and ACL."""
 
 from quorate.sentinel.commands.replies import client_line
 from quorate.sentinel.protocol.resp import ReplyError, Value, parse_integer
@@ -18,10 +18,12 @@ WRONG_PASSWORD = ReplyError("WRONGPASS invalid username-password pair or user is
 _PASSWORD_BITS = 256
 _PASSWORD_BITS_MAX = 4096
 _LOG_ENTRIES = 10
-"""What ACL LOG shows if it is not told how many."""
+"""The default number of entries that ACL LOG returns."""
 _NO_FILE = ReplyError(
-    "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER command and then issue a"
-    " CONFIG REWRITE (assuming you have a Redis configuration file set) in order to store users in the Redis configuration."
+    "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER "
+    "command and then issue a"
+    " CONFIG REWRITE (assuming you have a Redis configuration file set) in order to store users in the Redis "
+    "configuration."
 )
 
 
@@ -30,7 +32,7 @@ def _text(word: bytes) -> str:
 
 
 def log_in(client: Client, name: bytes, password: bytes) -> ReplyError | None:
-    """Returns the error, if there is one."""
+    """Authenticate the client. Return the error reply, or None on success."""
     users = client.server.users
     username = _text(name)
     if users.authenticate(username, password) is None:
@@ -47,7 +49,8 @@ def auth(client: Client, arguments: list[bytes]) -> CommandResult:
     if len(arguments) == 1:
         if client.server.users.by_name[DEFAULT].no_password:
             return ReplyError(
-                "ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?"
+                "ERR AUTH <password> called without any password configured for the default user. Are you sure your "
+                "configuration is correct?"
             )
         arguments = [DEFAULT.encode(), *arguments]
     return log_in(client, arguments[0], arguments[1]) or "OK"
@@ -104,7 +107,7 @@ def who_am_i(client: Client, arguments: list[bytes]) -> CommandResult:
 
 
 def generate_password(client: Client, arguments: list[bytes]) -> CommandResult:
-    """Not from the environment's random numbers, which can be foretold."""
+    """Handle ACL GENPASS. It does not use the environment's random numbers, which are predictable."""
     if len(arguments) > 1:
         return subcommand_error(client.request)
     bits = _PASSWORD_BITS

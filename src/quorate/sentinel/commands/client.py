@@ -1,4 +1,4 @@
-"""CLIENT with its subcommands: what a connection is called and how it is treated, and a view of the others."""
+"""The handlers of CLIENT, which name, configure, list and close connections."""
 
 from collections.abc import Callable
 
@@ -33,7 +33,7 @@ def _printable(text: bytes) -> bool:
     return all(0x21 <= byte <= 0x7E for byte in text)
 
 
-# ---- this connection
+# ---- This connection
 
 
 def get_id(client: Client, arguments: list[bytes]) -> CommandResult:
@@ -88,7 +88,7 @@ def no_evict(client: Client, arguments: list[bytes]) -> CommandResult:
     return "OK"
 
 
-# ---- the others
+# ---- Other connections
 
 
 def _kind(client: Client) -> str:
@@ -177,7 +177,7 @@ def pause(client: Client, arguments: list[bytes]) -> CommandResult:
         return ReplyError("ERR timeout is not an integer or out of range")
     if milliseconds < 0:
         return ReplyError("ERR timeout is negative")
-    if mode == b"all":  # no command of a sentinel writes
+    if mode == b"all":  # No sentinel command is a write, so the WRITE mode pauses nothing.
         client.server.pause(milliseconds)
     return "OK"
 

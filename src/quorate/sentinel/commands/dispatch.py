@@ -1,6 +1,6 @@
-"""From a request to its command: does it exist, has it the right number of arguments, may this client run it, and then the command itself.
+"""Command dispatch (``processCommand`` in Redis): lookup, arity, authentication and ACL checks, and then the handler.
 
-The checks come in the order of Redis 7.0, so that a request with several mistakes gets the same error.
+The checks run in the order of Redis 7.0, so that a request with several mistakes gets the same error.
 """
 
 from collections.abc import Callable
@@ -15,7 +15,7 @@ from quorate.sentinel.server.connection import Client
 from quorate.sentinel.server.responses import CommandResult, MultipleReplies
 
 Handler = Callable[[Client, list[bytes]], CommandResult]
-"""Gets the words behind the command's name."""
+"""A command handler. It receives the arguments after the command's name."""
 
 HANDLERS: dict[str, Handler] = {
     **acl.HANDLERS,
@@ -24,19 +24,19 @@ HANDLERS: dict[str, Handler] = {
     **sentinel.HANDLERS,
     **commands_server.HANDLERS,
 }
-"""By the command's full name."""
+"""The handlers by full command name."""
 
 _WHILE_SUBSCRIBED = frozenset(("ping", "subscribe", "unsubscribe", "psubscribe", "punsubscribe"))
 _FOREIGN = frozenset((b"post", b"host:"))
-"""How a request of HTTP begins, or goes on: a web page may have made a browser send it."""
+"""The words that start an HTTP request or header. A web page may have made a browser send the request."""
 
 
 def run(client: Client, request: list[bytes]) -> CommandResult:
-    """The answer to a request, or a promise of it."""
+    """Run a request, and return its result."""
     server = client.server
     server.stats.commands += 1
     if client.tracking is not None and request[0].lower() != b"client":
-        client.tracking.caching = ""  # it was for one command
+        client.tracking.caching = ""  # CLIENT CACHING applies to one command only.
     found = find(request)
     if isinstance(found, ReplyError):
         if request[0].lower() in _FOREIGN:
@@ -56,6 +56,7 @@ def run(client: Client, request: list[bytes]) -> CommandResult:
         return ReplyError(f"NOPERM this user has no permissions to run the '{command.name}' command")
     if client.protocol == 2 and (client.channels or client.patterns) and command.name not in _WHILE_SUBSCRIBED:
         return ReplyError(
-            f"ERR Can't execute '{command.name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
+            f"ERR Can't execute '{command.name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are "
+            "allowed in this context"
         )
     return HANDLERS[command.name](client, arguments)

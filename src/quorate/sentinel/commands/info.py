@@ -1,6 +1,6 @@
-"""INFO: the sections of a sentinel, with all the lines that redis-sentinel 7.0.15 has, for tools that read them by name.
+"""The text of INFO. It has all fields of redis-sentinel 7.0.15, for tools that read them by name.
 
-A line about something that a sentinel of ours does not have (keys, a replication of its own, an allocator) says 0.
+A field about a feature that a Quorate sentinel lacks (keys, replication, an allocator) is 0.
 """
 
 from collections.abc import Callable, Iterable
@@ -12,7 +12,7 @@ from quorate.sentinel.monitor.instances import O_DOWN, S_DOWN
 from quorate.sentinel.server.connection import SentinelServer
 
 VERSION = "7.0.15"
-"""The Redis whose behaviour this is; clients choose by it what they may use."""
+"""The Redis version whose behaviour is implemented. Clients use it for feature detection."""
 
 Lines = dict[str, str | int]
 
@@ -48,7 +48,7 @@ def _server(server: SentinelServer) -> Lines:
     uptime = (env.now() - server.started) // (1000 * MILLISECOND)
     return {
         "redis_version": VERSION,
-        "quorate_version": quorate.__version__,  # other sentinels of ours know us by it
+        "quorate_version": quorate.__version__,  # Other Quorate sentinels recognize us by this field.
         "redis_git_sha1": "00000000",
         "redis_git_dirty": 0,
         "redis_build_id": 0,
@@ -165,7 +165,7 @@ _ALL = {"all", "default", "everything"}
 
 
 def info_text(server: SentinelServer, sections: Iterable[str]) -> str:
-    """The text of INFO with the sections that were ``sections`` for, in lower case; all without any."""
+    """Return the text of INFO for the lower-case ``sections``, or for all sections if there are none."""
     wanted = set(sections) or _ALL
     return "\r\n".join(
         f"# {name}\r\n" + "".join(f"{key}:{value}\r\n" for key, value in lines(server).items())

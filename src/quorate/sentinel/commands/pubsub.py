@@ -1,4 +1,4 @@
-"""SUBSCRIBE and its kin, and PUBLISH, by which other sentinels say hello."""
+"""The handlers of (P)SUBSCRIBE, (P)UNSUBSCRIBE and PUBLISH. Other sentinels send their hellos with PUBLISH."""
 
 from quorate.sentinel.protocol.resp import Push, ReplyError
 from quorate.sentinel.server.connection import Client

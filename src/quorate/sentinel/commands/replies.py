@@ -1,4 +1,7 @@
-"""How masters, replicas, sentinels and clients look in replies: the fields and their order are the original's, some clients count them."""
+"""The formatting of masters, replicas, sentinels and clients in replies.
+
+The fields and their order are those of Redis Sentinel, because some clients count them.
+"""
 
 from quorate.common.environment import MILLISECOND
 from quorate.sentinel.config.model import SentinelConfig
@@ -20,12 +23,12 @@ def _bulk(text: str | int) -> bytes:
 
 
 def address(endpoint: Endpoint, config: SentinelConfig) -> list[Value]:
-    """Host and port, as clients connect to them."""
+    """Return the host and port that clients connect to."""
     return [_bulk(endpoint.announced_host(config)), _bulk(endpoint.port)]
 
 
 def instance(one: Instance, config: SentinelConfig, now: int) -> dict[Value, Value]:
-    """The map of SENTINEL MASTERS, REPLICAS and SENTINELS."""
+    """Return an instance's map for SENTINEL MASTERS, REPLICAS or SENTINELS."""
     link = one.link
     fields: dict[str, str | int] = {
         "name": one.name,
@@ -97,12 +100,12 @@ def _replica(replica: RedisReplica) -> dict[str, str | int]:
 
 
 def format_address(host: str, port: int) -> str:
-    """An address as one word."""
+    """Return ``host:port``, with brackets around an IPv6 address."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def client_line(client: Client) -> str:
-    """A client as CLIENT LIST shows it. Buffers are not divided as in Redis: what it tells of their parts is 0."""
+    """Return a client's line for CLIENT LIST. The fields for Redis's internal buffer parts are 0."""
     now = client.server.env.now()
     second = 1000 * MILLISECOND
     subscribed = bool(client.channels or client.patterns)

@@ -1,6 +1,6 @@
-"""SENTINEL with all its subcommands, also by the names that Valkey gave them.
+"""The handlers of SENTINEL (``sentinelCommand`` in Redis), including Valkey's aliases.
 
-The forms of arguments are checked here, what they mean is checked by the monitor.
+These handlers check the syntax of the arguments, and the monitor checks their meaning.
 """
 
 from quorate.sentinel.commands import replies, sentinel_set
@@ -13,7 +13,8 @@ from quorate.sentinel.server.responses import NOT_AN_INTEGER, CommandResult, Def
 NO_SUCH_MASTER = ReplyError("ERR No such master with that name")
 _FAILURES = {"crash-after-election": 1, "crash-after-promotion": 2}
 _CONFIG_USAGE = ReplyError(
-    "ERR Only SENTINEL CONFIG GET <param> [<param> <param> ...] / SET <param> <value> [<param> <value> ...] are supported."
+    "ERR Only SENTINEL CONFIG GET <param> [<param> <param> ...] / SET <param> <value> [<param> <value> ...] are "
+    "supported."
 )
 
 
@@ -33,7 +34,7 @@ def _described(client: Client, one: Instance) -> Value:
     return replies.instance(one, client.server.config, client.server.env.now())
 
 
-# ---- what is known
+# ---- Queries
 
 
 def masters(client: Client, arguments: list[bytes]) -> CommandResult:
@@ -67,7 +68,7 @@ def my_id(client: Client, arguments: list[bytes]) -> CommandResult:
 
 
 def info_cache(client: Client, arguments: list[bytes]) -> CommandResult:
-    """Names and lists in turn, an array also in RESP3."""
+    """Handle SENTINEL INFO-CACHE. The reply alternates names and lists, and is an array even in RESP3."""
     now = client.server.env.now()
     cached: list[Value] = []
     for name in dict.fromkeys(arguments):
@@ -110,7 +111,7 @@ def _shown(value: object) -> Value:
 
 
 def is_master_down(client: Client, arguments: list[bytes]) -> CommandResult:
-    """Also how other sentinels ask for a vote, which is durable before it is answered."""
+    """Handle SENTINEL IS-MASTER-DOWN-BY-ADDR. If it is a vote request, the vote is saved before the reply."""
     port, epoch = parse_integer(arguments[1]), parse_integer(arguments[2])
     if port is None or epoch is None:
         return NOT_AN_INTEGER
@@ -123,7 +124,7 @@ def is_master_down(client: Client, arguments: list[bytes]) -> CommandResult:
     return deferred
 
 
-# ---- orders
+# ---- Actions
 
 
 def monitor(client: Client, arguments: list[bytes]) -> CommandResult:
@@ -164,7 +165,7 @@ def set_options(client: Client, arguments: list[bytes]) -> CommandResult:
 
 
 def failover(client: Client, arguments: list[bytes]) -> CommandResult:
-    """``COORDINATED`` is Valkey's word for a switchover that loses nothing."""
+    """Handle SENTINEL FAILOVER. ``COORDINATED`` is Valkey's option for a lossless switchover."""
     coordinated = len(arguments) == 2 and arguments[1].lower() == b"coordinated"
     if len(arguments) > 1 and not coordinated:
         return ReplyError("ERR wrong number of arguments for 'sentinel|failover' command")

@@ -1,6 +1,7 @@
-"""SENTINEL SET and SENTINEL CONFIG: settings that change while the sentinel runs, with the original's checks and texts.
+"""SENTINEL SET and SENTINEL CONFIG, which change settings at run time, with Redis Sentinel's checks and texts.
 
-Options are applied from left to right; the ones before a wrong one hold. The answer comes when the file is written.
+SENTINEL SET applies its options from left to right, and keeps those before an invalid one. The reply is sent once the
+file is written.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -31,7 +32,7 @@ _NUMBERS = {
     "forget-replicas-after-milliseconds": ("forget_replicas_after_ms", 0),
     "forget-sentinels-after-milliseconds": ("forget_sentinels_after_ms", 0),
 }
-"""Field of MasterConfig and the least value."""
+"""The MasterConfig field and the minimum value of each numeric option."""
 
 
 # ---- SENTINEL SET
@@ -54,7 +55,7 @@ def set_options(monitor: Monitor, master: Master, arguments: Sequence[str], repl
         monitor.events.emit_for(WARNING, "+set", master, f" {option} {' '.join(shown)}")
         at += 1 + count
     if at:
-        # a wrong option does not undo the ones before it
+        # An invalid option does not undo the options before it.
         monitor.persistence.changed(master)
         monitor.persistence.save(lambda failed: reply(error or (NOT_SAVED if failed else "")))
     else:
@@ -123,7 +124,7 @@ def config_get(monitor: Monitor, patterns: Iterable[str]) -> dict[str, str]:
 
 
 def config_set(monitor: Monitor, pairs: Sequence[tuple[str, str]], reply: Callable[[str], None]) -> None:
-    """All or nothing."""
+    """Handle SENTINEL CONFIG SET. It applies all settings or none."""
     checked = {}
     for option, value in pairs:
         name = option.lower()
@@ -147,7 +148,7 @@ def config_set(monitor: Monitor, pairs: Sequence[tuple[str, str]], reply: Callab
 
 
 def _parsed(name: str, value: str) -> bool | int | str | None:
-    """The value in its type; None if it is wrong."""
+    """Parse a setting's value. Return None if it is invalid."""
     if name in ("resolve-hostnames", "announce-hostnames"):
         return {"yes": True, "no": False}.get(value.lower())
     if name == "announce-port":

@@ -1,4 +1,4 @@
-"""PING, HELLO, INFO, ROLE, SHUTDOWN, and COMMAND with its subcommands."""
+"""The handlers of PING, HELLO, INFO, ROLE, SHUTDOWN and COMMAND."""
 
 from quorate.sentinel.commands.acl import log_in
 from quorate.sentinel.commands.client import set_name
@@ -47,7 +47,8 @@ def hello(client: Client, arguments: list[bytes]) -> CommandResult:
             return ReplyError(f"ERR Syntax error in HELLO option '{_text(arguments[at])}'")
     if not client.authenticated and not client.server.users.open:
         return ReplyError(
-            "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH <user> <pass> option can be used to"
+            "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH <user> "
+            "<pass> option can be used to"
             " authenticate the client and select the RESP protocol version at the same time"
         )
     if name is not None:
@@ -75,7 +76,7 @@ def role(client: Client, arguments: list[bytes]) -> CommandResult:
 
 
 def shut_down(client: Client, arguments: list[bytes]) -> CommandResult:
-    """There is nothing to save, so the options only have to make sense."""
+    """Handle SHUTDOWN. A sentinel has no data to save, so the options are only validated."""
     options = [argument.lower() for argument in arguments]
     if not set(options) <= {b"save", b"nosave", b"now", b"force", b"abort"} or {b"save", b"nosave"} <= set(options):
         return SYNTAX_ERROR

@@ -1,6 +1,7 @@
-"""CLIENT TRACKING: clients that cache keys ask for it on every connection, also at a sentinel, which has no keys to tell about.
+"""The handlers of CLIENT TRACKING and its related subcommands.
 
-So the choice is only checked and kept, as Redis does it, for CLIENT TRACKINGINFO, CACHING and GETREDIR.
+Clients with a client-side cache enable tracking on every connection, even to a sentinel, which has no keys. The options
+are therefore only validated as in Redis, and stored for CLIENT TRACKINGINFO, CACHING and GETREDIR.
 """
 
 from quorate.sentinel.protocol.resp import ReplyError, RespSet, Value, parse_integer
@@ -13,7 +14,7 @@ def _text(word: bytes) -> str:
 
 
 def track(client: Client, arguments: list[bytes]) -> CommandResult:
-    """CLIENT TRACKING."""
+    """Handle CLIENT TRACKING."""
     requested = Tracking()
     words = iter(arguments[1:])
     for word in words:
@@ -51,18 +52,24 @@ def track(client: Client, arguments: list[bytes]) -> CommandResult:
 
 
 def _conflict(requested: Tracking, before: Tracking | None) -> str:
-    """Why these choices do not go together."""
+    """Return the error if the options conflict, or an empty string."""
     modes = requested.modes
     if requested.prefixes and "bcast" not in modes:
         return "PREFIX option requires BCAST mode to be enabled"
     if before is not None and ("bcast" in modes) != ("bcast" in before.modes):
-        return "You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it with a different mode."
+        return (
+            "You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it "
+            "with a different mode."
+        )
     if "bcast" in modes and modes & {"optin", "optout"}:
         return "OPTIN and OPTOUT are not compatible with BCAST"
     if {"optin", "optout"} <= modes:
         return "You can't specify both OPTIN mode and OPTOUT mode"
     if before is not None and {"optin", "optout"} <= modes | before.modes:
-        return "You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it with a different mode."
+        return (
+            "You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it "
+            "with a different mode."
+        )
     for number, prefix in enumerate(requested.prefixes):
         for others, kind in (
             (before.prefixes if before else [], "an existing"),
@@ -70,16 +77,20 @@ def _conflict(requested: Tracking, before: Tracking | None) -> str:
         ):
             for other in others:
                 if prefix.startswith(other) or other.startswith(prefix):
-                    return f"Prefix '{_text(prefix)}' overlaps with {kind} prefix '{_text(other)}'. Prefixes for a single client must not overlap."
+                    return (
+                        f"Prefix '{_text(prefix)}' overlaps with {kind} prefix '{_text(other)}'. Prefixes for a "
+                        "single client must not overlap."
+                    )
     return ""
 
 
 def caching(client: Client, arguments: list[bytes]) -> CommandResult:
-    """CLIENT CACHING."""
+    """Handle CLIENT CACHING."""
     tracking = client.tracking
     if tracking is None:
         return ReplyError(
-            "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled"
+            "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode "
+            "enabled"
         )
     choice = arguments[0].lower()
     if choice not in (b"yes", b"no"):
@@ -87,19 +98,20 @@ def caching(client: Client, arguments: list[bytes]) -> CommandResult:
     mode = "optin" if choice == b"yes" else "optout"
     if mode not in tracking.modes:
         return ReplyError(
-            f"ERR CLIENT CACHING {choice.decode().upper()} is only valid when tracking is enabled in {mode.upper()} mode."
+            f"ERR CLIENT CACHING {choice.decode().upper()} is only valid when tracking is enabled in {mode.upper()} "
+            "mode."
         )
     tracking.caching = "caching-" + choice.decode()
     return "OK"
 
 
 def redirection(client: Client, arguments: list[bytes]) -> CommandResult:
-    """CLIENT GETREDIR."""
+    """Handle CLIENT GETREDIR."""
     return -1 if client.tracking is None else client.tracking.redirect
 
 
 def describe(client: Client, arguments: list[bytes]) -> CommandResult:
-    """CLIENT TRACKINGINFO."""
+    """Handle CLIENT TRACKINGINFO."""
     tracking = client.tracking
     flags = ["off"]
     prefixes: list[Value] = []

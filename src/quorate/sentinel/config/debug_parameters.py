@@ -1,10 +1,10 @@
-"""The timers that SENTINEL DEBUG shows and sets, in milliseconds, with the original's names, order and defaults."""
+"""The timers of SENTINEL DEBUG in milliseconds, with Redis Sentinel's names, order and defaults."""
 
 from collections.abc import Sequence
 
 
 class DebugParameters:
-    """They live as long as the process; no file keeps them."""
+    """The current timer values. They last for the lifetime of the process, and are never saved."""
 
     __slots__ = (
         "ask_period",
@@ -24,22 +24,22 @@ class DebugParameters:
 
     def __init__(self) -> None:
         self.info_period = 10_000
-        """INFO of masters and healthy replicas; every second where something is going on."""
+        """The INFO period of masters and healthy replicas. It is one second during a failure or failover."""
         self.ping_period = 1000
-        """Instances with a short down-after-milliseconds are pinged more often."""
+        """The PING period. Instances with a short down-after-milliseconds are pinged more often."""
         self.ask_period = 1000
-        """How often the others are asked about a master that stays down."""
+        """The period of ODOWN queries about a master that stays down."""
         self.publish_period = 2000
-        """Hellos."""
+        """The period of hellos."""
         self.default_down_after = 30_000
         self.default_failover_timeout = 180_000
-        """Both for masters added from now on."""
+        """This and ``default_down_after`` apply to masters that are added later."""
         self.tilt_trigger = 2000
         self.tilt_period = 30_000
         self.slave_reconf_timeout = 10_000
-        """How long a replica may take to obey REPLICAOF before the next one gets its turn."""
+        """The time that a replica has to apply REPLICAOF before the next replica is reconfigured."""
         self.min_link_reconnect_period = 15_000
-        """A silent connection is replaced only if it is so old."""
+        """The minimum age at which a silent connection is replaced."""
         self.election_timeout = 10_000
         self.script_max_runtime = 60_000
         self.script_retry_delay = 30_000
@@ -48,7 +48,7 @@ class DebugParameters:
         return {name.upper(): getattr(self, _attribute(name)) for name in NAMES}
 
     def change(self, arguments: Sequence[str]) -> str:
-        """Set ``name value …`` from left to right; the error's text, empty if there is none."""
+        """Apply ``name value …`` from left to right. Return the error, or an empty string."""
         at = 0
         while at < len(arguments):
             name = arguments[at]
@@ -84,7 +84,7 @@ def _attribute(name: str) -> str:
 
 
 def parse_positive(text: str, minimum: int = 1) -> int | None:
-    """The number in ``text`` if it is one of at least ``minimum`` that fits 63 bits, as SENTINEL SET wants it."""
+    """Parse a number as SENTINEL SET does. Return None if it is below ``minimum`` or has more than 18 digits."""
     if not text.isascii() or not text.isdigit() or len(text) > 18:
         return None
     number = int(text)

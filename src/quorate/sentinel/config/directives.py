@@ -1,7 +1,7 @@
-"""The plain server directives of a sentinel.conf: those that a sentinel heeds, and those that it accepts like any Redis server.
+"""The general Redis directives in sentinel.conf: those that a sentinel applies, and those that it only accepts.
 
-A directive that only matters to a server with data (``maxmemory``, ``save``) is accepted with any value, so that one file may serve both. A name that no version of
-Redis or Valkey knows is an error.
+A directive that only matters to a data server (``maxmemory``, ``save``) is accepted with any value, so that one file
+can serve both. A name that no version of Redis or Valkey knows is an error.
 """
 
 from collections.abc import Callable, Sequence
@@ -10,21 +10,21 @@ from typing import Any
 from quorate.sentinel.config.model import SentinelConfig
 
 LOG_LEVELS = {"debug": 10, "verbose": 15, "notice": 20, "warning": 30, "nothing": 100}
-"""Python's number for each."""
+"""The ``logging`` level of each Redis log level."""
 _SYSLOG_FACILITIES = ("user", *(f"local{number}" for number in range(8)))
 _NUMBER_MAX = (1 << 31) - 1
 _BIND_MAX = 16
 
 
 def parse_bool(text: str) -> bool:
-    """Raises ValueError."""
+    """Parse ``yes`` or ``no``. Raise ValueError for anything else."""
     if text.lower() not in ("yes", "no"):
         raise ValueError(f"expected yes or no, found {text!r}")
     return text.lower() == "yes"
 
 
 def number(text: str, minimum: int = 0, maximum: int = _NUMBER_MAX) -> int:
-    """Raises ValueError."""
+    """Parse a decimal number within the given range. Raise ValueError for anything else."""
     if not text.isascii() or not text.isdigit() or len(text) > 20 or not minimum <= int(text) <= maximum:
         raise ValueError(f"expected a number from {minimum} to {maximum}, found {text!r}")
     return int(text)
@@ -61,7 +61,7 @@ _SUPPORTED: dict[str, tuple[str, Callable[[str], Any]]] = {
     "tcp-backlog": ("tcp_backlog", number),
     "maxclients": ("max_clients", lambda text: number(text, 1)),
 }
-"""Field of SentinelConfig and how its value is read, by directive."""
+"""The SentinelConfig field and the value parser of each directive."""
 _SUPPORTED_TLS: dict[str, tuple[str, Callable[[str], Any]]] = {
     "tls-port": ("port", port),
     "tls-replication": ("replication", parse_bool),
@@ -78,58 +78,68 @@ _SUPPORTED_TLS: dict[str, tuple[str, Callable[[str], Any]]] = {
     "tls-ciphers": ("ciphers", str),
     "tls-prefer-server-ciphers": ("prefer_server_ciphers", parse_bool),
 }
-"""The same for TlsConfig."""
+"""The TlsConfig field and the value parser of each directive."""
 
 _DATA_SERVER_DIRECTIVES = """
-active-defrag-cycle-max active-defrag-cycle-min active-defrag-cycle-us active-defrag-ignore-bytes active-defrag-max-scan-fields
-active-defrag-threshold-lower active-defrag-threshold-upper active-expire-effort activedefrag activerehashing always-show-logo aof-disable-auto-gc
-aof-load-truncated aof-rewrite-cpulist aof-rewrite-incremental-fsync aof-timestamp-enabled aof-use-rdb-preamble aof_rewrite_cpulist appenddirname
-appendfilename appendfsync appendonly auto-aof-rewrite-min-size auto-aof-rewrite-percentage availability-zone bgsave-cpulist bgsave_cpulist
-bind-source-addr bio-cpulist bio_cpulist busy-reply-threshold client-default-resp client-output-buffer-limit client-query-buffer-limit
-cluster-allow-pubsubshard-when-down cluster-allow-reads-when-down cluster-allow-replica-migration cluster-announce-bus-port
-cluster-announce-client-ipv4 cluster-announce-client-ipv6 cluster-announce-client-port cluster-announce-client-tls-port cluster-announce-hostname
-cluster-announce-human-nodename cluster-announce-ip cluster-announce-port cluster-announce-tls-port cluster-blacklist-ttl
-cluster-compatibility-sample-ratio cluster-config-file cluster-config-save-behavior cluster-databases cluster-enabled cluster-link-sendbuf-limit
-cluster-manual-failover-timeout cluster-migration-barrier cluster-node-timeout cluster-ping-interval cluster-port cluster-preferred-endpoint-type
-cluster-replica-no-failover cluster-replica-validity-factor cluster-require-full-coverage cluster-slave-no-failover cluster-slave-validity-factor
-cluster-slot-migration-log-max-len cluster-slot-stats-enabled commandlog-execution-slower-than commandlog-large-reply-max-len
-commandlog-large-request-max-len commandlog-reply-larger-than commandlog-request-larger-than commandlog-slow-execution-max-len crash-log-enabled
-crash-memcheck-enabled databases dbfilename debug-context disable-thp dual-channel-replication-enabled dynamic-hz enable-debug-assert
-enable-debug-command enable-module-command enable-protected-configs events-per-io-thread extended-redis-compatibility hash-max-listpack-entries
-hash-max-listpack-value hash-max-ziplist-entries hash-max-ziplist-value hash-seed hide-user-data-from-log hll-sparse-max-bytes hz ignore-warnings
-import-mode io-threads io-threads-do-reads jemalloc-bg-thread key-load-delay latency-monitor-threshold latency-tracking
-latency-tracking-info-percentiles lazyfree-lazy-eviction lazyfree-lazy-expire lazyfree-lazy-server-del lazyfree-lazy-user-del
-lazyfree-lazy-user-flush lfu-decay-time lfu-log-factor list-compress-depth list-max-listpack-size list-max-ziplist-entries list-max-ziplist-size
-list-max-ziplist-value loading-process-events-interval-bytes loadmodule locale-collate log-format log-timestamp-format lookahead
-lua-enable-insecure-api lua-replicate-commands lua-time-limit masterauth masteruser max-new-connections-per-cycle
-max-new-tls-connections-per-cycle maxmemory maxmemory-clients maxmemory-eviction-tenacity maxmemory-policy maxmemory-samples min-replicas-max-lag
-min-replicas-to-write min-slaves-max-lag min-slaves-to-write mptcp no-appendfsync-on-rewrite notify-keyspace-events oom-score-adj
-oom-score-adj-values prefetch-batch-max-size primaryauth primaryuser proc-title-template propagation-error-behavior proto-max-bulk-len
-rdb-del-sync-files rdb-key-save-delay rdb-save-incremental-fsync rdb-version-check rdbchecksum rdbcompression rdma-bind rdma-completion-vector
-rdma-port rdma-rx-size repl-backlog-size repl-backlog-ttl repl-disable-tcp-nodelay repl-diskless-load repl-diskless-sync repl-diskless-sync-delay
-repl-diskless-sync-max-replicas repl-mptcp repl-ping-replica-period repl-ping-slave-period repl-rdb-channel repl-timeout replica-announce-ip
-replica-announce-port replica-announced replica-full-sync-buffer-limit replica-ignore-disk-write-errors replica-ignore-maxmemory
-replica-lazy-flush replica-priority replica-read-only replica-serve-stale-data replicaof req-res-logfile sanitize-dump-payload save server-cpulist
-server_cpulist set-max-intset-entries set-max-listpack-entries set-max-listpack-value set-proc-title shutdown-on-sigint shutdown-on-sigterm
-shutdown-timeout slave-announce-ip slave-announce-port slave-ignore-maxmemory slave-lazy-flush slave-priority slave-read-only
-slave-serve-stale-data slaveof slot-migration-max-failover-repl-bytes slowlog-log-slower-than slowlog-max-len socket-mark-id
-stop-writes-on-bgsave-error stream-node-max-bytes stream-node-max-entries supervised tcp-keepalive tls-auth-clients-user tls-auto-reload-interval tls-ciphersuites tls-cluster
-tls-dh-params-file tls-session-cache-size tls-session-cache-timeout tls-session-caching tracking-table-max-keys unixsocket unixsocketgroup
-unixsocketperm use-exit-on-panic watchdog-period zset-max-listpack-entries zset-max-listpack-value zset-max-ziplist-entries zset-max-ziplist-value
+active-defrag-cycle-max active-defrag-cycle-min active-defrag-cycle-us active-defrag-ignore-bytes
+active-defrag-max-scan-fields active-defrag-threshold-lower active-defrag-threshold-upper active-expire-effort
+activedefrag activerehashing always-show-logo aof-disable-auto-gc aof-load-truncated aof-rewrite-cpulist
+aof-rewrite-incremental-fsync aof-timestamp-enabled aof-use-rdb-preamble aof_rewrite_cpulist appenddirname
+appendfilename appendfsync appendonly auto-aof-rewrite-min-size auto-aof-rewrite-percentage availability-zone
+bgsave-cpulist bgsave_cpulist bind-source-addr bio-cpulist bio_cpulist busy-reply-threshold client-default-resp
+client-output-buffer-limit client-query-buffer-limit cluster-allow-pubsubshard-when-down cluster-allow-reads-when-down
+cluster-allow-replica-migration cluster-announce-bus-port cluster-announce-client-ipv4 cluster-announce-client-ipv6
+cluster-announce-client-port cluster-announce-client-tls-port cluster-announce-hostname cluster-announce-human-nodename
+cluster-announce-ip cluster-announce-port cluster-announce-tls-port cluster-blacklist-ttl
+cluster-compatibility-sample-ratio cluster-config-file cluster-config-save-behavior cluster-databases cluster-enabled
+cluster-link-sendbuf-limit cluster-manual-failover-timeout cluster-migration-barrier cluster-node-timeout
+cluster-ping-interval cluster-port cluster-preferred-endpoint-type cluster-replica-no-failover
+cluster-replica-validity-factor cluster-require-full-coverage cluster-slave-no-failover cluster-slave-validity-factor
+cluster-slot-migration-log-max-len cluster-slot-stats-enabled commandlog-execution-slower-than
+commandlog-large-reply-max-len commandlog-large-request-max-len commandlog-reply-larger-than
+commandlog-request-larger-than commandlog-slow-execution-max-len crash-log-enabled crash-memcheck-enabled databases
+dbfilename debug-context disable-thp dual-channel-replication-enabled dynamic-hz enable-debug-assert
+enable-debug-command enable-module-command enable-protected-configs events-per-io-thread extended-redis-compatibility
+hash-max-listpack-entries hash-max-listpack-value hash-max-ziplist-entries hash-max-ziplist-value hash-seed
+hide-user-data-from-log hll-sparse-max-bytes hz ignore-warnings import-mode io-threads io-threads-do-reads
+jemalloc-bg-thread key-load-delay latency-monitor-threshold latency-tracking latency-tracking-info-percentiles
+lazyfree-lazy-eviction lazyfree-lazy-expire lazyfree-lazy-server-del lazyfree-lazy-user-del lazyfree-lazy-user-flush
+lfu-decay-time lfu-log-factor list-compress-depth list-max-listpack-size list-max-ziplist-entries list-max-ziplist-size
+list-max-ziplist-value loading-process-events-interval-bytes loadmodule locale-collate log-format log-timestamp-format
+lookahead lua-enable-insecure-api lua-replicate-commands lua-time-limit masterauth masteruser
+max-new-connections-per-cycle max-new-tls-connections-per-cycle maxmemory maxmemory-clients maxmemory-eviction-tenacity
+maxmemory-policy maxmemory-samples min-replicas-max-lag min-replicas-to-write min-slaves-max-lag min-slaves-to-write
+mptcp no-appendfsync-on-rewrite notify-keyspace-events oom-score-adj oom-score-adj-values prefetch-batch-max-size
+primaryauth primaryuser proc-title-template propagation-error-behavior proto-max-bulk-len rdb-del-sync-files
+rdb-key-save-delay rdb-save-incremental-fsync rdb-version-check rdbchecksum rdbcompression rdma-bind
+rdma-completion-vector rdma-port rdma-rx-size repl-backlog-size repl-backlog-ttl repl-disable-tcp-nodelay
+repl-diskless-load repl-diskless-sync repl-diskless-sync-delay repl-diskless-sync-max-replicas repl-mptcp
+repl-ping-replica-period repl-ping-slave-period repl-rdb-channel repl-timeout replica-announce-ip replica-announce-port
+replica-announced replica-full-sync-buffer-limit replica-ignore-disk-write-errors replica-ignore-maxmemory
+replica-lazy-flush replica-priority replica-read-only replica-serve-stale-data replicaof req-res-logfile
+sanitize-dump-payload save server-cpulist server_cpulist set-max-intset-entries set-max-listpack-entries
+set-max-listpack-value set-proc-title shutdown-on-sigint shutdown-on-sigterm shutdown-timeout slave-announce-ip
+slave-announce-port slave-ignore-maxmemory slave-lazy-flush slave-priority slave-read-only slave-serve-stale-data
+slaveof slot-migration-max-failover-repl-bytes slowlog-log-slower-than slowlog-max-len socket-mark-id
+stop-writes-on-bgsave-error stream-node-max-bytes stream-node-max-entries supervised tcp-keepalive tls-auth-clients-user
+tls-auto-reload-interval tls-ciphersuites tls-cluster tls-dh-params-file tls-session-cache-size
+tls-session-cache-timeout tls-session-caching tracking-table-max-keys unixsocket unixsocketgroup unixsocketperm
+use-exit-on-panic watchdog-period zset-max-listpack-entries zset-max-listpack-value zset-max-ziplist-entries
+zset-max-ziplist-value
 """
 _ACCEPTED = frozenset(_DATA_SERVER_DIRECTIVES.split())
 _NO_EFFECT = {
     "unixsocket": "only TCP ports are served",
-    "bind-source-addr": "connections go out from the address that the system chooses",
-    "tls-auth-clients-user": "a certificate does not log a client in; it has the default user's rights until AUTH",
-    "tls-ciphersuites": "all suites of TLS 1.3 are offered",
+    "bind-source-addr": "the operating system chooses the source address",
+    "tls-auth-clients-user": "a certificate does not authenticate a client; it is the default user until AUTH",
+    "tls-ciphersuites": "all TLS 1.3 cipher suites are offered",
     "tls-dh-params-file": "OpenSSL chooses the parameters",
 }
-"""Accepted, but the user should know."""
+"""The directives that are accepted with a warning, and the reason for it."""
 
 
 def apply(config: SentinelConfig, name: str, values: Sequence[str]) -> None:
-    """Take over one directive; ``name`` in lower case. Raises ValueError."""
+    """Apply one directive, whose ``name`` is in lower case. Raise ValueError if it is invalid."""
     if name == "bind":
         if len(values) == 1:
             values = values[0].split()
@@ -141,16 +151,17 @@ def apply(config: SentinelConfig, name: str, values: Sequence[str]) -> None:
         if not values:
             raise ValueError("the user's name is missing")
         if values[0] in config.users:
-            raise ValueError(f"user {values[0]!r} is there twice")
+            raise ValueError(f"user {values[0]!r} is defined twice")
         config.users[values[0]] = list(values[1:])
         return
     if name in _ACCEPTED or "." in name:
         if name in _NO_EFFECT:
-            config.warnings.append(f"{name} has no effect in a sentinel of Quorate: {_NO_EFFECT[name]}")
+            config.warnings.append(f"{name} has no effect in a Quorate sentinel: {_NO_EFFECT[name]}")
         return
     if name == "rename-command":
         raise ValueError(
-            f"is not supported in a sentinel of Quorate; take rights away from users instead (user default on nopass +@all -{' '.join(values[:1])})"
+            "is not supported in a Quorate sentinel; restrict the user's ACL instead (user default on nopass +@all "
+            f"-{' '.join(values[:1])})"
         )
     target: SentinelConfig | Any = config
     found = _SUPPORTED.get(name)

@@ -1,7 +1,7 @@
-"""What a sentinel is told, and what it must remember: everything that its sentinel.conf says, as typed values.
+"""The typed contents of sentinel.conf: the settings and the saved state.
 
-``file`` reads the file and writes it again. The monitor changes these values while it runs and then has them saved. Texts hold bytes that are no UTF-8 as
-``surrogateescape`` does; ``encode("utf-8", "surrogateescape")`` gives them back. Times are milliseconds.
+``file`` reads and rewrites the file. The monitor updates these values at run time, and then has them saved. Strings
+hold non-UTF-8 bytes as surrogates, and ``encode("utf-8", "surrogateescape")`` restores them. Times are in milliseconds.
 """
 
 from dataclasses import dataclass, field
@@ -14,7 +14,7 @@ PARALLEL_SYNCS = 1
 
 
 class Address(NamedTuple):
-    """A host (address, or a name where ``resolve_hostnames`` allows it; IPv6 without brackets) and a port."""
+    """A host and a port. The host is an IP address (IPv6 without brackets), or a name with ``resolve_hostnames``."""
 
     host: str
     port: int
@@ -26,12 +26,12 @@ class KnownSentinel(NamedTuple):
     host: str
     port: int
     run_id: str
-    """40 hexadecimal digits."""
+    """The run id (40 hex digits)."""
 
 
 @dataclass(slots=True)
 class MasterConfig:
-    """One ``sentinel monitor`` line and all that belongs to it."""
+    """One ``sentinel monitor`` line, and all directives for that master."""
 
     name: str
     host: str
@@ -46,32 +46,32 @@ class MasterConfig:
     notification_script: str | None = None
     client_reconfig_script: str | None = None
     renamed_commands: dict[str, str] = field(default_factory=dict)
-    """Name that the servers have for a command, by its usual name in lower case."""
+    """The name that the servers use for a command, by its standard name in lower case."""
     reboot_down_after_ms: int = 0
-    """master-reboot-down-after-period; 0 = a rebooted master keeps its role."""
+    """The master-reboot-down-after-period. With 0, a rebooted master keeps its role."""
 
     strict: bool = False
-    """``sentinel consistency strict NAME``: a failover loses nothing that WAIT acknowledged, or does not take place."""
+    """True in strict mode (``sentinel consistency strict NAME``), which loses no write that WAIT acknowledged."""
     forget_replicas_after_ms: int = 0
-    """A replica that was down so long, and that the master does not list, is forgotten; 0 = never, as in the original."""
+    """The downtime after which a replica that the master does not list is removed. 0 means never, as in Redis."""
     forget_sentinels_after_ms: int = 0
-    """A sentinel that was silent so long is forgotten; 0 = never, as in the original."""
+    """The silence after which a sentinel is removed. 0 means never, as in Redis."""
 
     config_epoch: int = 0
     leader_epoch: int = 0
-    """The last epoch in which this sentinel voted. For whom is not kept: there is no second vote in that epoch."""
+    """The last epoch in which this sentinel voted. The candidate is not saved, since there is no second vote."""
     replicas: list[Address] = field(default_factory=list)
     sentinels: list[KnownSentinel] = field(default_factory=list)
 
 
 @dataclass(slots=True)
 class TlsConfig:
-    """The tls-* directives. Paths are as the file has them, relative to ``SentinelConfig.directory``."""
+    """The tls-* directives. Paths are as written in the file, relative to ``SentinelConfig.directory``."""
 
     port: int = 0
-    """0 = no port with TLS."""
+    """The TLS port, or 0 for none."""
     replication: bool = False
-    """Whether links to Redis and to other sentinels have TLS (tls-replication)."""
+    """True if links to Redis servers and other sentinels use TLS (tls-replication)."""
     cert_file: str = ""
     key_file: str = ""
     key_file_pass: str = ""
@@ -81,7 +81,7 @@ class TlsConfig:
     ca_cert_file: str = ""
     ca_cert_dir: str = ""
     auth_clients: str = "yes"
-    """Whether clients must show a certificate: yes, no or optional."""
+    """Whether clients must present a certificate: yes, no or optional."""
     protocols: str = ""
     ciphers: str = ""
     prefer_server_ciphers: bool = False
@@ -89,20 +89,20 @@ class TlsConfig:
 
 @dataclass(slots=True)
 class SentinelConfig:
-    """Everything one sentinel is told. The first part is that of any Redis server, the second one the ``sentinel`` directives without a master's name."""
+    """The configuration of one sentinel: the general Redis directives, then the global ``sentinel`` directives."""
 
     port: int = PORT
-    """0 = no port without TLS."""
+    """The plaintext port, or 0 for none."""
     bind: tuple[str, ...] = ("*", "-::*")
-    """Addresses to listen on. One that begins with ``-`` may be missing from this machine."""
+    """The addresses to listen on. One that starts with ``-`` is optional: the machine need not have it."""
     protected_mode: bool = False
-    """Off by default in a sentinel, as in the original."""
+    """Protected mode is off by default, as in Redis Sentinel."""
     directory: str = ""
-    """``dir``: the folder that the process works in; empty = where it was started."""
+    """The working directory (``dir``). If it is empty, the process stays where it was started."""
     logfile: str = ""
-    """Empty = standard output."""
+    """The log file. If it is empty, the log goes to standard output."""
     loglevel: str = "notice"
-    """debug, verbose, notice, warning or nothing."""
+    """One of debug, verbose, notice, warning and nothing."""
     syslog: bool = False
     syslog_ident: str = "redis"
     syslog_facility: str = "local0"
@@ -110,34 +110,34 @@ class SentinelConfig:
     pidfile: str = ""
     requirepass: str = ""
     users: dict[str, list[str]] = field(default_factory=dict)
-    """The ``user`` lines: rules by the user's name, as ACL SETUSER takes them."""
+    """The ``user`` lines: the rules of each user, as ACL SETUSER takes them."""
     aclfile: str = ""
-    """Instead of ``users``."""
+    """The ACL file, which is used instead of ``users``."""
     acllog_max_len: int = 128
     acl_pubsub_default: str = "resetchannels"
     timeout_s: int = 0
-    """Seconds after which an idle client is closed; 0 = never."""
+    """The seconds after which an idle client is closed. 0 means never."""
     tcp_backlog: int = 511
     max_clients: int = 10_000
     tls: TlsConfig = field(default_factory=TlsConfig)
 
     my_id: str = ""
-    """40 hexadecimal digits; made by the process before the monitor starts."""
+    """The sentinel's id (40 hex digits). The process generates it before the monitor starts."""
     current_epoch: int = 0
     announce_ip: str = ""
     announce_port: int = 0
     resolve_hostnames: bool = False
     announce_hostnames: bool = False
     sentinel_user: str = ""
-    """As whom this sentinel authenticates at other sentinels."""
+    """The user name for authenticating to other sentinels."""
     sentinel_pass: str = ""
     deny_scripts_reconfig: bool = True
     state_config_file: str = ""
-    """Where state is kept instead of in sentinel.conf."""
+    """The file that holds the state instead of sentinel.conf."""
     metrics_port: int = 0
-    """Where Prometheus may scrape ``/metrics``; 0 = nowhere."""
+    """The port that serves ``/metrics`` to Prometheus, or 0 for none."""
 
     masters: dict[str, MasterConfig] = field(default_factory=dict)
-    """By name, in the order of the file."""
+    """The masters by name, in the order of the file."""
     warnings: list[str] = field(default_factory=list)
-    """What the user should know of the file; the sentinel starts nevertheless."""
+    """The warnings about the file. They do not prevent the sentinel from starting."""

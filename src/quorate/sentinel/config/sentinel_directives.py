@@ -1,6 +1,7 @@
-"""The ``sentinel …`` lines of a sentinel.conf: into a SentinelConfig, and out of it again.
+"""The parser and generator of the ``sentinel …`` directives (``sentinelHandleConfiguration`` in Redis).
 
-The original's texts are used where it has one, for people search for them. A number is one as a whole: where the original reads ``5000ms`` as 5000, that is an error here.
+Errors use Redis Sentinel's text where it has one, because users search for it. Numbers are parsed strictly: Redis reads
+``5000ms`` as 5000, but here it is an error.
 """
 
 import os
@@ -22,25 +23,36 @@ from quorate.sentinel.config.model import (
 _ID_LENGTH = 40
 _EPOCH_MAX = (1 << 64) - 1
 _FIRST = ("resolve-hostnames", "announce-hostnames")
-"""What monitor lines depend on."""
+"""The directives that ``monitor`` lines depend on."""
 _ALIASES = {"known-slave": "known-replica", "primary-reboot-down-after-period": "master-reboot-down-after-period"}
 
 
 def order(name: str) -> int:
-    """Lines are taken over in this order, whatever theirs in the file."""
+    """Return the sort key by which directives are applied, regardless of their order in the file."""
     return 0 if name in _FIRST else 1 if name == "monitor" else 2
 
 
 def canonical_name(name: str) -> str:
-    """The name of a statement, in lower case, of which there may be two."""
+    """Resolve the alias of a lower-case directive name."""
     return _ALIASES.get(name, name)
 
 
-# ---- reading --------------------------------------------------------------------------------------------------------
+# ---- Reading
 
 
 def apply(config: SentinelConfig, name: str, values: Sequence[str], folder: str, repeated: bool) -> None:
-    """Take over one statement by its ``usual`` name. ``folder`` is where relative paths begin. ``repeated``: another file may have said it before. Raises ValueError."""
+    """Apply one directive to ``config``.
+
+    Args:
+        config: The configuration to update.
+        name: The directive's ``canonical_name``.
+        values: The words after the name.
+        folder: The base of relative paths.
+        repeated: True if another file may already have this directive.
+
+    Raises:
+        ValueError: The directive is invalid.
+    """
     if name == "monitor":
         _monitor(config, _expect_values(values, 4, "NAME HOST PORT QUORUM"), repeated)
     elif name == "current-epoch":
@@ -71,7 +83,7 @@ def apply(config: SentinelConfig, name: str, values: Sequence[str], folder: str,
             replicas.append(address)
     elif name == "known-sentinel":
         if len(values) == 3:
-            return  # from Redis 2.8.0, which did not write the id
+            return  # Redis 2.8.0 did not write the id.
         master, host, at, run_id = _expect_values(values, 4, "NAME HOST PORT ID")
         found = _master(config, master)
         found.sentinels = [one for one in found.sentinels if one.run_id != run_id]
@@ -98,7 +110,8 @@ def _monitor(config: SentinelConfig, values: Sequence[str], repeated: bool) -> N
         raise ValueError("Quorum must be 1 or greater.")
     if not config.resolve_hostnames and not is_address(host):
         raise ValueError(
-            f"Can't resolve instance hostname. {host!r} is a name, which needs the line `sentinel resolve-hostnames yes`"
+            f"Can't resolve instance hostname. {host!r} is a name, which needs the line `sentinel resolve-hostnames "
+            "yes`"
         )
     known = config.masters.get(name)
     if known is None:
@@ -170,24 +183,24 @@ _SCRIPTS = {
 }
 
 
-# ---- writing --------------------------------------------------------------------------------------------------------
+# ---- Writing
 
 NEVER_WRITTEN = frozenset(("state-config-file", "metrics-port"))
-"""Lines that only people change. A sentinel never writes them."""
+"""The directives that only the operator changes. The sentinel never writes them."""
 
 
 class SentinelDirective(NamedTuple):
-    """One line to be written. ``usual``: it says what holds without it, and is written only if the file has it already."""
+    """One line to write. If ``is_default`` is set, the line is written only if the file already has it."""
 
     name: str
     master: str
     words: tuple[str, ...]
-    """All after ``sentinel NAME``."""
+    """The words after ``sentinel NAME``."""
     is_default: bool = False
 
 
 def global_directives(config: SentinelConfig) -> Iterator[SentinelDirective]:
-    """What ``config`` says of no single master."""
+    """Yield the directives that do not belong to a master."""
 
     def one(name: str, value: object, default: object = None) -> SentinelDirective:
         return SentinelDirective(name, "", (_text(value),), value == default)

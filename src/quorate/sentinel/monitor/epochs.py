@@ -45,7 +45,8 @@ class Epochs:
         if kind not in self._warned_at or now - self._warned_at[kind] >= _WARNING_INTERVAL:
             self._warned_at[kind] = now
             log.warning(
-                "invalid epoch %d in the %s of %.100r, expected at most %d by this host's clock (see Epochs in docs/sentinel.md)",
+                "invalid epoch %d in the %s of %.100r, expected at most %d by this host's clock (see Epochs in "
+                "docs/sentinel.md)",
                 epoch,
                 kind,
                 source,

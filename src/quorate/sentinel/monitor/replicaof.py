@@ -34,7 +34,8 @@ PERMANENT_REWRITE_ERRORS = (
 
 def warn_unsaved(instance: Instance, reason: str) -> None:
     log.warning(
-        "%s cannot save its role (%s): if it restarts during or after a failover, %s can lose writes that WAIT acknowledged;"
+        "%s cannot save its role (%s): if it restarts during or after a failover, %s can lose writes that WAIT "
+        "acknowledged;"
         " strict mode needs a file that CONFIG REWRITE can write",
         instance.address,
         reason,

@@ -118,7 +118,8 @@ class Switchover:
         incompatible = self._incompatible(replica)
         if incompatible:
             log.warning(
-                "%s becomes the master of %s and runs %s: %s cannot load its snapshots, and will lose all data in a full resync; upgrade soon",
+                "%s becomes the master of %s and runs %s: %s cannot load its snapshots, and will lose all data in a "
+                "full resync; upgrade soon",
                 replica.address,
                 self._master.name,
                 replica.version,

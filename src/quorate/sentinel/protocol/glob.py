@@ -1,14 +1,14 @@
-"""Glob patterns as Redis matches them: ``*``, ``?``, ``[abc]``, ``[^a-z]``, and a backslash before a character that means itself.
+"""Glob patterns with Redis's syntax (``stringmatchlen``): ``*``, ``?``, ``[abc]``, ``[^a-z]`` and backslash escapes.
 
-The time is bounded by the product of both lengths, whatever the pattern: the pieces between the stars are looked for one after the other,
-each at its first place.
+For any pattern, the time to match is bounded by the product of both lengths. The pieces between stars are searched in
+order, and each is matched at its first occurrence.
 """
 
 import re
 
 
 class GlobPattern:
-    """A glob over bytes."""
+    """A compiled glob pattern for bytes."""
 
     __slots__ = ("_first", "_last", "_last_length", "_middle", "text")
 
@@ -20,7 +20,7 @@ class GlobPattern:
         self._last = re.compile(pieces[-1][0] + rb"\Z", flags) if len(pieces) > 1 else None
         self._middle = [re.compile(expression, flags) for expression, _ in pieces[1:-1] if expression]
         self._last_length = pieces[-1][1]
-        """Bytes that the last piece matches."""
+        """The number of bytes that the last piece matches."""
 
     def matches(self, text: bytes) -> bool:
         found = self._first.match(text)
@@ -39,7 +39,7 @@ class GlobPattern:
 
 
 def _pieces(text: bytes) -> list[tuple[bytes, int]]:
-    """The regular expression of each piece between stars, and how many bytes it matches."""
+    """Return the regular expression and the length in bytes of each piece between stars."""
     pieces: list[tuple[bytes, int]] = []
     expression, length = b"", 0
     at, end = 0, len(text)
@@ -66,7 +66,10 @@ def _pieces(text: bytes) -> list[tuple[bytes, int]]:
 
 
 def _character_class(text: bytes, at: int) -> tuple[bytes, int]:
-    """The set that starts behind ``[`` as a regular expression, and where it ends. A set that is not closed goes to the end of the pattern."""
+    """Return the regular expression for the class that starts after ``[``, and the position after its end.
+
+    An unclosed class extends to the end of the pattern.
+    """
     negated = text[at : at + 1] == b"^"
     at += negated
     members = b""

@@ -1,10 +1,10 @@
-"""INFO of a Redis or Valkey server: the fields that a sentinel needs, as values."""
+"""The parser for the INFO fields that a sentinel needs from a Redis or Valkey server."""
 
 ROLES = {"master": "master", "slave": "slave", "replica": "slave"}
 
 
 class ParsedInfo:
-    """What one INFO says. A field that is missing has the value that the original assumes then."""
+    """The fields of one INFO reply. A missing field has the value that Redis Sentinel assumes."""
 
     __slots__ = (
         "announced",
@@ -28,7 +28,7 @@ class ParsedInfo:
     def __init__(self, text: str) -> None:
         fields: dict[str, str] = {}
         self.replicas: list[tuple[str, int]] = []
-        """Of a master: host and port of each replica that is connected to it."""
+        """The host and port of each replica that is connected to a master."""
         for line in text.split("\r\n"):
             name, colon, value = line.partition(":")
             if not colon:
@@ -42,21 +42,21 @@ class ParsedInfo:
         get = fields.get
         self.runid = get("run_id", "")[:40]
         self.no_config_file = get("config_file") == ""
-        """It was started without a config file."""
+        """True if the server was started without a configuration file."""
         self.role = ROLES.get(get("role", ""), "")
-        """``master``, ``slave``, or empty if it does not say."""
+        """The role: ``master``, ``slave``, or empty if it is missing."""
         self.link_down_ms = max(parse_number(get("master_link_down_since_seconds", "0")), 0) * 1000
         self.master_host = get("master_host", "")
         self.master_port = parse_number(get("master_port", "0"))
         self.link_up = get("master_link_status", "") == "up"
         self.priority = parse_number(get("slave_priority", "100"))
         self.offset = parse_number(get("slave_repl_offset" if self.role == "slave" else "master_repl_offset", "0"))
-        """How far its data is in the stream of writes."""
+        """The replication offset."""
         self.replid = get("master_replid", "")
-        """The history of writes that the offset counts in."""
+        """The replication id of the history that the offset refers to."""
         self.replid2 = get("master_replid2", "")
         self.branched_at = parse_number(get("second_repl_offset", "-1"))
-        """Where this history went on from ``replid2``: the first offset that is its own."""
+        """The first offset after this history branched from ``replid2``."""
         self.announced = get("replica_announced", "1") != "0"
         self.loading = get("loading", "0") != "0"
         name = "valkey" if "valkey_version" in fields else "redis"
@@ -64,13 +64,13 @@ class ParsedInfo:
 
 
 def parse_number(text: str) -> int:
-    """A decimal number; 0 for anything else."""
+    """Parse a decimal number. Return 0 if it is invalid."""
     digits = text[1:] if text[:1] == "-" else text
     return int(text) if digits.isascii() and digits.isdigit() and len(digits) < 20 else 0
 
 
 def _replica(value: str) -> tuple[str, int] | None:
-    """``ip=10.0.0.2,port=6379,state=online…``, or ``10.0.0.2,6379,online`` of very old servers."""
+    """Parse ``ip=10.0.0.2,port=6379,state=online…``, or the ``10.0.0.2,6379,online`` of very old servers."""
     parts = value.split(",")
     named = dict([part.partition("=")[::2] for part in parts])
     host, port = named.get("ip", ""), named.get("port", "")

@@ -1,13 +1,13 @@
-"""What a client sends: arrays of bulk strings, and inline commands, which are lines of words as people type them.
+"""The parser for client requests: arrays of bulk strings, and inline commands (lines of words).
 
-The texts of errors are those that Redis sends before it closes the connection.
+The error texts are those that Redis sends before it closes the connection.
 """
 
 from quorate.sentinel.protocol.resp import INLINE_MAX, ProtocolError, parse_integer
 from quorate.sentinel.protocol.split_args import words
 
 BYTES_MAX = 256 * 1024
-"""In one request. A sentinel stores nothing for its clients, so its longest requests are the rules of a user."""
+"""The size limit of a request. A sentinel stores no data, so its longest requests are ACL rules."""
 ARGUMENTS_MAX = 1 << 20
 UNAUTHENTICATED_ARGUMENTS = 10
 UNAUTHENTICATED_BULK = 16 * 1024
@@ -22,33 +22,33 @@ def _words(line: bytes) -> list[bytes]:
 
 
 class RequestParser:
-    """The requests of one connection."""
+    """The incremental request parser of one connection."""
 
     __slots__ = ("_arguments", "_at", "_buffer", "_left", "_size", "trusted")
 
     def __init__(self) -> None:
         self.trusted = True
-        """False until the client has logged in, where it must: it may then send short requests only."""
+        """False while the client still has to authenticate. Only short requests are allowed then."""
         self._buffer = bytearray()
         self._at = 0
-        """What comes before it in the buffer was taken."""
+        """The position of the first unparsed byte in the buffer."""
         self._arguments: list[bytes] = []
         self._left = 0
-        """Arguments still to come of the request that has begun."""
+        """The number of arguments that the current request still lacks."""
         self._size = 0
-        """Bytes of its arguments so far."""
+        """The size in bytes of the current request's arguments so far."""
 
     @property
     def buffered_bytes(self) -> int:
-        """Bytes kept that were not taken."""
+        """The number of received bytes that ``take`` has not returned yet."""
         return len(self._buffer) - self._at + self._size
 
     def add(self, data: bytes) -> None:
-        """Take what has come; ``take`` reads it."""
+        """Append received bytes for ``take``."""
         self._buffer += data
 
     def take(self) -> list[bytes] | None:
-        """The next complete request, None if there is none; empty ones are left out."""
+        """Return the next complete request, or None. Empty requests are skipped."""
         buffer = self._buffer
         while self._at < len(buffer):
             at = self._at
@@ -79,7 +79,11 @@ class RequestParser:
         return None
 
     def feed(self, data: bytes) -> list[list[bytes]]:
-        """All requests that ``data`` completes, in order; a ProtocolError has those that came before it."""
+        """Return all requests that ``data`` completes, in order.
+
+        Raises:
+            ProtocolError: The input is invalid. Its ``requests`` are the complete requests before the error.
+        """
         self.add(data)
         requests: list[list[bytes]] = []
         try:
@@ -91,7 +95,7 @@ class RequestParser:
         return requests
 
     def _line(self, at: int, what: str) -> int:
-        """Where the line that starts at ``at`` ends; -1 if that has not come."""
+        """Return the end of the line that starts at ``at``, or -1 if it is incomplete."""
         end = self._buffer.find(b"\r", at)
         if end < 0 and len(self._buffer) - at > INLINE_MAX:
             raise ProtocolError(f"too big {what} count string")

@@ -1,6 +1,6 @@
-"""RESP2 and RESP3, the protocol of Redis: values to bytes and back. ``requests`` has the way from bytes to requests.
+"""The encoder and reply parser for RESP2 and RESP3, the Redis protocol. ``requests`` has the request parser.
 
-A value is a plain Python value, and its type says how it is sent:
+A value is a plain Python value, and its type determines its encoding:
 
 | Python | RESP |
 | --- | --- |
@@ -13,14 +13,14 @@ A value is a plain Python value, and its type says how it is sent:
 | None | null; in RESP2 a null bulk string |
 | NULL_ARRAY | null; in RESP2 a null array |
 | list | array |
-| dict | map; in RESP2 an array of keys and values in turn |
-| Members | set; an array in RESP2 |
+| dict | map; in RESP2 an array of alternating keys and values |
+| RespSet | set; an array in RESP2 |
 | Push | push; an array in RESP2 |
 
-The reader keeps what is incomplete and takes any division of the stream into pieces. Lengths, counts and depth are checked before memory
-is taken. ProtocolError ends the connection.
+The parser buffers incomplete input, so the stream may be split anywhere. It checks lengths, counts and depth before it
+allocates memory. A ProtocolError ends the connection.
 
-Sources: the RESP specification on redis.io, and the answers of redis-server 7.0.15 to malformed input.
+Sources: the RESP specification on redis.io, and the replies of redis-server 7.0.15 to malformed input.
 """
 
 from typing import Final
@@ -28,17 +28,17 @@ from typing import Final
 from quorate.errors import RemoteProtocolError
 
 INLINE_MAX = 64 * 1024
-"""Bytes in a line: an inline command, or the number in front of an array or a bulk string."""
+"""The size limit of a line in bytes: an inline command, or the header of an array or bulk string."""
 REPLY_BYTES_MAX = 16 << 20
-"""Bytes in one reply. The longest ones are INFO of a master with thousands of replicas."""
+"""The size limit of a reply in bytes. The longest replies are the INFO of a master with thousands of replicas."""
 ITEMS_MAX = 1 << 20
-"""Values in one reply, at all depths together."""
+"""The limit on the number of values in a reply, at all depths together."""
 DEPTH_MAX = 32
-"""Arrays in arrays."""
+"""The limit on the nesting of aggregates."""
 
 
 class ProtocolError(RemoteProtocolError):
-    """The peer sent bytes that are not RESP, or more than the limits allow. ``requests``: the complete requests that came before them."""
+    """The peer sent invalid RESP or exceeded a limit. ``requests`` holds the complete requests before the error."""
 
     def __init__(self, message: str, requests: "list[list[bytes]] | None" = None) -> None:
         super().__init__(message)
@@ -46,7 +46,7 @@ class ProtocolError(RemoteProtocolError):
 
 
 class ReplyError(str):
-    """An error reply; its first word is the code."""
+    """An error reply. Its first word is the error code."""
 
     __slots__ = ()
 
@@ -56,19 +56,19 @@ class ReplyError(str):
 
 
 class Verbatim(bytes):
-    """Text for people, such as INFO."""
+    """A verbatim string: human-readable text, such as that of CLIENT LIST."""
 
     __slots__ = ()
 
 
 class RespSet(list["Value"]):
-    """A set; a list here, because its order is kept on the wire."""
+    """A RESP set. It is a list here, because its order is preserved on the wire."""
 
     __slots__ = ()
 
 
 class Push(list["Value"]):
-    """Something the server says unasked: a published message."""
+    """An out-of-band message from the server, such as a published message."""
 
     __slots__ = ()
 
@@ -88,21 +88,21 @@ class NullArray:
 NULL_ARRAY: Final = NullArray()
 
 Value = str | bytes | int | float | None | NullArray | list["Value"] | dict["Value", "Value"]
-"""What can be sent and received. ReplyError, Verbatim, Members and Push are among them as subclasses."""
+"""Any value that can be sent or received. ReplyError, Verbatim, RespSet and Push are included as subclasses."""
 
 
-# ---- writing
+# ---- Encoding
 
 
 def encode(value: Value, protocol: int = 2) -> bytes:
-    """The bytes of ``value`` for a connection that speaks RESP ``protocol`` (2 or 3)."""
+    """Encode ``value`` for the RESP version ``protocol`` (2 or 3)."""
     pieces: list[bytes] = []
     _encode(value, protocol, pieces)
     return b"".join(pieces)
 
 
 def command(*arguments: str | bytes | int) -> bytes:
-    """A request as clients send it: an array of bulk strings."""
+    """Encode a request as an array of bulk strings."""
     pieces = [b"*%d\r\n" % len(arguments)]
     for argument in arguments:
         data = argument if isinstance(argument, bytes) else str(argument).encode("utf-8", "surrogateescape")
@@ -144,11 +144,11 @@ def _encode(value: Value, protocol: int, pieces: list[bytes]) -> None:
         pieces.append(b"_\r\n" if protocol > 2 else b"*-1\r\n")
 
 
-# ---- reading
+# ---- Parsing
 
 
 def parse_integer(text: bytes) -> int | None:
-    """A decimal number of 64 bits as Redis reads it: no plus sign, no spaces, no zeros in front."""
+    """Parse a 64-bit integer as Redis does: no plus sign, spaces or leading zeros. Return None if it is invalid."""
     digits = text[1:] if text[:1] == b"-" else text
     if not digits.isdigit() or (digits[:1] == b"0" and text != b"0") or len(digits) > 19:
         return None
@@ -157,7 +157,7 @@ def parse_integer(text: bytes) -> int | None:
 
 
 class _OpenAggregate:
-    """An array, map, set or push of which values are still to come."""
+    """An array, map, set or push whose values have not all arrived."""
 
     __slots__ = ("items", "kind", "left")
 
@@ -172,7 +172,7 @@ _BULKS = frozenset(b"$=!")
 
 
 class ReplyParser:
-    """Reads what a server sends."""
+    """The incremental parser for a server's replies."""
 
     __slots__ = ("_buffer", "_count", "_max", "_open", "_size")
 
@@ -180,13 +180,13 @@ class ReplyParser:
         self._max = bytes_max
         self._buffer = bytearray()
         self._open: list[_OpenAggregate] = []
-        """The outermost one first."""
+        """The incomplete aggregates, outermost first."""
         self._size = 0
-        """Bytes of the unfinished reply that are no longer in the buffer."""
+        """The number of bytes of the current reply that have already left the buffer."""
         self._count = 0
 
     def feed(self, data: bytes) -> list[Value]:
-        """The replies that ``data`` completes, in order."""
+        """Return the replies that ``data`` completes, in order."""
         buffer = self._buffer
         buffer += data
         replies: list[Value] = []
@@ -208,7 +208,7 @@ class ReplyParser:
                     value: Value = _bulk(kind, bytes(buffer[following : following + length]))
                     following += length + 2
                     if buffer[following - 2 : following] != b"\r\n":
-                        raise ProtocolError(f"a bulk string of {length} bytes does not end there")
+                        raise ProtocolError(f"expected CRLF after a bulk string of {length} bytes")
                 else:
                     value = None
             elif kind in _AGGREGATES:
@@ -243,7 +243,7 @@ class ReplyParser:
         return length
 
     def _add(self, value: Value, replies: list[Value]) -> bool:
-        """Put a finished value where it belongs; says whether that finished a reply."""
+        """Add a complete value to the innermost aggregate. Return whether this completes a reply."""
         while self._open:
             inner = self._open[-1]
             inner.items.append(value)
@@ -252,7 +252,7 @@ class ReplyParser:
                 return False
             self._open.pop()
             if inner.kind == 0x7C:
-                return False  # attributes tell about the value that follows them; no command here needs them
+                return False  # Attributes describe the next value. No command here needs them.
             value = _aggregate(inner.kind, inner.items)
         replies.append(value)
         return True
@@ -302,4 +302,4 @@ def _scalar(kind: int, line: bytes) -> Value:
             return int(line)
         except ValueError:
             pass
-    raise ProtocolError(f"{(bytes((kind,)) + line)[:32]!r} is no reply of RESP")
+    raise ProtocolError(f"{(bytes((kind,)) + line)[:32]!r} is not a valid RESP reply")

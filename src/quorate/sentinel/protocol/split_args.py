@@ -1,7 +1,8 @@
-"""The words of a line in Redis's configuration files.
+"""The splitting and quoting of arguments in Redis configuration files (``sdssplitargs`` in Redis).
 
-Blanks part them. A word may end with a part in quotes, which may hold blanks: in double quotes with the escapes ``\\n \\r \\t \\b \\a \\xHH`` and a backslash before any other
-character for that itself, in single quotes with ``\\'`` alone. Whatever a value holds, ``quoted`` gives one word of one line.
+Whitespace separates words. A word may end with a quoted part, which can contain whitespace. Double quotes support the
+escapes ``\\n \\r \\t \\b \\a \\xHH``, and a backslash before any other character yields that character. Single quotes
+support only ``\\'``. ``quoted`` turns any value into one word on one line.
 """
 
 import re
@@ -17,7 +18,7 @@ _SPECIAL = re.compile(r"""[\x00-\x1f\x7f"\\]""")
 
 
 def words(line: str) -> list[str]:
-    """Raises ValueError if quotes do not match."""
+    """Split a line into words. Raise ValueError if its quotes are unbalanced."""
     line = line.strip(" \t\r\n\v\f")
     found: list[str] = []
     at = 0
@@ -32,7 +33,7 @@ def words(line: str) -> list[str]:
 
 
 def quoted(value: str) -> str:
-    """``value`` as one word, in quotes only where it needs them."""
+    """Return ``value`` as one word, quoted only if necessary."""
     if _PLAIN.fullmatch(value):
         return value
     return '"' + _SPECIAL.sub(lambda found: _ESCAPES.get(found[0], f"\\x{ord(found[0]):02x}"), value) + '"'
@@ -41,7 +42,7 @@ def quoted(value: str) -> str:
 def _unescaped(text: str) -> str:
     if "\\" not in text:
         return text
-    # a byte above 0x7f is a part of a character: all are put together as bytes
+    # An escaped byte above 0x7f is part of a UTF-8 character, so the parts are joined as bytes.
     parts = []
     at = 0
     for escape in _ESCAPE.finditer(text):

@@ -1,9 +1,10 @@
-"""Users: their passwords, and which commands and channels each may use. The rule language is that of Redis 7.
+"""ACL users: their passwords, and the commands and channels that they may use. The rule syntax is that of Redis 7.
 
-A user has one set of rules, and further ones in parentheses (selectors): a command is allowed if one of them allows all of it. Rules about keys are
-kept and shown, though no command of a sentinel has keys. Commands are listed as the rules were given, as Redis does since 7.2.
+A user has a root selector (a set of rules), and may have more selectors in parentheses. A command is allowed if one
+selector allows all of it. Key rules are stored and shown, although no sentinel command has keys. Command rules are
+listed as they were given, as in Redis 7.2 and later.
 
-Sources: the ACL page of redis.io, and the answers of redis-sentinel 7.0.15.
+Sources: the ACL page on redis.io, and the replies of redis-sentinel 7.0.15.
 """
 
 import copy
@@ -27,7 +28,7 @@ _SPACES = frozenset(" \t\n\r\v\f\0")
 
 
 class RuleError(Exception):
-    """A rule that cannot be applied; the text says why, as Redis does."""
+    """An ACL rule is invalid. The message is the one that Redis sends."""
 
 
 def _bytes(text: str) -> bytes:
@@ -45,13 +46,13 @@ class Selector:
 
     def __init__(self, all_channels: bool = False) -> None:
         self.allowed: set[str] = set()
-        """Full names of commands; never iterated."""
+        """The full names of the allowed commands. The set is never iterated, so its order does not matter."""
         self.first_arguments: dict[str, list[str]] = {}
-        """Commands of which only calls with one of these first arguments are allowed."""
+        """The allowed first arguments of commands that are otherwise denied."""
         self.commands = ["-@all"]
-        """The rules for commands, without those that later ones made void."""
+        """The command rules, except those that later rules superseded."""
         self.keys: dict[str, str] = {}
-        """Access by pattern: ``RW``, ``R`` or ``W``."""
+        """The access mode of each key pattern: ``RW``, ``R`` or ``W``."""
         self.channels: dict[str, GlobPattern] = {}
         if all_channels:
             self.apply("allchannels")
@@ -65,7 +66,7 @@ class Selector:
         other.channels = dict(self.channels)
         return other
 
-    # ---- questions
+    # ---- Permission checks
 
     def allows(self, command: Command, first: bytes) -> bool:
         return command.name in self.allowed or first.decode("utf-8", "replace").lower() in self.first_arguments.get(
@@ -73,7 +74,7 @@ class Selector:
         )
 
     def denied_channel(self, channels: list[bytes], literally: bool) -> bytes | None:
-        """The first channel that is not allowed. ``literally``: they are patterns, which must be among the rules as they are."""
+        """Return the first denied channel, or None. With ``literally``, they are patterns that must equal a rule."""
         if "*" in self.channels:
             return None
         for channel in channels:
@@ -83,7 +84,7 @@ class Selector:
                 return channel
         return None
 
-    # ---- text
+    # ---- Formatting
 
     def key_rules(self) -> str:
         return " ".join(f"~{key}" if access == "RW" else f"%{access}~{key}" for key, access in self.keys.items())
@@ -97,7 +98,7 @@ class Selector:
             channels = f"resetchannels {channels}".rstrip()
         return " ".join(filter(None, (self.key_rules(), channels, *self.commands)))
 
-    # ---- rules
+    # ---- Rules
 
     def apply(self, rule: str) -> None:
         word = rule.lower()
@@ -185,7 +186,7 @@ class Selector:
             self.allowed.discard(name)
 
     def _record_rule(self, rule: str, superseded: Callable[[str], bool], kind: str = "") -> None:
-        """Keep ``rule``, and drop the earlier ones about the same."""
+        """Append ``rule``, and drop the earlier rules that it supersedes."""
         kept = [
             known
             for known in self.commands[1:]
@@ -195,23 +196,23 @@ class Selector:
 
 
 class User:
-    """One user with its rules."""
+    """An ACL user."""
 
     __slots__ = ("all_channels", "enabled", "name", "no_password", "passwords", "sanitize", "selectors")
 
     def __init__(self, name: str, all_channels: bool = False) -> None:
-        """``all_channels``: what rules start with (acl-pubsub-default)."""
+        """Create a disabled user. ``all_channels`` is the initial channel permission (acl-pubsub-default)."""
         self.name = name
         self.all_channels = all_channels
         self.enabled = False
         self.no_password = False
-        """Any password will do."""
+        """True if any password is accepted (``nopass``)."""
         self.passwords: dict[str, None] = {}
-        """SHA-256 in hexadecimal digits."""
+        """The SHA-256 hashes of the passwords, in hex."""
         self.sanitize = ""
-        """``sanitize-payload`` or ``skip-sanitize-payload`` if it was set; it concerns RESTORE only."""
+        """The ``sanitize-payload`` or ``skip-sanitize-payload`` flag, if set. It only affects RESTORE."""
         self.selectors = [Selector(all_channels)]
-        """The first one has the rules outside parentheses."""
+        """The selectors. The first is the root selector, with the rules outside parentheses."""
 
     def copy(self) -> "User":
         other = copy.copy(self)
@@ -222,10 +223,10 @@ class User:
     def accepts(self, password: bytes) -> bool:
         return self.enabled and (self.no_password or password_hash(password) in self.passwords)
 
-    # ---- questions
+    # ---- Permission checks
 
     def denial(self, command: Command, arguments: list[bytes]) -> tuple[str, str] | None:
-        """Why a command may not be run: ``command`` and its name, or ``channel`` and the channel."""
+        """Return ``("command", name)`` or ``("channel", name)`` if the request is denied, or None if it is allowed."""
         first = arguments[0] if arguments else b""
         reason: tuple[str, str] = "command", command.name
         for selector in self.selectors:
@@ -246,7 +247,7 @@ class User:
             for selector in self.selectors
         )
 
-    # ---- text
+    # ---- Formatting
 
     def flags(self) -> list[str]:
         return [
@@ -256,7 +257,7 @@ class User:
         ]
 
     def rules(self) -> list[str]:
-        """All of it, in the words that ACL SETUSER and the configuration file take."""
+        """Return all rules in the syntax of ACL SETUSER and the configuration file."""
         main, *others = self.selectors
         passwords = [f"#{one}" for one in self.passwords]
         return " ".join([*self.flags(), *passwords, str(main), *(f"({one})" for one in others)]).split()
@@ -265,7 +266,7 @@ class User:
         return f"user {self.name} {' '.join(self.rules())}"
 
     def describe(self) -> dict[Value, Value]:
-        """As ACL GETUSER has it."""
+        """Return the reply to ACL GETUSER."""
         main, *others = self.selectors
         return {
             b"flags": RespSet(flag.encode() for flag in self.flags()),
@@ -274,7 +275,7 @@ class User:
             b"selectors": [_described(other) for other in others],
         }
 
-    # ---- rules
+    # ---- Rules
 
     def apply(self, rule: str) -> None:
         word = rule.lower()
@@ -327,7 +328,7 @@ def _described(selector: Selector) -> dict[Value, Value]:
 
 
 def merge_selectors(rules: list[str]) -> list[str]:
-    """Put together what spaces divided inside parentheses."""
+    """Rejoin the selectors in parentheses that were split at spaces."""
     merged: list[str] = []
     opened = ""
     for rule in rules:

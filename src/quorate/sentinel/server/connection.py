@@ -1,8 +1,8 @@
-"""One client's connection: requests in, their answers out in the same order, and the events it subscribed to.
+"""Client connections (networking.c in Redis): requests, replies in the same order, and published events.
 
-A request whose answer has to wait (a vote that must reach the disk first) holds back the ones behind it, of this connection only. Nothing is read
-from a client that waits for an answer or does not take what it is sent. Input, output and the time for a request are bounded; the limits for
-subscribers are Redis's defaults (client-output-buffer-limit pubsub 32mb 8mb 60).
+A deferred reply, such as a vote that must be saved first, delays the later requests of its connection only. Nothing is
+read from a client that waits for a reply or does not read its output. Input, output and the time to send a request are
+bounded. The limits for subscribers are Redis's defaults (client-output-buffer-limit pubsub 32mb 8mb 60).
 """
 
 from collections.abc import Callable
@@ -33,33 +33,33 @@ log = getLogger(__name__)
 
 SECOND = 1000 * MILLISECOND
 TURN_BYTES = 64 * 1024
-"""So many bytes of answers are made for a client before it is the others' turn."""
+"""The reply bytes after which a client yields to other clients."""
 UNREAD_MAX = 32 << 20
-"""Bytes queued for a subscriber that does not read, before it is dropped."""
+"""The hard output limit of a subscriber, in bytes. Beyond it, the subscriber is dropped."""
 UNREAD_LONG_MAX = 8 << 20
-"""Bytes queued for longer than ``UNREAD_TIME``, before it is dropped."""
+"""The soft output limit, in bytes. A subscriber that exceeds it for ``UNREAD_TIME`` is dropped."""
 UNREAD_TIME = 60 * SECOND
 REQUEST_TIME = 60 * SECOND
-"""For how long a request may be incomplete."""
+"""The time for which a request may stay incomplete."""
 
 
 class Tracking:
-    """What one client asked for."""
+    """One client's CLIENT TRACKING options."""
 
     __slots__ = ("caching", "modes", "prefixes", "redirect")
 
     def __init__(self) -> None:
         self.modes: set[str] = set()
-        """Of bcast, optin, optout, noloop."""
+        """A subset of bcast, optin, optout and noloop."""
         self.prefixes: list[bytes] = []
         self.redirect = 0
-        """The connection that gets the invalidations; 0 for the client's own."""
+        """The id of the client that receives the invalidations, or 0 for this client."""
         self.caching = ""
-        """``caching-yes`` or ``caching-no``: what CLIENT CACHING said for the next command."""
+        """The CLIENT CACHING choice for the next command: ``caching-yes``, ``caching-no`` or empty."""
 
 
 class Client:
-    """A runtime.environment.Handler, and a publishing.Subscriber."""
+    """One client connection. It implements ``common.environment.Handler`` and ``pubsub.Subscriber``."""
 
     __slots__ = (
         "_busy",
@@ -102,19 +102,19 @@ class Client:
         self._out: list[bytes] = []
         self._out_bytes = 0
         self._busy = False
-        """Requests are being run; what they give is written at the end."""
+        """True while requests are being processed. Their replies are written at the end."""
         self._scheduled = False
-        """More requests are there, and will be run in the next turn."""
+        """True if buffered requests are scheduled for a later iteration of the event loop."""
         self._reading = True
         self._waiting: DeferredReply | None = None
-        """The answer to the last request, while it is still to come."""
+        """The pending reply to the last request."""
         self._slow = False
-        """The client does not take what it is sent."""
+        """True while the client does not read its output."""
         self._ending = False
         self._incomplete_since = 0
-        """Since when a request is incomplete; 0 if none is."""
+        """The time since which a request has been incomplete, or 0."""
         self._unread_since = 0
-        """Since when more than ``UNREAD_LONG_MAX`` bytes are queued; 0 if there are fewer."""
+        """The time since which the output has exceeded ``UNREAD_LONG_MAX``, or 0."""
         self._timer: Timer | None = None
         self.id = 0
         self.address = ("", 0)
@@ -122,22 +122,22 @@ class Client:
         self.connected_at = self.last_request_at = server.env.now()
         self.protocol = 2
         self.authenticated = server.users.open
-        """Logged in, or came when that was not needed."""
+        """True if the client has authenticated, or connected while no password was required."""
         self.username = DEFAULT
         self.name = b""
         self.library: dict[bytes, bytes] = {}
-        """What CLIENT SETINFO told: lib-name and lib-ver."""
+        """The lib-name and lib-ver from CLIENT SETINFO."""
         self.last_command = "NULL"
         self.request: list[bytes] = []
-        """The words of the request that is being run, as the client wrote them."""
+        """The request that is being processed, as the client sent it."""
         self.replies = REPLIES_ON
         self.no_evict = False
-        """CLIENT NO-EVICT; a sentinel evicts nobody."""
+        """The CLIENT NO-EVICT flag. It has no effect, because a sentinel evicts no clients."""
         self.tracking: Tracking | None = None
         self.channels: dict[bytes, None] = {}
         self.patterns: dict[bytes, None] = {}
 
-    # ---- the stream
+    # ---- Connection
 
     def connected(self, connection: Connection) -> None:
         self._connection = connection
@@ -145,7 +145,7 @@ class Client:
         self.local = connection.local
         rejection = self.server.admit(self)
         if rejection:
-            log.warning("refused a client from %s:%d: %s", *self.address, rejection)
+            log.warning("rejected a client from %s:%d: %s", *self.address, rejection)
             connection.write(encode(ReplyError(rejection)))
             self.close()
         elif self.server.config.timeout_s:
@@ -185,7 +185,7 @@ class Client:
         self.server.remove(self)
 
     def close(self) -> None:
-        """Send what is queued and hang up; no more requests are run."""
+        """Flush the output and close the connection. No more requests are processed."""
         self._ending = True
         if not self._busy:
             self._flush()
@@ -193,28 +193,28 @@ class Client:
                 self._connection.close()
 
     def kill(self) -> None:
-        """Hang up at once, or after the answer if the client itself asked for it."""
+        """Abort the connection now, or after the reply if the client's own command caused this."""
         self._ending = True
         if not self._busy and self._connection is not None:
             self._connection.abort()
 
     @property
     def unread(self) -> int:
-        """Bytes received of requests that have not been run."""
+        """The number of received bytes that have not been processed."""
         return self._requests.buffered_bytes
 
     @property
     def unsent(self) -> int:
-        """Bytes that the network has not taken."""
+        """The number of output bytes that have not been sent."""
         return self._out_bytes + (0 if self._connection is None else self._connection.queued())
 
     def drop(self) -> None:
-        """Hang up without a word."""
+        """Abort the connection, and discard its output."""
         self._out.clear()
         self._out_bytes = 0
         self.kill()
 
-    # ---- requests and answers
+    # ---- Requests and replies
 
     def _read(self, reading: bool) -> None:
         if reading != self._reading and self._connection is not None:
@@ -222,7 +222,7 @@ class Client:
             (self._connection.resume_reading if reading else self._connection.pause_reading)()
 
     def _yield_turn(self) -> None:
-        """Go on in one of the next turns of the loop."""
+        """Continue in a later iteration of the event loop."""
         self._scheduled = True
         self._read(False)
         self.server.slicer.wait(self._resume)
@@ -232,7 +232,7 @@ class Client:
         self.process_requests()
 
     def process_requests(self) -> None:
-        """Run the requests that are there, as far as nothing is in the way."""
+        """Process the buffered requests until none is left or the client must wait."""
         if self._busy:
             return
         server = self.server
@@ -258,7 +258,7 @@ class Client:
                     self._reply(INTERNAL_ERROR)
                 self.request = []
         except ProtocolError as error:
-            log.warning("client %d, %s:%d, broke the protocol: %s", self.id, *self.address, error)
+            log.warning("protocol error from client %d, %s:%d: %s", self.id, *self.address, error)
             self._send(encode(ReplyError(f"ERR Protocol error: {error}")))
             self._ending = True
         finally:
@@ -289,7 +289,7 @@ class Client:
             self.replies = REPLIES_ON
 
     def failure(self) -> Callable[[], None] | None:
-        """A function that fails the command under way, if there is one, unless it has its answer by then."""
+        """Return a callback that fails the pending command unless it has replied by then, or None if there is none."""
         return None if self._waiting is None else partial(self._deferred_reply, self._waiting, INTERNAL_ERROR)
 
     def _deferred_reply(self, deferred: DeferredReply, value: Value) -> None:
@@ -313,7 +313,7 @@ class Client:
         self._out.clear()
         self._out_bytes = 0
 
-    # ---- events
+    # ---- Events
 
     def deliver(self, data: bytes) -> None:
         if self._ending or self._connection is None:
@@ -332,7 +332,7 @@ class Client:
             log.warning("dropped subscriber %d, %s:%d: it left %d bytes unread", self.id, *self.address, queued)
             self.kill()
 
-    # ---- time
+    # ---- Timeouts
 
     def _note_incomplete(self) -> None:
         if not self._reading or not self._requests.buffered_bytes:
@@ -343,19 +343,19 @@ class Client:
                 self._check_timeouts()
 
     def _check_timeouts(self) -> None:
-        """Hang up if the client is late; else look again when it would be."""
+        """Close the connection if it has timed out. Otherwise, set the timer to the next deadline."""
         now = self.server.env.now()
         deadlines = [self._incomplete_since + REQUEST_TIME] if self._incomplete_since else []
         idle = self.server.config.timeout_s * SECOND
         if idle:
-            # a subscriber may be silent for ever
+            # Subscribers are exempt from the idle timeout.
             last = now if self.channels or self.patterns or self._waiting else self.last_request_at
             deadlines.append(last + idle)
         self._timer = None
         if not deadlines or self._connection is None:
             return
         if min(deadlines) <= now:
-            log.info("closing client %d, %s:%d: it was silent for too long", self.id, *self.address)
+            log.info("closing client %d, %s:%d: it timed out", self.id, *self.address)
             self.kill()
         else:
             self._timer = self.server.env.call_at(min(deadlines), self._check_timeouts)
@@ -366,7 +366,7 @@ Dispatch = Callable[[Client, list[bytes]], CommandResult]
 
 
 class SentinelServer:
-    """The connections, and everything that their commands reach."""
+    """All client connections, and the state that their commands use."""
 
     def __init__(
         self,
@@ -377,7 +377,11 @@ class SentinelServer:
         process: ServerProcess,
         dispatch: Dispatch,
     ) -> None:
-        """``channels`` is where the monitor's events are published. Raises ConfigError if the rules of a user are wrong."""
+        """Create the server. The monitor's events must be published on ``channels``.
+
+        Raises:
+            ConfigError: The rules of a user are invalid.
+        """
         self.env = env
         self.config = config
         self.monitor = monitor
@@ -390,24 +394,24 @@ class SentinelServer:
         self._watchdog = Watchdog(env, lambda: filter(None, [client.failure() for client in self.connected.values()]))
         self.started = env.now()
         self.connected: dict[int, Client] = {}
-        """By id, the oldest first."""
+        """The clients by id, oldest first."""
         self._last_id = 0
         self._paused_until = 0
         self._pause: Timer | None = None
 
     def accept(self) -> Client:
-        """The handler of a new connection."""
+        """Return the handler for a new connection. ``Environment.listen`` takes this method."""
         return Client(self)
 
     def close(self) -> None:
-        """Hang up on everybody."""
+        """Close all connections."""
         for client in list(self.connected.values()):
             client.close()
 
-    # ---- for connections
+    # ---- Registration
 
     def admit(self, client: Client) -> str:
-        """Count a new connection in; the error for the client if it has to go."""
+        """Register a new connection. Return the error if it is rejected, or an empty string."""
         config = self.config
         self.stats.connections += 1
         if len(self.connected) >= config.max_clients:
@@ -416,8 +420,10 @@ class SentinelServer:
         if config.protected_mode and self.users.open and client.address[0] not in ("127.0.0.1", "::1"):
             self.stats.rejected += 1
             return (
-                "DENIED This sentinel runs in protected mode and has no password, so it takes connections from its own machine only. "
-                "Set a password (requirepass, or a rule for the user default), or protected-mode no, in its configuration file."
+                "DENIED This sentinel runs in protected mode and has no password, so it accepts only local "
+                "connections. "
+                "Set a password (requirepass or an ACL rule for the default user) or protected-mode no in its "
+                "configuration file."
             )
         self._last_id += 1
         client.id = self._last_id
@@ -434,7 +440,7 @@ class SentinelServer:
         return self._pause is not None
 
     def pause(self, milliseconds: int) -> None:
-        """Run no commands for so long; a pause that ends later stays."""
+        """Suspend all commands for ``milliseconds``. A pause that ends later stays in effect."""
         until = max(self._paused_until, self.env.now() + milliseconds * MILLISECOND)
         if self._pause is not None:
             self._pause.cancel()
@@ -449,10 +455,10 @@ class SentinelServer:
         for client in list(self.connected.values()):
             self.env.call_soon(client.process_requests)
 
-    # ---- users
+    # ---- Users
 
     def users_changed(self) -> None:
-        """Hang up on clients whose user is gone, or may no longer hear what they subscribed to."""
+        """Close the clients whose user was deleted or may no longer use their subscriptions."""
         for client in list(self.connected.values()):
             user = self.users.by_name.get(client.username)
             if user is None or not user.may_subscribe(list(client.channels), list(client.patterns)):

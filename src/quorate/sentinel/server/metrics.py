@@ -1,4 +1,4 @@
-"""What a sentinel shows to Prometheus under ``/metrics``: each master as this sentinel sees it, its events, its clients, its state on disk, and its process."""
+"""The Prometheus metrics at ``/metrics``: masters, events, clients, state writes and the process."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Protocol
@@ -16,7 +16,7 @@ _Sample = tuple[dict[str, str], float]
 
 
 class WriteStats(Protocol):
-    """How often the state was written, and how long that took."""
+    """The number, failures and total duration of state writes."""
 
     writes: int
     failures: int
@@ -24,12 +24,12 @@ class WriteStats(Protocol):
 
 
 class Metrics:
-    """A router for PATH."""
+    """The HTTP handler for ``PATH``. It is also a prometheus_client collector."""
 
     def __init__(
         self, server: SentinelServer, writes: WriteStats, events: Mapping[str, int], usage: Callable[[], ProcessUsage]
     ) -> None:
-        """``events``: how often each was published."""
+        """Create the handler. ``events`` holds the number of times that each event was published."""
         self._server = server
         self._writes = writes
         self._events = events
@@ -53,11 +53,11 @@ class Metrics:
             ({"master": master.name, "address": f"{master.current.host}:{master.current.port}"}, 1.0)
             for master in masters
         ]
-        yield _family("master_address", "Where the master is", "gauge", addresses)
+        yield _family("master_address", "The current address of the master", "gauge", addresses)
         yield each(
-            "s_down", "1 if this sentinel takes it for down", (bool(master.flags & S_DOWN) for master in masters)
+            "s_down", "1 if the master is subjectively down", (bool(master.flags & S_DOWN) for master in masters)
         )
-        yield each("o_down", "1 if a quorum takes it for down", (bool(master.flags & O_DOWN) for master in masters))
+        yield each("o_down", "1 if the master is objectively down", (bool(master.flags & O_DOWN) for master in masters))
         yield each("replicas", "Replicas known", (len(master.replicas) for master in masters))
         yield each("replicas_usable", "Replicas that are not down", map(_usable_replicas, masters))
         yield each("sentinels", "Sentinels known, this one included", (len(master.sentinels) + 1 for master in masters))
@@ -66,19 +66,17 @@ class Metrics:
         )
         yield each("config_epoch", "Epoch of the election that chose this master", (m.config_epoch for m in masters))
         yield _one("current_epoch", "The highest epoch seen", "gauge", self._server.config.current_epoch)
-        yield _one(
-            "tilt", "1 while it takes no decisions, for its clock jumped", "gauge", self._server.monitor.tilt.active
-        )
+        yield _one("tilt", "1 in TILT mode, after a pause or clock jump", "gauge", self._server.monitor.tilt.active)
         events = [({"event": name}, float(count)) for name, count in self._events.items()]
         yield _family("events", "Events published", "counter", events)
         yield internal_errors.metric()
         stats = self._server.stats
         yield _one("server", "Clients connected", "gauge", len(self._server.connected))
         yield _one("connections", "Connections accepted", "counter", stats.connections)
-        yield _one("commands", "Commands of clients", "counter", stats.commands)
-        yield _one("state_writes", "Times that the configuration file was written", "counter", self._writes.writes)
-        yield _one("state_write_failures", "Times that it could not be", "counter", self._writes.failures)
-        yield _one("state_write_seconds", "Time that writing took", "counter", self._writes.seconds)
+        yield _one("commands", "Commands processed", "counter", stats.commands)
+        yield _one("state_writes", "Writes of the configuration file", "counter", self._writes.writes)
+        yield _one("state_write_failures", "Failed writes of the file", "counter", self._writes.failures)
+        yield _one("state_write_seconds", "Time spent writing the file", "counter", self._writes.seconds)
 
 
 def _usable_replicas(master: Master) -> int:

@@ -1,8 +1,4 @@
-"""All clients of one sentinel, and what their commands work on.
-
-``accept`` is what ``Environment.listen`` gets: it makes the handler of one connection. ``node.sentinel`` derives from ``ServerProcess`` what the commands
-need of the process around them; as it is here it has nothing, which is enough for a simulation.
-"""
+"""The interface from commands to the surrounding process, and the counters for INFO."""
 
 from collections.abc import Callable
 
@@ -13,39 +9,42 @@ SECOND = 1000 * MILLISECOND
 
 
 class ServerProcess:
-    """The process around a sentinel, as far as commands have to do with it."""
+    """The process services that commands need.
+
+    ``node.sentinel`` subclasses it. The defaults do nothing, which is enough for the simulation.
+    """
 
     run_id = "0" * 40
-    """40 hexadecimal digits, new at each start."""
+    """The run id (40 hex digits), which is new at each start."""
     pid = 0
     executable = ""
     config_file = ""
     system = ""
-    """Operating system and architecture."""
+    """The operating system and architecture."""
     scripts: ScriptQueue | None = None
 
     def cpu_seconds(self) -> tuple[float, float, float, float]:
-        """Used so far: system and user time of the process, and of its ended children."""
+        """Return the system and user time of the process, and then those of its terminated children."""
         return 0.0, 0.0, 0.0, 0.0
 
     def secret(self, size: int) -> bytes:
-        """So many bytes that nobody can guess, for ACL GENPASS."""
+        """Return ``size`` cryptographically random bytes, for ACL GENPASS."""
         return bytes(size)
 
     def shut_down(self) -> None:
-        """SHUTDOWN came."""
+        """Stop the process, for SHUTDOWN."""
 
     def read_acl_file(self) -> str:
-        """Raises OSError."""
+        """Return the text of the ACL file. Raise OSError if it cannot be read."""
         raise OSError("there is no ACL file")
 
     def write_acl_file(self, text: str, done: Callable[[str], None]) -> None:
-        """``done("")`` once it is durable, else ``done(why not)``."""
+        """Write the ACL file. Call ``done`` with an empty string once it is durable, or with the error."""
         done("there is no ACL file")
 
 
 class ServerStats:
-    """What INFO counts."""
+    """The counters of INFO's Stats section."""
 
     __slots__ = (
         "commands",
@@ -65,18 +64,18 @@ class ServerStats:
         self.rejected = 0
         self.commands = 0
         self.errors = 0
-        """Error replies."""
+        """The number of error replies."""
         self.reads = 0
         self.writes = 0
         self.input = 0
         self.output = 0
-        """Bytes."""
+        """The number of bytes sent. ``input`` is the number of bytes received."""
         self.since = now, 0, 0, 0
-        """When rates were taken last, and the commands, input and output up to then."""
+        """The time of the last rate sample, and the values of ``commands``, ``input`` and ``output`` at that time."""
         self.rates = 0.0, 0.0, 0.0
 
     def current_rates(self, now: int) -> tuple[float, float, float]:
-        """Commands, and bytes in and out, for each second since this was asked last (a second ago or more)."""
+        """Return the commands, input bytes and output bytes per second. A new sample needs at least one second."""
         then, *before = self.since
         if now - then >= SECOND:
             counts = self.commands, self.input, self.output

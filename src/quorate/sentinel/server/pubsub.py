@@ -1,7 +1,7 @@
-"""Who hears the events: channels, patterns, and the clients that subscribed to them.
+"""Pub/Sub: the subscriptions of clients to channels and patterns.
 
-Every event of a sentinel is a message on the channel of its name (``+sdown``, ``+switch-master``). A client that subscribed to the channel and to
-patterns that match it gets the message once for each. Each message is encoded once for all subscribers of a protocol.
+Every event is a message on the channel of its name (``+sdown``, ``+switch-master``). A client receives it once for the
+channel, and once for each matching pattern. A message is encoded once for all subscribers of a protocol version.
 """
 
 from typing import Protocol
@@ -14,10 +14,10 @@ class Subscriber(Protocol):
     """A client's connection."""
 
     protocol: int
-    """2 or 3."""
+    """The RESP version: 2 or 3."""
 
     def deliver(self, data: bytes) -> None:
-        """Send a message, already encoded."""
+        """Send an encoded message."""
 
 
 class Channels:
@@ -59,7 +59,7 @@ class Channels:
                 del self._patterns[pattern]
 
     def publish(self, channel: str, message: str) -> int:
-        """Deliver to all; how many messages that were."""
+        """Deliver a message to all subscribers. Return the number of deliveries."""
         name = channel.encode("utf-8", "surrogateescape")
         body = message.encode("utf-8", "surrogateescape")
         count = 0
@@ -74,7 +74,7 @@ class Channels:
 
 def _deliver(subscribers: dict[Subscriber, None], message: list[Value]) -> int:
     encoded: dict[int, bytes] = {}
-    recipients = list(subscribers)  # a subscriber that is too slow is dropped while it is told
+    recipients = list(subscribers)  # Copy the list, because a delivery can drop a slow subscriber.
     for subscriber in recipients:
         data = encoded.get(subscriber.protocol)
         if data is None:

@@ -1,4 +1,4 @@
-"""What a command gives back: a value, several, or a promise of one."""
+"""The results of command handlers: one reply, several replies or a deferred reply."""
 
 from collections.abc import Callable
 
@@ -6,7 +6,7 @@ from quorate.sentinel.protocol.resp import ReplyError, Value
 
 
 class DeferredReply:
-    """The answer of a command that has to wait: call it once, with the value."""
+    """The reply of a command that must wait. Call it once, with the value."""
 
     __slots__ = ("_then", "done", "value")
 
@@ -16,14 +16,14 @@ class DeferredReply:
         self._then: Callable[[Value], None] | None = None
 
     def __call__(self, value: Value) -> None:
-        assert not self.done, "a request was answered twice"
+        assert not self.done, "a request got two replies"
         self.done = True
         self.value = value
         if self._then is not None:
             self._then(value)
 
     def outcome(self, error: str) -> None:
-        """The answer is OK, unless there is an error."""
+        """Reply with OK, or with ``error`` if that is not empty."""
         self(error_reply(error) if error else "OK")
 
     def then(self, callback: Callable[[Value], None]) -> None:
@@ -31,20 +31,20 @@ class DeferredReply:
 
 
 class MultipleReplies(list[Value]):
-    """Answers that are sent one after the other, even to a client that wants none (CLIENT REPLY OFF); possibly none."""
+    """Zero or more replies that are sent in order, even after CLIENT REPLY OFF."""
 
 
 CommandResult = Value | DeferredReply | MultipleReplies
 
 
 def error_reply(text: str) -> ReplyError:
-    """An error reply; ``ERR`` is put before a text that has no code of its own (a first word in capitals)."""
+    """Return an error reply. ``ERR`` is prepended unless the text starts with an upper-case error code."""
     code = text.partition(" ")[0]
     return ReplyError(text if code.isalpha() and code.isupper() and len(code) > 1 else "ERR " + text)
 
 
 def subcommand_error(request: list[bytes]) -> ReplyError:
-    """A subcommand got more arguments than it has a use for."""
+    """Return the error for a subcommand with too many arguments."""
     container, subcommand = (word.decode("utf-8", "surrogateescape") for word in request[:2])
     return ReplyError(
         f"ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {container.upper()} HELP."
@@ -56,4 +56,4 @@ INTERNAL_ERROR = ReplyError("ERR internal error, see the sentinel's log")
 NOT_AN_INTEGER = ReplyError("ERR value is not an integer or out of range")
 
 REPLIES_ON, REPLIES_SKIP, REPLIES_OFF = range(3)
-"""CLIENT REPLY: all answers, all but the next one, none."""
+"""The modes of CLIENT REPLY: send all replies, skip the next one, or send none."""

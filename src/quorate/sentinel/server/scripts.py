@@ -1,7 +1,8 @@
-"""The scripts that a sentinel runs for its masters: notification-script and client-reconfig-script.
+"""The queue of notification-script and client-reconfig-script runs (``sentinelRunPendingScripts`` in Redis).
 
-A script is run one time for each event, the oldest first, at most RUNNING_MOST at once. One that ends with status 1 or by a signal is run again later, up to TRIES_MOST times, each pause twice
-as long as the one before; any other failure is final. One that runs too long is killed, which counts as a signal. The figures are the original's. Who starts processes is ``ScriptRunner``.
+Each event runs its script once. Scripts start in order, at most ``RUNNING_MAX`` at a time. A script that exits with
+status 1 or on a signal is retried up to ``TRIES_MAX`` runs in all, and the delay doubles each time. Any other failure
+is final. A script that runs too long is killed, which counts as a signal. The limits are those of Redis Sentinel.
 """
 
 import logging
@@ -13,30 +14,36 @@ from quorate.sentinel.config.debug_parameters import DebugParameters
 
 RUNNING_MAX = 16
 QUEUED_MAX = 256
-"""When more are waiting, the oldest is forgotten."""
+"""The length limit of the queue. Beyond it, the oldest waiting script is dropped."""
 TRIES_MAX = 10
 _RETRY_STATUS = 1
-"""The exit status that asks for another try."""
+"""The exit status that requests a retry."""
 
 
 class ScriptRunner(Protocol):
-    """Starts and ends processes."""
+    """The interface that starts and kills processes."""
 
     def start(self, command: Sequence[str], started: Callable[[int], None], ended: Callable[[int, int], None]) -> None:
-        """``started(process id)``, then ``ended(signal or 0, exit status)``; where the process cannot be started ``ended(0, 2)`` alone. Never at once."""
+        """Start a process. The callbacks are never called synchronously.
+
+        Args:
+            command: The script and its arguments.
+            started: Receives the process id. It is not called if the process cannot be started.
+            ended: Receives the signal (or 0) and the exit status. A failure to start is reported as ``(0, 2)``.
+        """
 
     def kill(self, process_id: int) -> None: ...
 
 
 class ScriptJob:
-    """One run of a script that is due, waits for its next try, or runs."""
+    """One script invocation that is due, running or waiting for a retry."""
 
     __slots__ = ("command", "due_at", "kill_timer", "process_id", "running", "started_at", "tries")
 
     def __init__(self, command: tuple[str, ...], now: int) -> None:
         self.command = command
         self.due_at = now
-        """Nanoseconds, as ``started_at``."""
+        """The earliest start time. It is in nanoseconds, like ``started_at``."""
         self.started_at = 0
         self.running = False
         self.process_id = 0
@@ -45,7 +52,7 @@ class ScriptJob:
 
 
 class ScriptQueue:
-    """The queue. ``publish`` takes its events, as the monitor's."""
+    """Runs scripts with a concurrency limit, a time limit and retries."""
 
     def __init__(
         self,
@@ -54,30 +61,30 @@ class ScriptQueue:
         publish: Callable[[str, str, int], None],
         parameters: DebugParameters,
     ) -> None:
-        """``parameters``: the monitor's, with the time limit and the first pause."""
+        """Create the queue. ``publish`` receives its events, and ``parameters`` has the time limit and retry delay."""
         self._env = env
         self._runner = runner
         self._publish = publish
         self._parameters = parameters
         self.jobs: list[ScriptJob] = []
-        """Those that run or wait, the oldest first."""
+        """The running and waiting jobs, oldest first."""
         self._timer: Timer | None = None
         self._stopped = False
         self.running = 0
 
     def __len__(self) -> int:
-        """Running ones included, as sentinel_scripts_queue_length of INFO has it."""
+        """Return the number of jobs including running ones, as INFO's sentinel_scripts_queue_length does."""
         return len(self.jobs)
 
     def schedule(self, path: str, arguments: Sequence[str]) -> None:
-        """Run the script at ``path`` as soon as may be."""
+        """Run the script at ``path`` as soon as possible."""
         self.jobs.append(ScriptJob((path, *arguments), self._env.now()))
         if len(self.jobs) > QUEUED_MAX:
             self.jobs.remove(next(job for job in self.jobs if not job.running))
         self._run_due()
 
     def pending(self) -> list[dict[str, Any]]:
-        """What SENTINEL PENDING-SCRIPTS shows, the maps in its order."""
+        """Return the maps of SENTINEL PENDING-SCRIPTS, with the fields in Redis Sentinel's order."""
         now = self._env.now()
         found: list[dict[str, Any]] = []
         for job in self.jobs:
@@ -98,14 +105,14 @@ class ScriptQueue:
         return found
 
     def stop(self) -> None:
-        """Start no more. Those that run are left alone, as the original leaves them."""
+        """Start no more scripts. Running scripts continue, as in Redis Sentinel."""
         self._stopped = True
         for timer in (self._timer, *(job.kill_timer for job in self.jobs)):
             if timer is not None:
                 timer.cancel()
 
     def _run_due(self) -> None:
-        """Start what is due, and come back when the next one is."""
+        """Start the jobs that are due, and set the timer for the next one."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -1,4 +1,4 @@
-"""All users of a sentinel, where they come from, and the log of what was refused to them."""
+"""A sentinel's ACL users, their sources (the configuration or an ACL file), and the ACL log."""
 
 from collections import deque
 
@@ -9,7 +9,7 @@ from quorate.sentinel.protocol.resp import Value
 from quorate.sentinel.server.acl import DEFAULT, RuleError, User, merge_selectors, password_hash
 
 ACL_LOG_GROUPING = 60_000 * MILLISECOND
-"""Refusals of the same kind within this time are one entry of the log."""
+"""The time within which equal denials are grouped into one log entry."""
 
 
 class AclLogEntry:
@@ -20,7 +20,7 @@ class AclLogEntry:
     def __init__(self, reason: str, target: str, username: str, client: str, now: int) -> None:
         self.key = reason, target, username
         self.client = client
-        """The client's line of CLIENT LIST."""
+        """The client's line in CLIENT LIST."""
         self.created = now
         self.count = 1
 
@@ -38,13 +38,17 @@ class AclLogEntry:
 
 
 class Users:
-    """By name; there is always one called ``default``, as whom clients begin."""
+    """The users by name. The user ``default`` always exists, and new clients start as that user."""
 
     def __init__(self, config: SentinelConfig) -> None:
-        """Raises ConfigError if a rule of the configuration is wrong. An ACL file is loaded by ``load``, before the first client."""
+        """Create the users of the configuration. Call ``load`` for an ACL file before the first client connects.
+
+        Raises:
+            ConfigError: A rule in the configuration is invalid.
+        """
         self._config = config
         self.acl_log: deque[AclLogEntry] = deque()
-        """The newest first."""
+        """The entries of ACL LOG, newest first."""
         default = User(DEFAULT)
         for rule in ("on", "nopass", "allkeys", "allchannels", "allcommands"):
             default.apply(rule)
@@ -74,21 +78,21 @@ class Users:
 
     @property
     def open(self) -> bool:
-        """Whether clients need not log in."""
+        """True if clients do not have to authenticate."""
         default = self.by_name[DEFAULT]
         return default.enabled and default.no_password
 
     def authenticate(self, name: str, password: bytes) -> User | None:
         user = self.by_name.get(name)
         if user is None:
-            password_hash(password)  # so that an unknown user takes as long as a wrong password
+            password_hash(password)  # An unknown user must take as long as a wrong password.
             return None
         return user if user.accepts(password) else None
 
-    # ---- changes
+    # ---- Changes
 
     def change(self, name: str, rules: list[str]) -> User:
-        """Apply all rules or none; RuleError has the text of the reply."""
+        """Apply all rules or none. Raise RuleError, with the text of the reply, if one is invalid."""
         known = self.by_name.get(name)
         user = self._new(name) if known is None else known.copy()
         for rule in merge_selectors(rules):
@@ -106,17 +110,17 @@ class Users:
         return removed
 
     def _update_config(self) -> None:
-        """So that the configuration file has them when it is written next."""
+        """Copy the users into the configuration for its next save, unless they are in an ACL file."""
         if not self._config.aclfile:
             self._config.users = {user.name: user.rules() for user in self.sorted()}
 
-    # ---- the ACL file
+    # ---- ACL file
 
     def text(self) -> str:
         return "".join(f"{user}\n" for user in self.sorted())
 
     def load(self, text: str) -> str:
-        """Replace all users by those of the file; if one of its lines is wrong, none. Returns what is wrong."""
+        """Replace all users with those of an ACL file. If a line is invalid, change nothing and return the errors."""
         users: dict[str, User] = {}
         errors = ""
         for number, line in enumerate(text.splitlines(), 1):
@@ -138,7 +142,7 @@ class Users:
         self.by_name = {DEFAULT: self.by_name[DEFAULT], **users}
         return ""
 
-    # ---- the log
+    # ---- ACL log
 
     def log_denial(self, reason: str, target: str, username: str, client: str, now: int) -> None:
         entry = AclLogEntry(reason, target, username, client, now)

@@ -1,13 +1,15 @@
-"""Sentinels, the Redis servers that they watch, and clients of those, under faults.
+"""The simulation of sentinels, the Redis servers that they monitor and the clients of those servers, under faults.
 
 ``replication``
-    the stream of a simulated Redis server: offsets, replication ids, backlog, partial and full resynchronisation;
+    The replication stream of a simulated Redis server: offsets, replication ids and the backlog.
 ``redis``
-    the server: the commands that sentinels and clients send, in RESP over the virtual network;
+    The simulated server, which speaks RESP to sentinels, replicas and clients over the virtual network.
 ``client``
-    writers that ask the sentinels for the master, and remember what WAIT promised them;
+    Writers that look up the master at a sentinel, and record which writes WAIT acknowledged.
 ``world``
-    the processes: production sentinels with a state file on a virtual disk, servers that keep their data or do not;
+    The processes: production sentinels with a state file on a virtual disk, and servers with or without persistence.
+``dns``, ``byzantine``
+    The simulated name service, and the invalid messages of a faulty sentinel.
 ``invariants``, ``faults``, ``options``, ``run``
-    what is promised, what goes wrong, what a seed draws, and how a run goes.
+    The safety checks, the injected faults, the options that a seed determines, and the phases of a run.
 """

@@ -1,7 +1,8 @@
-"""The lies of a sentinel (see ``simulation.engine.byzantine``): hellos, requests for votes, and answers, with its own run id and over its own links.
+"""The invalid messages of a faulty sentinel (see ``simulation.engine.byzantine``): hellos, vote requests and votes.
 
-Their epochs are absurd, negative, long past, or far ahead. An epoch that is only far ahead is believed, and the sentinels go on from it.
-The liar never announces a configuration with a plausible new epoch: every sentinel must obey that.
+They carry the sentinel's own run id, and use its own links. Their epochs are absurd, negative, long past or far ahead.
+An epoch that is only far ahead is accepted, and the sentinels continue from it. The faulty sentinel never announces a
+configuration with a plausible new epoch, because every sentinel must adopt such a configuration.
 """
 
 from typing import Final
@@ -13,14 +14,14 @@ from quorate.simulation.engine.byzantine import ABSURD_64
 from quorate.simulation.engine.scheduler import RandomStream
 
 _JUMP: Final = 1 << 32
-"""Elections that the liar pretends to know of, at most."""
+"""The largest number of epochs by which the faulty sentinel claims to be ahead."""
 _INVALID: Final = (*ABSURD_64, 1 << 64, -1)
 _UNUSED_ADDRESS: Final = "10.0.1.98,6379"
 """No server has this address."""
 
 
 def send_invalid(stream: RandomStream, monitor: Monitor, master: Master) -> None:
-    """Send one lie to another sentinel, whether or not the master is down."""
+    """Send one invalid message to another sentinel, whether or not the master is down."""
     if not master.sentinels:
         return
     link = stream.choice(list(master.sentinels.values())).link
@@ -37,5 +38,5 @@ def send_invalid(stream: RandomStream, monitor: Monitor, master: Master) -> None
 
 
 def corrupt_vote(stream: RandomStream, my_id: str, leader: str, epoch: int) -> tuple[str, int]:
-    """What the liar answers in place of its vote."""
+    """Return the vote that the faulty sentinel reports instead of its real one."""
     return (stream.choice((leader, my_id)), stream.choice(ABSURD_64)) if stream.chance(0.5) else (leader, epoch)

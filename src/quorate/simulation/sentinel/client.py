@@ -1,7 +1,8 @@
-"""A writer: asks a sentinel for the master, writes there, and asks again when anything goes wrong, as every client library does.
-A resident knows one server only, and writes there whenever that takes it: so an old master that comes back has a client at once.
+"""Simulated writers. Like client libraries, they look up the master at a sentinel, and look again after any error.
 
-Each write has a key of its own, so that the judge sees at the end which of them are left.
+A pinned writer (the ``residents`` option) writes to one server whenever that server accepts writes. An old master that
+comes back therefore has a client at once. Each write has a unique key, so that the final check can tell which were
+lost.
 """
 
 from collections.abc import Callable
@@ -20,7 +21,7 @@ _CONNECT_MS: Final = 1000
 
 
 class RedisCall(RedisHandler):
-    """A connection on which requests are sent at once; ``done`` is told their replies, or None if it broke or took longer than ``limit``."""
+    """A connection that pipelines requests. ``done`` receives their replies, or None on an error or after ``limit``."""
 
     def __init__(self, env: SimulatedEnvironment, address: tuple[str, int], limit: int) -> None:
         super().__init__()
@@ -86,8 +87,13 @@ class WriterWorld(Protocol):
 
 
 class Writer:
-    """``promised``: the keys of writes that so many replicas had, as WAIT said, but for those within ``strict``'s limits; ``acknowledged``: of all that the master answered with OK.
-    ``pinned_server``: the server of a resident, else 0."""
+    """A client that writes unique keys.
+
+    Attributes:
+        promised: The keys that WAIT acknowledged, except those outside the guarantee of strict mode.
+        acknowledged: The keys for which the master replied OK.
+        pinned_server: The only server that this writer uses, or 0.
+    """
 
     def __init__(self, world: WriterWorld, env: SimulatedEnvironment, number: int, pinned_server: int = 0) -> None:
         self.pinned_server = pinned_server
@@ -105,7 +111,7 @@ class Writer:
         self._later(self._next)
 
     def stop(self) -> None:
-        """No more writes; the one under way may still be answered."""
+        """Stop writing. The pending write may still complete."""
         self._stopped = True
 
     def _later(self, call: Callable[[], None]) -> None:
@@ -165,5 +171,5 @@ class Writer:
 
 
 def _text(value: Value) -> str:
-    assert isinstance(value, bytes), f"{value!r} is no part of an address"
+    assert isinstance(value, bytes), f"{value!r} is not a host or port"
     return value.decode()

@@ -6,18 +6,18 @@ from quorate.common.environment import Environment
 
 
 class Dns:
-    """``records``: IP addresses by host name. ``delay``: nanoseconds that a look-up takes."""
+    """A DNS server with ``records`` (IP addresses by host name) and a ``delay`` per lookup in nanoseconds."""
 
     def __init__(self, records: dict[str, list[str]], delay: int) -> None:
         self.records = records
         self.behave(delay, False)
 
     def behave(self, delay: int, failing: bool) -> None:
-        """Look-ups from now on take ``delay``. If ``failing``, they end without an answer, as after a timeout."""
+        """Set the delay of later lookups. If ``failing`` is set, they end without a result, as after a timeout."""
         self._delay = delay
         self._failing = failing
 
     def resolve(self, env: Environment, host: str, done: Callable[[list[str] | None], None]) -> None:
-        """A ``sentinel.monitor.monitor.Resolver`` for the process of ``env``."""
+        """Implement ``sentinel.monitor.resolver.Lookup`` for the process of ``env``."""
         found = None if self._failing else list(self.records.get(host, ()))
         env.call_at(env.now() + self._delay, lambda: done(found))

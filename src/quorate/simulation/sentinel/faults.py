@@ -1,5 +1,8 @@
-"""What goes wrong only where Redis is watched: operators who ask for failovers or mislead servers, replicas that lag behind, masters that are cut off while
-clients still write to them, and strangers who talk to sentinels."""
+"""The faults that are specific to Sentinel.
+
+They include manual failovers, manual REPLICAOF commands, lagging replicas, isolated masters that clients still reach,
+DNS failures, and messages from unrelated senders.
+"""
 
 from typing import Any
 
@@ -21,7 +24,7 @@ class Nemesis(nemesis.Nemesis):
         self._world = world
 
     def _send(self, sid: int, *words: str | int) -> None:
-        """Somebody sends a command, and does not care for the answer."""
+        """Send a command as an operator, and ignore the reply."""
         world = self._world
         call = RedisCall(world.operator, world.address(sid), SECOND)
         call.request([command(*words)], lambda replies: call.close())
@@ -33,7 +36,7 @@ class Nemesis(nemesis.Nemesis):
         return [stream.choice(self._world.sentinels)]
 
     def _switchover(self, sentinel: int) -> None:
-        """Not before it has heard of the others: until then it is a majority by itself, as the original is."""
+        """Send SENTINEL FAILOVER once the sentinel knows the others. Until then it is a majority alone, as in Redis."""
         monitor = self._world.monitor(sentinel)
         if monitor is not None and len(monitor.masters[MASTER].sentinels) >= len(self._world.sentinels) - 1:
             self._send(sentinel, "SENTINEL", "FAILOVER", MASTER)
@@ -43,7 +46,9 @@ class Nemesis(nemesis.Nemesis):
         return [self._world.leader(), self._replica(stream), duration, down, int(stream.chance(0.4))]
 
     def _lagging(self, master: int, replica: int, duration: int, down: int, alone: int) -> None:
-        """The replica lacks the latest writes when the master dies; if it is ``alone``, all others that have them die as well."""
+        """Crash the master while the replica lags. With ``alone``, also crash all other servers that have the
+        writes.
+        """
         world = self._world
         self._cut(world.machines[master], world.machines[replica], duration)
         for sid in world.servers if alone else (master,):
@@ -58,7 +63,7 @@ class Nemesis(nemesis.Nemesis):
         ]
 
     def _isolated(self, master: int, duration: int, resets: int) -> None:
-        """No sentinel and no replica reaches it, but clients do."""
+        """Partition the master from all sentinels and replicas, but not from clients."""
         self._partition([master], [sid for sid in self._world.member_ids if sid != master], 1, duration, resets)
 
     def _draw_reunion(self, stream: RandomStream) -> list[int]:
@@ -68,7 +73,7 @@ class Nemesis(nemesis.Nemesis):
         return [world.leader(), self._replica(stream), apart, together]
 
     def _reunion(self, master: int, replica: int, apart: int, together: int) -> None:
-        """The replica is away for a while. It comes back to its master when the two are cut off from all others."""
+        """Crash the replica. When it restarts, partition it and its master from all others."""
         others = [sid for sid in self._world.member_ids if sid not in (master, replica)]
         self._crash(replica, apart)
         self._world.scheduler.after(apart, self._replay, [0, "partition", [master, replica], others, 1, together, 0])
@@ -81,7 +86,10 @@ class Nemesis(nemesis.Nemesis):
         return [world.leader(), planned, stream.choice(_STEPS), company, delay, duration]
 
     def _ambush(self, master: int, planned: int, step: str, company: list[int], delay: int, duration: int) -> None:
-        """A failover begins, at the sentinel ``planned`` or by a short cut of the master. After ``step`` its leader is cut off, with some servers."""
+        """Start a failover, and partition its leader and the servers in ``company`` after the event ``step``.
+
+        The failover is requested at the sentinel ``planned``, or caused by briefly isolating the master if that is 0.
+        """
         world = self._world
 
         def cut_off(leader: int) -> None:
@@ -99,7 +107,9 @@ class Nemesis(nemesis.Nemesis):
         return [self._replica(stream), stream.choice((0, *self._world.servers))]
 
     def _misled(self, replica: int, master: int) -> None:
-        """An operator makes a replica a master, or a replica of whatever server; not before the sentinels know it, or it would be nobody's."""
+        """Promote a replica by hand, or point it at any server. The sentinels must know it first, or it would be
+        lost.
+        """
         monitors = [self._world.monitor(sid) for sid in self._world.sentinels]
         name = f"{address_of(replica)}:{redis.PORT}"
         if master != replica and all(monitor and name in monitor.masters[MASTER].replicas for monitor in monitors):
@@ -116,7 +126,7 @@ class Nemesis(nemesis.Nemesis):
         ]
 
     def _resolver(self, delay: int, failing: int, duration: int) -> None:
-        """Name look-ups take ``delay``, and then fail or succeed."""
+        """Make DNS lookups take ``delay``, and then fail or succeed."""
         world = self._world
         world.dns.behave(delay, bool(failing))
         world.scheduler.after(duration, world.dns.behave, world.options["delay"], False)
@@ -136,7 +146,9 @@ class Nemesis(nemesis.Nemesis):
         return [stream.choice(self._world.member_ids), stream.between(0, 4), stream.choice(self._world.sentinels)]
 
     def _stranger(self, sid: int, kind: int, pretended: int) -> None:
-        """Somebody who is no sentinel of this master says something to a server, or to a sentinel, in their language."""
+        """Send a Sentinel protocol message to a server or sentinel, from a client that is not a sentinel of this
+        master.
+        """
         world = self._world
         master, epoch = address_of(world.leader()), max(world.invariants.addresses)
         id_ = next(id_ for id_, of in world.ids.items() if of == pretended)

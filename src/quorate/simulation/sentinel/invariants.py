@@ -1,5 +1,8 @@
-"""What is promised of sentinels, judged at the moment it happens: one leader and one address for each epoch, one vote of each sentinel in it, and that nothing
-a sentinel has told others is forgotten, by a crash or otherwise."""
+"""The safety invariants of Sentinel, checked as events happen.
+
+Each epoch has at most one leader, one master address and one vote per sentinel. A sentinel never forgets an epoch that
+it has announced, even after a crash.
+"""
 
 from typing import Protocol
 
@@ -10,14 +13,14 @@ from quorate.simulation.engine.byzantine import ABSURD_64
 
 
 class AnnouncedEpochs:
-    """The highest that one sentinel has told anybody."""
+    """The highest epochs that one sentinel has announced."""
 
     __slots__ = ("config", "current", "unsaved", "vote")
 
     def __init__(self) -> None:
         self.current = self.config = self.vote = 0
         self.unsaved = False
-        """Its disk has failed. It goes on saying where the master is, and gives no more votes."""
+        """True if its disk has failed. It keeps announcing the master, but no longer votes."""
 
 
 class CheckedSentinels(Protocol):
@@ -39,12 +42,16 @@ class SentinelInvariants:
     def __init__(self, world: CheckedSentinels) -> None:
         self.announced: dict[int, AnnouncedEpochs] = {sid: AnnouncedEpochs() for sid in world.sentinels}
         self.addresses: dict[int, tuple[str, int]] = {}
-        """Of the master, by the epoch of the configuration."""
+        """The master's address by config epoch."""
         self.known_replicas: set[str] = set()
-        """Replicas that a sentinel has known. One that connected after the master's last INFO is known to nobody when that dies, and then follows the old master, as with the original."""
+        """The replicas that any sentinel has known.
+
+        A replica that connects after the master's last INFO stays unknown if the master dies. It then keeps following
+        the old master, as with Redis Sentinel.
+        """
         self._epochs: dict[Monitor, tuple[int, int]] = {}
         self._held: dict[int, int] = {}
-        """The epoch of each sentinel's configuration."""
+        """The config epoch of each sentinel."""
         self._leaders: dict[int, int] = {}
         self._votes: dict[tuple[int, int], str] = {}
         self._world = world
@@ -58,16 +65,16 @@ class SentinelInvariants:
         ):
             if promised > kept:
                 self._world.report_violation(
-                    f"durability: sentinel {sid} told of {what} {promised}, but starts with {kept}"
+                    f"durability: sentinel {sid} announced {what} {promised}, but restarts with {kept}"
                 )
         announced.unsaved = False
-        # a leader that died before it saved or announced its failover has taken that configuration with it
+        # A configuration is lost if its leader died before it saved or announced the failover.
         self._held[sid] = master.config_epoch
         newest = max(self._held.values())
         self.addresses = {epoch: address for epoch, address in self.addresses.items() if epoch <= newest}
 
     def stepped(self, sid: int, monitor: Monitor) -> None:
-        """After each event: the configuration that it would tell a client now."""
+        """Check the configuration that the sentinel would report to a client. This runs after each event."""
         master = monitor.masters.get(self._world.master_name)
         if master is not None:
             epochs, before = (monitor.config.current_epoch, master.config_epoch), self._epochs.get(monitor, (0, 0))
@@ -75,7 +82,7 @@ class SentinelInvariants:
                 self._world.report_violation(f"epochs: sentinel {sid} goes back from {before} to {epochs}")
             highest = max(*epochs, master.leader_epoch)
             if highest >= ABSURD_64[0]:
-                self._world.report_violation(f"lies: sentinel {sid} believes in epoch {highest}")
+                self._world.report_violation(f"lies: sentinel {sid} accepted the invalid epoch {highest}")
             self._epochs[monitor] = epochs
             self._held[sid] = master.config_epoch
             self.known_replicas.update(self._world.replicas_of(master))
@@ -95,7 +102,7 @@ class SentinelInvariants:
             self._world.report_violation(f"election: epoch {epoch} has two leaders, sentinels {before} and {sid}")
 
     def voted(self, sid: int, vote: str, epoch: int) -> None:
-        """It tells another for whom it voted."""
+        """Check a vote that the sentinel reports to another."""
         if vote not in ("", "*", "?"):
             before = self._votes.setdefault((sid, epoch), vote)
             if before != vote:
@@ -105,14 +112,14 @@ class SentinelInvariants:
             self.announced[sid].vote = max(self.announced[sid].vote, epoch)
 
     def hello(self, payload: bytes, source: str) -> None:
-        """A server was asked to pass it on; by a stranger, if it comes from another machine."""
+        """Check a hello that was published on a server. Hellos from other machines than the sentinel's are ignored."""
         words = payload.decode().split(",")
         sid = self._world.ids.get(words[2]) if len(words) == 8 else None
         if sid is not None and source == self._world.address(sid)[0]:
             announced = self.announced[sid]
             config = int(words[7])
             if not announced.unsaved:
-                # it may have been on its way for longer than a later one
+                # Hellos can arrive out of order.
                 announced.current, announced.config = (
                     max(announced.current, int(words[3])),
                     max(announced.config, config),

@@ -1,4 +1,4 @@
-"""What one run is like, drawn from its seed: sentinels, servers, their timing, the writers, and which faults there are. Times are nanoseconds."""
+"""The options of a run, drawn from its seed: sentinels, servers, timing, writers and faults. Times are nanoseconds."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -19,7 +19,7 @@ FAULTS: Final = (
     "resolver",
 )
 CALM: Final = ["switchover"]
-"""Where nothing else happens, not one write may be lost, with or without WAIT."""
+"""The faults of a calm run, in which no write may be lost, with or without WAIT."""
 
 
 def draw(seed: int) -> dict[str, Any]:

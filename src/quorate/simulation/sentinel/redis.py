@@ -1,6 +1,7 @@
-"""A simulated Redis server: what sentinels, replicas and writers ask of one, answered as Redis 7.0 does, over the virtual network.
+"""A simulated Redis 7.0 server with the commands that sentinels, replicas and writers use.
 
-What it was told by CONFIG REWRITE survives the process, and so do the data if it keeps them (appendfsync always); its replication id and offset never do.
+The role that CONFIG REWRITE saved survives a restart. So does the data, if the server is persistent (appendfsync
+always). The replication id and offset never do.
 """
 
 import json
@@ -24,7 +25,7 @@ _WHILE_LOADING: Final = frozenset((b"INFO", b"CLIENT", b"SUBSCRIBE", b"CONFIG", 
 
 
 class RedisDisk:
-    """What survives the process."""
+    """The state that survives a restart."""
 
     def __init__(self, master: tuple[str, int] | None) -> None:
         self.master = master
@@ -39,16 +40,16 @@ class RedisConnection(RedisHandler):
         self.channels: dict[bytes, None] = {}
         self.replica_port = 0
         self.online = False
-        """A replica that gets the stream."""
+        """True for a replica that receives the replication stream."""
         self.acknowledged = 0
         self.last_request_at = server.env.now()
         self.written = 0
-        """The stream's offset after its last write."""
+        """The replication offset after this connection's last write."""
         self.blocked: Callable[[], None] | None = None
-        """Looks whether a WAIT can be answered, which holds up what came behind it."""
+        """The callback that checks whether a pending WAIT can complete. Later requests wait until then."""
         self.transaction: list[list[bytes]] | None = None
         self.refused = False
-        """A command of the transaction was not even queued."""
+        """True if a command of the transaction was rejected instead of queued."""
         self._pending: deque[list[bytes]] = deque()
         self._server = server
         self._requests = RequestParser()
@@ -85,7 +86,10 @@ class RedisConnection(RedisHandler):
 
 
 class MasterLink(RedisHandler):
-    """A replica's connection to its master. ``up`` once the stream flows; ``takeover``: the master is asked to become one first (FAILOVER)."""
+    """A replica's connection to its master.
+
+    ``up`` is True once the replication stream flows. With ``takeover``, PSYNC FAILOVER promotes the peer first.
+    """
 
     def __init__(self, server: "RedisServer", takeover: bool) -> None:
         super().__init__()
@@ -94,7 +98,7 @@ class MasterLink(RedisHandler):
         self._takeover = takeover
         self._buffer = b""
         self._snapshot = ("", 0)
-        """Id and offset of the one that is awaited."""
+        """The replication id and offset of the expected snapshot."""
         self._stream = RequestParser()
         self._last_data_at = server.env.now()
         assert server.master is not None
@@ -111,7 +115,7 @@ class MasterLink(RedisHandler):
         self.write(command("REPLCONF", "listening-port", self._server.port) + command("PSYNC", *known, *takeover))
 
     def tick(self) -> None:
-        """Every second."""
+        """Check the timeout and acknowledge the offset. This runs every second."""
         if self._server.env.now() - self._last_data_at > self._server.options["link_timeout"] + SECOND:
             self.closed("timed out")
         elif self.up:
@@ -171,7 +175,7 @@ class MasterLink(RedisHandler):
 
 
 class RedisServer:
-    """``published`` is told of every hello, and from where it came. ``options`` are those of the run."""
+    """One Redis process. ``published`` receives every hello and its source. ``options`` are those of the run."""
 
     def __init__(
         self,
@@ -187,15 +191,15 @@ class RedisServer:
         self.options = options
         self.backlog = ReplicationBacklog(env.random, options["backlog"])
         self.resumable = False
-        """Whether its history is that of some master, so that it can go on from there."""
+        """True if the server has some master's history, so that it can try a partial resync."""
         self.master = disk.master
         self.link: MasterLink | None = None
         self.sessions: dict[RedisConnection, None] = {}
         self.version = "7.0.15"
         self.denied: set[bytes] = set()
-        """Commands that the access list forbids, such as ``CONFIG`` or ``CLIENT|PAUSE``."""
+        """The commands that the ACL denies, such as ``CONFIG`` or ``CLIENT|PAUSE``."""
         self.rewrite_error = ""
-        """The answer to CONFIG REWRITE, if that fails."""
+        """The error that CONFIG REWRITE returns, if it is set."""
         self.priority = priority
         self._published = published
         self._run_id = self.backlog.id[::-1]
@@ -203,7 +207,7 @@ class RedisServer:
         self._link_down_at = 0
         self._paused_until = 0
         self._target: tuple[str, int] | None = None
-        """Of a FAILOVER that is under way."""
+        """The target of a FAILOVER command in progress."""
         self._taking_over = False
         self._beats = 0
         if not options["keeps_data"]:
@@ -214,7 +218,7 @@ class RedisServer:
         self._tick()
 
     def _tick(self) -> None:
-        """Every second."""
+        """Run the periodic tasks. This runs every second."""
         now = self.env.now()
         self._beats += 1
         if self._paused_until and now >= self._paused_until and not self._taking_over:
@@ -231,7 +235,7 @@ class RedisServer:
                 session.close()
         self.env.call_at(now + SECOND, self._tick)
 
-    # ---- what a link to the master tells
+    # ---- Events of the master link
 
     def link_lost(self, link: MasterLink) -> None:
         if link.was_up:
@@ -250,14 +254,14 @@ class RedisServer:
             session.close()
 
     def takeover_over(self, accepted: bool) -> None:
-        """The target of a FAILOVER has answered, or is given up."""
+        """Finish a FAILOVER command, whose target has replied or was given up."""
         if self._taking_over:
             self._taking_over = False
             if not accepted:
                 self._become_master()
             self._resume()
 
-    # ---- roles
+    # ---- Roles
 
     def _become_master(self) -> None:
         if self.master is not None:
@@ -269,7 +273,7 @@ class RedisServer:
         if self.master == (host, port):
             return
         if self.master is None:
-            self.resumable = True  # its own history is where it goes on
+            self.resumable = True  # A partial resync can continue from its own history.
         for session in [session for session in self.sessions if session.blocked is not None]:
             session.send(ReplyError("UNBLOCKED force unblock from blocking operation, instance state changed"))
             session.close()
@@ -282,7 +286,7 @@ class RedisServer:
         if master is not None:
             self.link = MasterLink(self, self._taking_over)
 
-    # ---- the data and the stream
+    # ---- Data and replication
 
     def _apply(self, request: list[bytes]) -> None:
         if request[0] == b"SET":
@@ -306,10 +310,10 @@ class RedisServer:
     def _acknowledged(self, offset: int) -> int:
         return sum(session.online and session.acknowledged >= offset for session in self.sessions)
 
-    # ---- commands
+    # ---- Commands
 
     def is_paused_for(self, session: RedisConnection, request: list[bytes]) -> bool:
-        """Whether writes are paused, and this is one."""
+        """Return whether the request is a write while writes are paused."""
         requests = session.transaction if request[0].upper() == b"EXEC" and session.transaction else [request]
         return self._paused_until > 0 and any(other[0].upper() in _WRITES for other in requests)
 
@@ -407,7 +411,7 @@ class RedisServer:
         return "OK"
 
     def _resume(self) -> None:
-        """Writes go on; there is no FAILOVER any more."""
+        """Resume writes, and end any FAILOVER command."""
         self._target = None
         self._paused_until = 0
         for session in self.sessions:
@@ -479,7 +483,7 @@ class RedisServer:
         return session.connection is not None and (session.connection.peer[0], session.replica_port) == target
 
     def _hand_over(self) -> None:
-        """Once the target has everything."""
+        """Become a replica of the FAILOVER target once it has caught up."""
         target, offset = self._target, self.backlog.offset
         if target is None or self._taking_over:
             return
@@ -487,7 +491,7 @@ class RedisServer:
             self._taking_over = True
             self._become_replica(*target)
 
-    # ---- what it tells of itself
+    # ---- ROLE and INFO
 
     def _on_role(self, session: RedisConnection) -> Value:
         if self.master is None:

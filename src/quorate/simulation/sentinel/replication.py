@@ -1,7 +1,8 @@
-"""The replication of a simulated Redis server, as Redis 7.0 does it: a stream of commands, whose bytes are counted, under an id that changes with each master.
+"""The replication stream of a simulated Redis 7.0 server: commands, counted in bytes, under a replication id.
 
-A replica that goes over to another master goes on where it was (partial resynchronisation) if the new master's stream once had that id up to there, and still
-holds the bytes. Otherwise it is sent everything, and what it had alone is lost. Only the snapshot's format is ours: no real server ever reads it.
+The id changes with each master. A replica that moves to another master resynchronizes partially if the new master's
+stream had the replica's id up to its offset, and the backlog still has the missing bytes. Otherwise it gets a full
+resync, and loses the writes that only it had. The snapshot format is our own, because no real server reads it.
 """
 
 from random import Random
@@ -13,11 +14,11 @@ NO_ID: Final = "0" * 40
 
 
 class RedisHandler:
-    """One end of a connection: the parts of a ``Handler`` that all have in common."""
+    """The common part of the simulated ``Handler`` classes: one end of a connection."""
 
     def __init__(self) -> None:
         self.connection: Connection | None = None
-        """None before it is made and after its end."""
+        """The connection. It is None before it is established and after it is closed."""
 
     def connected(self, connection: Connection) -> None:
         self.connection = connection
@@ -37,7 +38,7 @@ class RedisHandler:
 
 
 class ReplicationBacklog:
-    """The stream so far. ``offset`` counts its bytes; up to ``until2`` it was also that of ``id2``."""
+    """The replication stream. ``offset`` counts its bytes. Up to ``until2``, it is also the stream of ``id2``."""
 
     def __init__(self, random: Random, backlog: int) -> None:
         self._random = random
@@ -59,11 +60,11 @@ class ReplicationBacklog:
             del self._buffer[: -self._capacity]
 
     def branch(self, id_: str = "") -> None:
-        """From here on it is another master's."""
+        """Continue the stream under a new replication id."""
         self.id2, self.until2, self.id = self.id, self.offset, id_ or self._new_id()
 
     def since(self, id_: str, offset: int) -> bytes | None:
-        """What a replica lacks that has the stream ``id_`` up to ``offset``; None if that cannot be told."""
+        """Return the bytes after ``offset`` of the stream ``id_``, or None if a partial resync is impossible."""
         missing = self.offset - offset
         known = id_ == self.id or (id_ == self.id2 and offset <= self.until2)
         if not known or not 0 <= missing <= min(len(self._buffer), self._capacity):

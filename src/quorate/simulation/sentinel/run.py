@@ -1,5 +1,8 @@
-"""One run from one seed: a phase in which anything may happen, then one without faults in which all must agree on one master again, then the same master's death
-while all is well, which must cost one failover and no more; and the judgement of what was promised to the writers."""
+"""One run from one seed.
+
+It has up to four phases: random faults; recovery, in which all must agree on one master; a crash of that master, which
+must cause exactly one failover; and a check of the acknowledged writes.
+"""
 
 from collections.abc import Callable
 from typing import Any
@@ -13,13 +16,13 @@ from quorate.simulation.sentinel.faults import Nemesis
 from quorate.simulation.sentinel.world import World
 
 EVENTS_MAX = 200_000
-"""Of the first phase; a run that needs more is cut short, not failed."""
+"""The event limit of the first phase. A run that reaches it is shortened, and does not fail."""
 _INITIAL_SYNC = 5 * SECOND
-"""Until the replicas have their data; a replica that no sentinel ever saw connected to the master is nobody's."""
+"""The time for the replicas to synchronize. A sentinel only discovers replicas that are connected to the master."""
 _DISCOVERY = 3 * SECOND
-"""Strict sentinels ask the master for its replicas every second, and do not fail over without knowing them."""
+"""The time for discovering replicas. Strict sentinels poll the master every second, and need to know them all."""
 _QUIET_PERIOD = 5 * SECOND
-"""After a failover, when there must be no second one."""
+"""The time after a failover in which no second one may happen."""
 
 
 class Run(run.Run[World]):
@@ -54,7 +57,7 @@ class Run(run.Run[World]):
         self._phase("writers end")
         for writer in world.writers:
             writer.stop()
-        self._until(lambda: world.disagreement() or world.data_mismatch(), "the servers do not become equal")
+        self._until(lambda: world.disagreement() or world.data_mismatch(), "the data of the servers does not converge")
         if not world.failure:
             self._check_writes()
         machines = [*world.machines.values(), *world.client_machines]
@@ -66,16 +69,16 @@ class Run(run.Run[World]):
         self.world.trace.note(self.world.scheduler.now, kinds.PHASE, "", text=text)
 
     def _until(self, wrong: Callable[[], str], what: str) -> None:
-        """``wrong`` says what is still not as it must be."""
+        """Wait until ``wrong``, which describes what is still wrong, returns an empty string."""
         self.wait_until(
             lambda: not wrong(), self.world.recovery_timeout(), 20 * MILLISECOND, lambda: f"{what}: {wrong()}"
         )
 
     def _kill_master_again(self) -> None:
-        """The master dies while all others are well, and known to be."""
+        """Crash the master while all other processes are healthy and known to be."""
         world = self.world
         self.run_until(world.scheduler.now + _DISCOVERY)
-        self._until(world.disagreement, "the sentinels do not stay at one")
+        self._until(world.disagreement, "the sentinels no longer agree")
         master, epochs = world.leader(), len(world.invariants.addresses)
         self._phase("the master dies")
         world.kill(master, powered=True)
@@ -86,13 +89,14 @@ class Run(run.Run[World]):
         self.run_until(world.scheduler.now + _QUIET_PERIOD)
         if not world.failure and len(world.invariants.addresses) != epochs + 1:
             world.report_violation(
-                f"double failover: {len(world.invariants.addresses) - epochs} for one death: {world.invariants.addresses}"
+                f"double failover: {len(world.invariants.addresses) - epochs} for one crash: "
+                f"{world.invariants.addresses}"
             )
         world.start(master)
         self._until(world.disagreement, "the old master does not become a replica")
 
     def _check_writes(self) -> None:
-        """Nothing is lost that WAIT promised, nor, in a calm run, anything that was acknowledged."""
+        """Check that no write that WAIT acknowledged is lost. In a calm run, check all acknowledged writes."""
         world, options = self.world, self.options
         data = world.redis_disks[world.leader()].data
         for writer in world.writers:
@@ -100,7 +104,7 @@ class Run(run.Run[World]):
             if lost:
                 world.probe("lost what WAIT promised")
                 if options["strict"] and options["keeps_data"] and not world.replica_unknown:
-                    world.report_violation(f"loss: {len(lost)} writes that WAIT promised, the first is {lost[0]}")
+                    world.report_violation(f"loss: {len(lost)} writes that WAIT acknowledged, the first is {lost[0]}")
             lost = [key.decode() for key in writer.acknowledged if key not in data]
             if lost:
                 world.probe("lost what was acknowledged")

@@ -1,4 +1,4 @@
-"""The processes: sentinels that run the production code with their state on a virtual disk, the servers that they watch, and writers."""
+"""The simulated processes: production sentinels with their state on a virtual disk, Redis servers and writers."""
 
 from collections.abc import Callable, Sequence
 from random import Random
@@ -44,7 +44,7 @@ class _File(ConfigFile):
 
 
 class SentinelIncarnation:
-    """``monitor`` is None until it has begun."""
+    """One run of a sentinel process. ``monitor`` is None until ``begin``."""
 
     def __init__(self, world: "World", sid: int, env: SimulatedEnvironment) -> None:
         self.world = world
@@ -96,7 +96,7 @@ class SentinelIncarnation:
         self._disk.submit(steps, saved)
 
     def _crash(self) -> None:
-        self.world.report_violation(f"sentinel {self.sid} asks for its end")
+        self.world.report_violation(f"sentinel {self.sid} requested a simulated crash")
 
     def _published(self, event: str, text: str, level: int) -> None:
         world = self.world
@@ -123,7 +123,7 @@ class ServerIncarnation:
 
 
 class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
-    """Sentinels have the numbers from 1 on, servers those from ``FIRST_SERVER`` on, which is the first master."""
+    """All processes of a run. Sentinels are numbered from 1, and servers from ``FIRST_SERVER``, the first master."""
 
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(seed, options, keep_trace, options["down_after"])
@@ -133,7 +133,7 @@ class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
         self.ids = {f"{random.getrandbits(160):040x}": sid for sid in self.sentinels}
         self.invariants: SentinelInvariants = SentinelInvariants(self)
         self.addresses_by_name = {name_of(sid): address_of(sid) for sid in self.servers}
-        """The true address of each host name."""
+        """The real address of each host name."""
         self.dns = Dns({name: [address] for name, address in self.addresses_by_name.items()}, options["delay"])
         first = (address_of(FIRST_SERVER), redis.PORT)
         self.redis_disks: dict[int, redis.RedisDisk] = {
@@ -142,11 +142,11 @@ class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
         self.writers: list[Writer] = []
         self.master_name = MASTER
         self.replica_unknown = False
-        """A leader had never heard of some replica. ``strict`` promises nothing then."""
+        """True if a leader did not know one of the replicas. Strict mode guarantees nothing then."""
         self.event_triggers: dict[str, Callable[[int], None]] = {}
-        """By event: what happens to the next sentinel that has it."""
+        """The callback to run for the next sentinel that emits each event."""
         self.manually_reconfigured = False
-        """An operator has told a server whom to follow. ``strict`` does not answer for a master that is made so."""
+        """True if an operator has sent REPLICAOF. Strict mode does not cover a master that was promoted that way."""
         for sid in self.member_ids:
             machine = self.machine(f"{'s' if sid in self.sentinels else 'r'}{sid}", address_of(sid), f"machine {sid}")
             files = VirtualFiles(RandomStream(seed, f"files {sid}"))
@@ -178,7 +178,7 @@ class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
         if options["strict"]:
             lines.append(f"sentinel consistency strict {MASTER}")
         if options["quorum"] <= len(self.sentinels) // 2:
-            # as docs/sentinel.md asks: a sentinel that has heard of no other one is a majority by itself
+            # As docs/sentinel.md recommends. A sentinel that knows no other sentinel is a majority by itself.
             others = [(id_, of) for id_, of in self.ids.items() if of != sid]
             lines += [f"sentinel known-sentinel {MASTER} {address_of(of)} {PORT} {id_}" for id_, of in others]
         return "\n".join(lines) + "\n"
@@ -194,7 +194,7 @@ class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
     def address(self, sid: int) -> tuple[str, int]:
         return address_of(sid), PORT if sid in self.sentinels else redis.PORT
 
-    # ---- what is judged
+    # ---- Checks
 
     def stepped(self, machine: Machine) -> None:
         incarnation = self.incarnations.get(self._names.get(machine, 0))
@@ -210,21 +210,21 @@ class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
         return incarnation.monitor if isinstance(incarnation, SentinelIncarnation) else None
 
     def replicas_of(self, master: Master) -> set[str]:
-        """``ip:port`` of each replica that a sentinel knows, also if it knows only a name."""
+        """Return ``ip:port`` of each replica that a sentinel knows, even if it only knows the host name."""
         if not self.options["hostnames"]:
-            return set(master.replicas)  # the same, but cheaper: the judge asks after every event
+            return set(master.replicas)  # This is the same, but faster. It runs after every event.
         addresses = [replica.address for replica in master.replicas.values()]
         return {f"{self.addresses_by_name.get(address.ip, address.ip)}:{address.port}" for address in addresses}
 
     def leader(self) -> int:
-        """The server of the newest configuration."""
+        """Return the master of the newest configuration."""
         addresses = self.invariants.addresses
         return int(addresses[max(addresses)][0].rpartition(".")[2]) if addresses else FIRST_SERVER
 
     def disagreement(self, dead: int = 0) -> str:
-        """What keeps the sentinels and servers from being at one, but for a server that is ``dead``; empty if nothing does."""
+        """Describe how the sentinels and servers disagree, ignoring the server ``dead``. Return "" if they agree."""
         leader = self.leader()
-        # without a failover the master tells of all its replicas, sooner or later
+        # Without a failover, the master eventually reports all its replicas.
         known = (
             self.invariants.known_replicas
             if len(self.invariants.addresses) > 1
@@ -259,7 +259,9 @@ class World(Cluster[SentinelIncarnation | ServerIncarnation, Volumes]):
         return next((f"server {sid} has other data" for sid in self.servers if self.redis_disks[sid].data != data), "")
 
     def recovery_timeout(self) -> int:
-        """TILT, servers that are late to notice a dead link, and a failover that has to wait."""
+        """Return the time allowed for recovery, which covers TILT, slow detection of dead links and a delayed
+        failover.
+        """
         options = self.options
         return int(60 * SECOND + 3 * options["failover_timeout"] + 2 * options["link_timeout"])
 
