@@ -1,4 +1,4 @@
-"""The protocols that can be simulated, by the names that the command line knows them by."""
+"""The table of simulated protocols, by their names on the command line."""
 
 from difflib import get_close_matches
 from typing import Final
@@ -16,11 +16,18 @@ PROTOCOLS: Final[dict[str, str]] = {
     "registry": "quorate.simulation.registry.run:SIMULATION",
     "kafka": "quorate.simulation.kafka.run:SIMULATION",
 }
-"""Where each simulation is: ``module:attribute``. Nothing is imported before it is asked for."""
+"""The location of each simulation, as ``module:attribute``. A module is imported only when it is needed."""
 
 
 def location(name: str) -> str:
-    """Where the simulation of a protocol is; ``module:attribute`` is one of your own. Raises UsageError for a name that there is not."""
+    """Return the location of a protocol's simulation.
+
+    Args:
+        name: a key of ``PROTOCOLS``, or the ``module:attribute`` of a custom simulation.
+
+    Raises:
+        UsageError: the name is unknown.
+    """
     if ":" in name:
         return name
     found = PROTOCOLS.get(name)
@@ -31,5 +38,12 @@ def location(name: str) -> str:
 
 
 def load(name: str) -> Simulation:
-    """The simulation of a protocol. Raises UsageError for a name that there is not."""
+    """Import and return the simulation of a protocol.
+
+    Args:
+        name: as for :func:`location`.
+
+    Raises:
+        UsageError: the name is unknown, or there is no simulation at its location.
+    """
     return import_simulation(location(name))

@@ -1,1 +1,1 @@
-"""The deterministic simulator: virtual time, network, disks and faults."""
+"""The deterministic simulator: virtual time, network and disks, fault injection, batches of seeds, and shrinking."""

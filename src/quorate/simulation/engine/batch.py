@@ -1,8 +1,8 @@
-"""Many seeds of one simulation, run by worker processes.
+"""Runs many seeds of one simulation in worker processes.
 
-An idle worker gets the next chunk of seeds, which takes it a fraction of a second. A run may bring its worker down: the
-simulator raises an exception, the process dies, or it says nothing for too long. That run counts as failed, and another
-worker runs the rest of the chunk. However a batch ends, no worker outlives it.
+An idle worker gets the next chunk of seeds, which takes a fraction of a second. A run can break its worker: the
+simulator raises an exception, the process dies, or it times out. That run counts as failed, and another worker runs the
+rest of the chunk. No worker outlives its batch.
 """
 
 import json
@@ -22,13 +22,17 @@ from quorate.simulation.engine.result import Simulation
 CHUNK_SECONDS: Final = 0.25
 CHUNK_MAX: Final = 256
 RUN_TIMEOUT: Final = 600.0
-"""Seconds of real time within which a run must end."""
+"""The wall-clock limit of one run, in seconds."""
 _POLL_SECONDS: Final = 0.2
 _SECOND: Final = 1_000_000_000
 
 
 def options_with(simulation: Simulation, seed: int, changes: Mapping[str, object]) -> dict[str, object] | None:
-    """What to run a seed with; None for just what it draws. Raises UsageError for an option that there is not."""
+    """Return the seed's options with ``changes`` applied, or None if there are no changes.
+
+    Raises:
+        UsageError: an option is unknown, or the schedule is malformed.
+    """
     if not changes:
         return None
     options = simulation.options(seed)
@@ -44,7 +48,7 @@ def options_with(simulation: Simulation, seed: int, changes: Mapping[str, object
 
 
 def _check_schedule(schedule: list[Any], faults: Collection[str]) -> None:
-    """That each strike is [time, kind, ...], of a kind that there is if the simulation names its ``faults``."""
+    """Check that each entry is ``[time, kind, ...]``, and that its kind is in ``faults`` unless that is empty."""
     for index, fault in enumerate(schedule):
         match fault:
             case [int() as when, str() as kind, *_] if when >= 0 and not isinstance(when, bool):
@@ -60,15 +64,21 @@ def _check_schedule(schedule: list[Any], faults: Collection[str]) -> None:
 
 
 def crash_summary(crash: str) -> str:
-    """One line for an exception's traceback, or for what became of a worker."""
+    """Return a one-line summary of a traceback, or of the reason why a worker died."""
     lines = crash.strip().splitlines()
     return f"the simulator broke down: {lines[-1] if lines else 'no reason given'}"
 
 
 class RunSummary:
-    """What a worker tells of one run. ``failure`` is the violation, ``crash`` what went wrong with the simulator instead; both empty if all was well.
+    """A worker's report of one run.
 
-    ``options`` are there if the run failed. ``cpu``, ``virtual`` and ``recovery`` are nanoseconds.
+    Attributes:
+        failure: the invariant violation, or "".
+        crash: the failure of the simulator itself, or "".
+        options: the run's options if it failed, otherwise empty.
+        cpu: the CPU time, in nanoseconds.
+        virtual: the virtual time, in nanoseconds.
+        recovery: the recovery time, in virtual nanoseconds.
     """
 
     __slots__ = (
@@ -102,12 +112,12 @@ class RunSummary:
 
     @property
     def text(self) -> str:
-        """What went wrong, in one line."""
+        """The failure or crash, in one line."""
         return crash_summary(self.crash) if self.crash else self.failure
 
 
 class Totals:
-    """Of a batch so far. ``failures`` counts crashes of the simulator too."""
+    """The running totals of a batch. ``failures`` includes crashes of the simulator."""
 
     def __init__(self) -> None:
         self.seeds = 0
@@ -119,9 +129,9 @@ class Totals:
         self.operations = 0
         self.recovery = 0
         self.slowest_recovery = 0
-        """The seed of the longest recovery."""
+        """The seed with the longest recovery."""
         self.probes: dict[str, list[int]] = {}
-        """By name: in how many runs it came about, and how often in all."""
+        """For each probe: the number of runs that hit it, and the total number of hits."""
 
     def add(self, summary: RunSummary) -> None:
         self.seeds += 1
@@ -143,7 +153,7 @@ class Totals:
 class _Worker:
     def __init__(self, task: bytes) -> None:
         environment = {**os.environ, "PYTHONPATH": os.pathsep.join(entry for entry in sys.path if entry)}
-        # a process group of its own: Ctrl-C is for us, and we end the workers
+        # The worker gets its own process group, so that Ctrl-C reaches only the parent, which then ends the workers.
         self.process = subprocess.Popen(
             [sys.executable, "-m", "quorate.simulation.engine.batch_worker"],
             stdin=subprocess.PIPE,
@@ -156,7 +166,7 @@ class _Worker:
         self.input: IO[bytes] = self.process.stdin
         self.output: IO[bytes] = self.process.stdout
         self.seeds: deque[int] = deque()
-        """Handed out and not answered yet, in the order in which they are run."""
+        """The assigned seeds that have no result yet, in the order in which they run."""
         self.ready = False
         self.buffer = b""
         self.last_activity = time.monotonic()
@@ -167,7 +177,7 @@ class _Worker:
             self.input.write(line + b"\n")
             self.input.flush()
         except BrokenPipeError:
-            return  # it is dead, which its output tells
+            return  # The worker is dead; the end of its output reports that.
 
     def assign(self, seeds: list[int]) -> None:
         self.seeds.extend(seeds)
@@ -175,22 +185,28 @@ class _Worker:
         self.send(json.dumps(seeds).encode())
 
     def terminate(self) -> int:
-        """Its exit status."""
+        """Kill the worker and return its exit status."""
         self.process.kill()
         status = self.process.wait()
         self.output.close()
         try:
             self.input.close()
         except BrokenPipeError:
-            return status  # what was not sent any more
+            return status  # Unsent input is dropped.
         return status
 
 
 class Batch:
-    """``location`` is where the simulation is (``module:attribute``), ``options`` replace what each seed draws.
+    """A set of seeds to run in parallel.
 
-    ``stop_after``: failures after which the batch ends, 0 for never; ``time_budget``: seconds after which no more seeds are
-    begun, counted from when the first worker is ready, 0 for no limit; ``timeout``: seconds after which a run counts as hanging.
+    Args:
+        location: the simulation, as ``module:attribute``.
+        seeds: the seeds to run.
+        workers: the number of worker processes.
+        options: values that override the options that each seed draws.
+        stop_after: the number of failures that ends the batch; 0 for no limit.
+        time_budget: no seed starts later than this many seconds after the first worker is ready; 0 for no limit.
+        timeout: the seconds after which a run counts as hung.
     """
 
     def __init__(
@@ -208,7 +224,7 @@ class Batch:
         self._task = json.dumps({"location": location, "options": dict(options or {})}).encode()
         self._seeds: Iterator[int] = iter(seeds)
         self._retry_seeds: deque[int] = deque()
-        """Seeds that a worker left behind when it died."""
+        """The seeds that a dead worker did not run."""
         self._worker_count = workers
         self._stop_after = stop_after
         self._time_budget = time_budget
@@ -223,10 +239,16 @@ class Batch:
         progress: Callable[[Totals], None] | None = None,
         interrupted: Callable[[], bool] = lambda: False,
     ) -> Totals:
-        """Run the seeds; ``report`` hears of every failure and crash at once, ``progress`` of the totals now and then. It ends once
-        ``interrupted()``, which is asked several times a second.
+        """Run the seeds and return the totals.
 
-        Raises UsageError for options that the simulation refuses, QuorateError if workers cannot start.
+        Args:
+            report: called at once for each failure or crash.
+            progress: called periodically with the totals.
+            interrupted: polled several times a second; the batch ends when it returns True.
+
+        Raises:
+            UsageError: the simulation rejects the options.
+            QuorateError: the workers cannot start.
         """
         deadline = float("inf")
         try:
@@ -267,7 +289,7 @@ class Batch:
         return worker.terminate()
 
     def _assign(self, worker: _Worker) -> None:
-        """Give it the next chunk, or let it go if there is none."""
+        """Assign the next chunk of seeds to the worker, or end the worker if none is left."""
         totals = self.totals
         each = totals.cpu / totals.seeds / _SECOND if totals.seeds else CHUNK_SECONDS
         size = max(1, min(CHUNK_MAX, int(CHUNK_SECONDS / max(each, 1e-9))))
@@ -320,7 +342,7 @@ class Batch:
                 self._fail_current_seed(worker, f"the run has not ended after {self._timeout:g} s of real time", report)
 
     def _fail_current_seed(self, worker: _Worker, reason: str, report: Callable[[RunSummary], None]) -> None:
-        """The first seed it had not answered is to blame; other workers run the rest."""
+        """Count the worker's current seed as crashed, and queue its other seeds for other workers."""
         seed = worker.seeds.popleft()
         self._retry_seeds.extend(worker.seeds)
         self._count(RunSummary({"seed": seed, "crash": reason}), report)

@@ -1,7 +1,8 @@
-"""A worker of a batch: ``python -m quorate.simulation.engine.batch_worker`` runs the seeds it is handed and tells what came of them.
+"""The worker process of a batch, started as ``python -m quorate.simulation.engine.batch_worker``.
 
-It speaks JSON lines with :mod:`quorate.simulation.engine.batch`, its parent. First comes what to run, ``{"location", "options"}``, and is answered by ``{"ready": true}``; then lists of seeds, each seed answered by one line. It ends when
-its input does, even in the middle of a run: a parent that is gone, however it went, leaves no worker behind.
+It exchanges JSON lines with its parent, :mod:`quorate.simulation.engine.batch`. The first line is
+``{"location", "options"}``, and the response is ``{"ready": true}``. Each later line is a list of seeds, and each seed
+gets one line in response. The worker exits at the end of its input, even during a run, so it never outlives its parent.
 """
 
 import gc
@@ -21,11 +22,11 @@ from quorate.simulation.engine.loader import import_simulation
 from quorate.simulation.engine.result import Simulation
 
 _GC_INTERVAL: Final = 10
-"""Runs."""
+"""The number of runs between two garbage collections."""
 
 
 def main() -> int:
-    # what the code under test prints must not get between our lines
+    # Output of the code under test must not mix with the JSON lines.
     output = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)
     commands: SimpleQueue[Any] = SimpleQueue()
@@ -40,7 +41,7 @@ def main() -> int:
         _send(output, {"broken": traceback.format_exc()})
         return 1
     _send(output, {"ready": True})
-    # a run leaves a few megabytes in cycles: they are collected between runs, not looked for in their midst
+    # A run leaves a few megabytes in reference cycles. They are collected between runs, not during them.
     gc.collect()
     gc.freeze()
     gc.disable()

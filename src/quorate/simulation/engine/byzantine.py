@@ -1,9 +1,11 @@
-"""A member that lies within its rights (docs/decisions/0025).
+"""Limited Byzantine faults: one member sends invalid messages (docs/decisions/0025).
 
-A liar sends numbers beyond reason, damaged entries, and messages out of turn. Its receiver can tell each of these from the truth, or takes no harm from it.
-A liar never makes a plausible false claim about what it holds or has promised: no protocol against crashes survives that.
+A faulty peer sends absurd numbers, corrupt entries and out-of-order messages. The receiver can either detect each of
+these or is not harmed by it. A faulty peer never makes a plausible false claim about what it holds or has promised,
+because no crash-fault-tolerant protocol survives that.
 
-The nemesis appoints one liar at a time. Each protocol has its lies in a module ``lies``. A run with a liar must keep every promise of a run without one.
+The nemesis picks one faulty peer at a time; the fault kind is ``"liar"``. Each protocol defines its forged messages in
+its module ``byzantine``. All invariants must hold as they do without this fault.
 """
 
 from typing import Final, NamedTuple
@@ -12,11 +14,11 @@ from quorate.simulation.engine.scheduler import RandomStream
 
 ABSURD_32: Final = (3 << 29, (1 << 31) - 2, (1 << 31) - 1)
 ABSURD_64: Final = (3 << 61, (1 << 63) - 2, (1 << 63) - 1)
-"""Numbers that fit a signed field of so many bits, and that no cluster can have reached. The least comes first."""
+"""Numbers that fit a signed 32-bit or 64-bit field but that no cluster can have reached, in ascending order."""
 
 
 class FaultyPeer(NamedTuple):
-    """All lies are drawn from ``stream``, so they shift no other draw of the run."""
+    """The member that sends forged messages. They are all drawn from ``stream``, so they shift no other draw."""
 
     sid: int
     stream: RandomStream

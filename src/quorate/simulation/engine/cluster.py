@@ -1,6 +1,7 @@
-"""A world of members: processes that run the production code, each on a machine and disks of its own, and their lives.
+"""A world of cluster members: processes that run the production code, each with its own machine and disks.
 
-A protocol says how a member is made (``new_incarnation``), who leads, and what it judges. ``nemesis`` has the faults that any cluster can have.
+A protocol's subclass defines how a member starts (``new_incarnation``), which member leads, and which invariants are
+checked. ``nemesis`` has the faults that apply to every cluster.
 """
 
 import logging
@@ -21,62 +22,72 @@ from quorate.verification.checkers.log_agreement import LogInvariantError
 
 
 class Incarnation(Protocol):
-    """A process from its start to its end."""
+    """One process of a member, from its start to its end."""
 
     sid: int
     env: SimulatedEnvironment
 
     def begin(self) -> None:
-        """In the process. Raises what recovery raises."""
+        """Recover and start. This runs inside the process, and raises the errors of recovery."""
 
 
 _CHECKER_ERRORS = InvariantError | LogInvariantError
-"""What a judge raises in the midst of the production code."""
+"""The errors that a checker raises from inside the production code."""
 AnyIncarnation = TypeVar("AnyIncarnation", bound=Incarnation)
 AnyDisks = TypeVar("AnyDisks", bound=Volumes)
 
 
 class Cluster(World, Generic[AnyIncarnation, AnyDisks]):
-    """Implements machine.Watcher. Options that every cluster has: ``delay``, ``split``, ``batching``, ``drift_ppm``, ``disk_latency``, ``duration``, and
-    those of the nemesis."""
+    """The base class of worlds with several members. It implements ``machine.MachineObserver``.
+
+    Every cluster has the options ``delay``, ``split``, ``batching``, ``drift_ppm``, ``disk_latency`` and ``duration``,
+    and those of the nemesis.
+    """
 
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool, time_unit: int) -> None:
-        """``time_unit``: the protocol's unit of time in nanoseconds, such as an election timeout; faults last so long."""
+        """Create the network, but no member yet.
+
+        Args:
+            seed: the run's seed.
+            options: the run's options.
+            keep_trace: whether to keep the events as well as their digest.
+            time_unit: a typical timeout of the protocol, in nanoseconds. Fault durations are scaled by it.
+        """
         super().__init__(seed, options, keep_trace)
         self.time_unit = time_unit
         conditions = NetworkConditions(options["delay"], options["split"], 0.0)
         self.network = Network(self.scheduler, RandomStream(seed, "network"), conditions, self.trace)
         self.incarnations: dict[int, AnyIncarnation] = {}
-        """The running process of each member that runs."""
+        """The current incarnation of each running member."""
         self.machines: dict[int, Machine] = {}
         self.disks: dict[int, AnyDisks] = {}
         self.client_machines: list[Machine] = []
         self._names: dict[Machine, int] = {}
         self.starts = 0
-        """Of all members."""
+        """The number of process starts, over all members."""
         self.faulty_peer: FaultyPeer | None = None
         self._drift = RandomStream(seed, "drift")
 
-    # ---- what a protocol says
+    # ---- defined by each protocol
 
     @property
     def member_ids(self) -> Sequence[int]:
-        """The members that there are, running or not."""
+        """The ids of all members, running or not."""
         raise NotImplementedError
 
     def new_incarnation(self, sid: int, env: SimulatedEnvironment) -> AnyIncarnation:
         raise NotImplementedError
 
     def leader(self) -> int:
-        """The member that leads, 0 if none does."""
+        """Return the id of the leader, or 0 if there is none."""
         raise NotImplementedError
 
     def start_failed(self, incarnation: AnyIncarnation, error: QuorateError) -> None:
-        """The member does not start."""
+        """Handle a member whose recovery failed. By default this is a violation."""
         self.report_violation(f"recovery: member {incarnation.sid} does not start: {error}")
 
     def may_stop(self, sid: int) -> bool:
-        """Whether the member is right to stop by itself."""
+        """Return whether the member has a valid reason to stop by itself."""
         return self.disks[sid].failing or self.disks[sid].unreadable
 
     # ---- machines
@@ -87,7 +98,7 @@ class Cluster(World, Generic[AnyIncarnation, AnyDisks]):
         return machine
 
     def register_member(self, sid: int, machine: Machine, disks: AnyDisks) -> None:
-        """Give a member its machine, whose clock has a rate of its own, and its disks."""
+        """Give a member its machine and disks, and draw the drift of its clock."""
         ppm = self.options["drift_ppm"]
         machine.change_clock(0, self._drift.between(-ppm, ppm))
         self.machines[sid] = machine
@@ -95,20 +106,20 @@ class Cluster(World, Generic[AnyIncarnation, AnyDisks]):
         self.disks[sid] = disks
 
     def client_machine(self, number: int) -> Machine:
-        """One more, for a client."""
+        """Create a machine for a client."""
         machine = self.machine(f"c{number}", f"10.0.1.{number}", f"machine c{number}")
         machine.batching = 0.0
         self.client_machines.append(machine)
         return machine
 
     def byzantine_stream(self, sid: int) -> RandomStream | None:
-        """The stream of the member's lies, while it is the liar."""
+        """Return the stream for the member's forged messages, or None unless it is the faulty peer."""
         return self.faulty_peer.stream if self.faulty_peer is not None and self.faulty_peer.sid == sid else None
 
-    # ---- lives
+    # ---- incarnations
 
     def start(self, sid: int) -> None:
-        """Start the member if it does not run."""
+        """Start the member unless it is running."""
         if sid in self.incarnations or self.failure:
             return
         self.note(kinds.START, sid)
@@ -131,7 +142,7 @@ class Cluster(World, Generic[AnyIncarnation, AnyDisks]):
                 self.start_failed(incarnation, error)
 
     def kill(self, sid: int, powered: bool, reason: str = "killed") -> None:
-        """End the process; with it the machine, unless ``powered``."""
+        """Kill the member's process. If ``powered`` is False, its machine loses power too."""
         if self.incarnations.pop(sid, None) is None:
             return
         self.note(kinds.CRASH, sid, reason if powered else "power lost")
@@ -139,7 +150,7 @@ class Cluster(World, Generic[AnyIncarnation, AnyDisks]):
         self.disks[sid].crash(power_lost=not powered)
 
     def stopped(self, incarnation: AnyIncarnation, reason: str) -> None:
-        """The member stops by itself: right only because of its disk. It is started again."""
+        """Handle a member that stops by itself: restart it if ``may_stop`` allows that, or report a violation."""
         if not self.may_stop(incarnation.sid):
             self.report_violation(f"member {incarnation.sid} stops: {reason}")
             return
@@ -151,7 +162,7 @@ class Cluster(World, Generic[AnyIncarnation, AnyDisks]):
             self.kill(incarnation.sid, powered=True, reason=reason)
             self.scheduler.after(self.time_unit, self.start, incarnation.sid)
 
-    # ---- machine.Watcher
+    # ---- machine.MachineObserver
 
     def crashed(self, machine: Machine) -> None:
         self.kill(self._names[machine], powered=True, reason="killed in the middle of an event")
@@ -163,15 +174,15 @@ class Cluster(World, Generic[AnyIncarnation, AnyDisks]):
         self.error = error
 
     def stepped(self, machine: Machine) -> None:
-        """What is judged is judged when it happens."""
+        """Do nothing by default: invariants are checked at the moment of each action."""
 
-    # ---- what happened
+    # ---- trace and log
 
     def note(self, kind: str, sid: int, text: str = "") -> None:
         self.trace.note(self.scheduler.now, kind, self.machines[sid].name, "", text)
 
     def logged(self, record: logging.LogRecord) -> None:
-        """The production code says that something is wrong with itself."""
+        """Report a violation if the production code logs an exception."""
         error = record.exc_info[1] if record.exc_info else None
         if isinstance(error, _CHECKER_ERRORS):
             self.report_violation(str(error))
@@ -181,7 +192,7 @@ class Cluster(World, Generic[AnyIncarnation, AnyDisks]):
 
 
 def describe_error(error: BaseException) -> str:
-    """An exception as the failure of a run: what, and where in our code."""
+    """Return the failure text for an exception: its type, its message and the function that raised it."""
     frame = error.__traceback__
     while frame is not None and frame.tb_next is not None:
         frame = frame.tb_next

@@ -1,4 +1,4 @@
-"""A simulation whose breakdown is a failure like any other, so that it can be told, repeated and shrunk."""
+"""A wrapper that turns a crash of the simulator into a failed run, which can be reported, replayed and shrunk."""
 
 import traceback
 from collections.abc import Mapping
@@ -9,9 +9,10 @@ from quorate.simulation.engine.result import Result, Simulation
 
 
 class GuardedSimulation:
-    """``simulation`` with its exceptions turned into results without a trace; a UsageError is the caller's and stays one.
+    """A simulation whose exceptions become failed results without a trace. A UsageError is still raised.
 
-    ``crash`` is the traceback of the latest run, empty if it came to its end.
+    Attributes:
+        crash: the traceback of the latest run, or "" if it did not crash.
     """
 
     def __init__(self, simulation: Simulation) -> None:

@@ -7,7 +7,11 @@ from quorate.simulation.engine.result import Simulation
 
 
 def import_simulation(location: str) -> Simulation:
-    """The simulation at ``module:attribute``. Raises UsageError if there is none."""
+    """Import and return the simulation at ``module:attribute``.
+
+    Raises:
+        UsageError: the module or attribute does not exist.
+    """
     module, _, attribute = location.partition(":")
     try:
         simulation: Simulation = getattr(import_module(module), attribute)

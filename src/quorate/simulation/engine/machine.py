@@ -1,8 +1,8 @@
-"""A virtual machine: one clock, one process at a time, and the environment that its process lives in.
+"""A virtual machine: one clock, one process at a time, and that process's environment.
 
-Every event (bytes, a timer, a completion of the disk) enters the process through :meth:`Machine.enter`. A pause holds events
-back and lets them in as one burst; a crash ends the process between two events or in the middle of one: then the
-effect that it was about to have (a write to a connection, say) raises :class:`ProcessKilledError` through the code that asked for it.
+Every event (received bytes, a timer, a disk completion) enters the process through :meth:`Machine.enter`. A pause holds
+events back and then delivers them in one burst. A crash ends the process between two events or during one. In the
+second case its next side effect, such as a write to a connection, raises :class:`ProcessKilledError`.
 """
 
 from collections import deque
@@ -14,24 +14,24 @@ from quorate.common.environment import Handler, Listener
 from quorate.simulation.engine.scheduler import MICROSECOND, MILLISECOND, Call, Clock, RandomStream, Scheduler
 
 WALL_ORIGIN_MS = 1_700_000_000_000
-"""The wall clock's time when a run begins."""
+"""The wall-clock time at the start of a run."""
 
 
 class ProcessKilledError(BaseException):
-    """The process ends here and now. No ``Exception``: nothing that a process does may stop it from dying."""
+    """Ends the process immediately. It is not an ``Exception``, so that the process cannot catch it."""
 
 
 class MachineObserver(Protocol):
-    """Whoever looks after the machines of a run."""
+    """The callbacks by which machines report to their world."""
 
     def crashed(self, machine: "Machine") -> None:
-        """The process died in the middle of an event; the machine is still to be cleaned up."""
+        """Called when the process died during an event. The observer must clean up the machine."""
 
     def failed(self, machine: "Machine", error: Exception) -> None:
-        """The process's code let an exception out: a bug."""
+        """Called when the process raised an unhandled exception, which is a bug."""
 
     def stepped(self, machine: "Machine") -> None:
-        """The process has handled an event."""
+        """Called after the process has handled an event."""
 
 
 class MachineNetwork(Protocol):
@@ -49,7 +49,11 @@ class MachineNetwork(Protocol):
 
 
 class Machine:
-    """``batching`` is the chance that what a process asked to be called soon comes only after other events."""
+    """A machine that runs at most one process.
+
+    Attributes:
+        batching: the probability that ``call_soon`` callbacks are delayed until after other events.
+    """
 
     __slots__ = (
         "_backlog",
@@ -91,25 +95,25 @@ class Machine:
         self.batching = 0.0
         self.powered = True
         self.environment: SimulatedEnvironment | None = None
-        """The running process's; None if none runs."""
+        """The environment of the running process, or None."""
         self.paused_until = 0
         self.effects_left = -1
-        """Effects that the process still has before it dies; -1: it lives on."""
+        """The number of side effects left before the process is killed; -1 for no limit."""
         self._backlog: deque[tuple[SimulatedEnvironment, Call, tuple[object, ...]]] = deque()
         self._ready: deque[Callable[[], None]] = deque()
         self._ready_due = False
         self._timers: dict[_Timer, None] = {}
         network.attach(self)
 
-    # ---- life
+    # ---- process lifecycle
 
     @property
     def alive(self) -> bool:
         return self.environment is not None
 
     def start(self, random: Random) -> "SimulatedEnvironment":
-        """A new process: its environment. The caller makes the process itself, by :meth:`enter`."""
-        assert self.environment is None, f"{self.name} runs already"
+        """Return the environment of a new process. The caller starts the process itself with :meth:`enter`."""
+        assert self.environment is None, f"{self.name} is already running"
         self.powered = True
         self.paused_until = 0
         self.effects_left = -1
@@ -117,7 +121,7 @@ class Machine:
         return environment
 
     def end(self, powered: bool) -> None:
-        """The process is gone; without ``powered`` the machine as well, and nobody is told."""
+        """End the process. If ``powered`` is False, the machine loses power and its peers are not notified."""
         environment = self.environment
         if environment is not None:
             environment.alive = False
@@ -134,7 +138,7 @@ class Machine:
             self.scheduler.at(until, self._resume)
 
     def resume(self) -> None:
-        """End a pause before its time."""
+        """End a pause early."""
         self.paused_until = self.scheduler.now
         self._resume()
 
@@ -152,7 +156,7 @@ class Machine:
     # ---- events
 
     def enter(self, environment: "SimulatedEnvironment", call: Call, *args: object) -> None:
-        """Let an event into the process, now or when its pause ends; never if that process is gone."""
+        """Deliver an event to the process, now or when its pause ends. Drop it if the process is dead."""
         if not environment.alive:
             return
         if self.scheduler.now < self.paused_until:
@@ -190,7 +194,7 @@ class Machine:
         self.observer.stepped(self)
 
     def _call_ready(self) -> None:
-        """One turn of the loop; what these calls ask for comes in the next."""
+        """Run one iteration of the event loop. Callbacks that it schedules run in the next iteration."""
         ready, self._ready = self._ready, deque()
         for callback in ready:
             callback()
@@ -199,14 +203,17 @@ class Machine:
             self.scheduler.after(MICROSECOND, self._run_ready)
 
     def enter_first(self, environment: "SimulatedEnvironment", call: Call, *args: object) -> None:
-        """As ``enter``, but ahead of what waits for the end of a pause: a loop that wakes up may look at its connections before its timers."""
+        """Like ``enter``, but ahead of the events that wait for the end of a pause.
+
+        An event loop that wakes up may poll its connections before it runs its timers.
+        """
         if environment.alive and self.scheduler.now < self.paused_until:
             self._backlog.appendleft((environment, call, args))
         else:
             self.enter(environment, call, *args)
 
     def effect(self) -> None:
-        """The process is about to have an effect on the world. Raises Crashed if it does not live to."""
+        """Count one externally visible side effect. Raise ProcessKilledError if the process must die before it."""
         if self.effects_left >= 0:
             if self.effects_left == 0:
                 raise ProcessKilledError
@@ -248,7 +255,7 @@ class _Timer:
 
 
 class SimulatedEnvironment:
-    """quorate.common.environment.Environment for one process of a machine."""
+    """An implementation of ``common.environment.Environment`` for one process on a machine."""
 
     __slots__ = ("_clock", "_scheduler", "alive", "machine", "random")
 

@@ -1,10 +1,12 @@
-"""What goes wrong in a run, and the end of it.
+"""The nemesis: it injects the faults of a run, and heals them at the end.
 
-The nemesis strikes at times and in ways drawn from the seed, or by a given schedule: a list of ``[time, kind, *arguments]``, all plain numbers, which is also
-what it leaves behind, so that a failure can be repeated and made smaller.
+The nemesis draws the times and kinds of faults from the seed, or replays a given schedule. A schedule is a list of
+``[time, kind, *arguments]`` with plain values. The nemesis also records its schedule, so that a failure can be replayed
+and shrunk.
 
-Each kind of fault has a stream of chance and a pace of its own, so that a new kind changes nothing in the runs that do not have it. A protocol adds the faults
-that only it knows in a subclass: ``_draw_NAME(stream)`` gives the arguments (or None: not now), ``_NAME(*arguments)`` strikes.
+Each fault kind has its own random stream and rate, so a new kind does not change the runs that do not enable it. A
+protocol adds its own kinds in a subclass: ``_draw_KIND(stream)`` returns the arguments (or None to skip this turn), and
+``_KIND(*arguments)`` injects the fault.
 """
 
 from typing import Any, Final
@@ -34,19 +36,19 @@ FAULTS: Final = (
     "full_disk",
     "failing_sync",
 )
-"""Those that every cluster has."""
+"""The fault kinds that apply to every cluster."""
 ENABLED_SHARE: Final = 0.4
-"""Of the kinds of faults that are on in a run."""
+"""The probability that a fault kind is enabled in a run."""
 _HOUR_MS: Final = 3_600_000
 
 _METHOD_NAMES: Final = {"liar": "byzantine", "late_answers": "delayed_replies"}
-"""Fault kinds whose methods have another name. A kind cannot be renamed: it seeds a stream and is in saved schedules."""
+"""The fault kinds whose methods have another name. A kind is fixed: it seeds a stream and is in saved schedules."""
 
 FaultEvent = list[Any]
 
 
 def enabled(seed: int, faults: tuple[str, ...]) -> list[str]:
-    """Those of a run. Each is drawn by itself."""
+    """Return the fault kinds that the seed enables. Each is drawn independently."""
     return [fault for fault in faults if RandomStream(seed, f"with {fault}").chance(ENABLED_SHARE)]
 
 
@@ -55,14 +57,14 @@ def _method_name(kind: str) -> str:
 
 
 class BaseNemesis:
-    """Draws, records and repeats strikes in any world. Its subclasses bring the faults."""
+    """Draws, records and replays faults in any world. Subclasses define the fault kinds."""
 
     typical_kinds = 8
-    """Kinds that strike in a typical run; the option ``faults`` counts all strikes of such a run."""
+    """The number of active kinds in a typical run. The option ``faults`` is the number of injections in such a run."""
 
     def __init__(self, world: World) -> None:
         self.schedule: list[FaultEvent] = []
-        """Every strike so far."""
+        """All faults injected so far."""
         self._target = world
         self._options = world.options
         self._active = True
@@ -100,14 +102,14 @@ class BaseNemesis:
 
 
 class Nemesis(BaseNemesis):
-    """The faults that every cluster has."""
+    """The nemesis with the faults that apply to every cluster."""
 
     def __init__(self, world: Cluster[Any, Any]) -> None:
         super().__init__(world)
         self._cluster = world
 
     def stop(self, up: tuple[int, ...]) -> None:
-        """No more faults; these members are up, all others down."""
+        """Stop injecting faults and heal everything. Start the members in ``up``, and power off all others."""
         self._active = False
         world = self._cluster
         world.faulty_peer = None
@@ -125,7 +127,7 @@ class Nemesis(BaseNemesis):
         for sid in up:
             world.start(sid)
 
-    # ---- draws
+    # ---- random choices
 
     def _pick_member(self, stream: RandomStream) -> int:
         leader = self._cluster.leader()
@@ -140,7 +142,9 @@ class Nemesis(BaseNemesis):
         return stream.log_uniform(5 * MILLISECOND, 20 * self._cluster.time_unit)
 
     def _pick_sides(self, stream: RandomStream) -> tuple[list[int], list[int]]:
-        """Two sides, or one member and some of the others (so that the connectivity is partial)."""
+        """Return two sides of a partition. Sometimes they are one member and some of the others (a partial
+        partition).
+        """
         members = stream.shuffled(self._cluster.member_ids)
         if len(members) == 1:
             return members, []
@@ -150,7 +154,7 @@ class Nemesis(BaseNemesis):
             one, other = one[:1], other[: stream.between(1, len(other))]
         return one, other
 
-    # ---- processes and machines: (sid, nanoseconds down)
+    # ---- process and machine faults; ``down`` is the downtime in nanoseconds
 
     def _draw_crash(self, stream: RandomStream) -> list[int]:
         return [self._pick_member(stream), self._downtime(stream)]
@@ -169,7 +173,7 @@ class Nemesis(BaseNemesis):
         return [self._downtime(stream)]
 
     def _blackout(self, down: int) -> None:
-        """Every machine loses power at once: what was not synced is gone everywhere."""
+        """Cut the power of all machines at once, so that every member may lose unsynced data."""
         for sid in self._cluster.member_ids:
             self._power(sid, down)
 
@@ -217,19 +221,19 @@ class Nemesis(BaseNemesis):
         return [self._pick_member(stream), jump, stream.between(-drift, drift), self._wall_clock_jump(stream)]
 
     def _wall_clock_jump(self, stream: RandomStream) -> int:
-        """By up to an hour, a day or a year."""
+        """Return a jump of up to an hour, a day or a year, in milliseconds. Half of the results are 0."""
         if not stream.chance(0.5):
             return 0
         within = stream.between(-_HOUR_MS, _HOUR_MS)
         return within * (1, 24, 8760)[within % 3]
 
     def _clock(self, sid: int, jump: int, drift_ppm: int, wall_ms: int) -> None:
-        """The monotonic clock jumps forward and goes at another rate; the wall clock is set."""
+        """Move the monotonic clock forward, change its drift, and shift the wall clock."""
         machine = self._cluster.machines[sid]
         machine.change_clock(jump, drift_ppm)
         machine.wall_offset_ms += wall_ms
 
-    # ---- the network
+    # ---- network faults
 
     def _draw_reset(self, stream: RandomStream) -> list[int]:
         return [stream.between(0, 1 << 20)]
@@ -245,7 +249,10 @@ class Nemesis(BaseNemesis):
         return [one, other, 1, self._cut_duration(stream), stream.between(0, 1 << 20)]
 
     def _partition(self, one: list[int], other: list[int], both: int, duration: int, resets: int) -> None:
-        """Cut ``one`` off from ``other``, in one direction or both; TCP gives up on some of the connections meanwhile, on none if ``resets`` is 0."""
+        """Block the traffic from ``one`` to ``other``, and the reverse direction if ``both``.
+
+        TCP resets some of the affected connections meanwhile. ``resets`` seeds that choice; 0 means no resets.
+        """
         world = self._cluster
         network, scheduler, machines = world.network, world.scheduler, world.machines
         pairs = [(a, b) for a in one for b in other]
@@ -294,7 +301,7 @@ class Nemesis(BaseNemesis):
     def _loss(self, percent: int) -> None:
         self._cluster.network.conditions.loss = percent / 100
 
-    # ---- a member that lies, where the protocol has the fault "liar"
+    # ---- Byzantine faults, for the protocols that have the kind "liar"
 
     def _draw_byzantine(self, stream: RandomStream) -> list[int]:
         return [self._pick_member(stream), stream.between(0, 1 << 20), self._cluster.time_unit * stream.between(1, 6)]
@@ -314,10 +321,13 @@ class Nemesis(BaseNemesis):
             world.scheduler.after(self._byzantine_turn(faulty_peer), self._continue_byzantine, faulty_peer, ends)
 
     def _byzantine_turn(self, faulty_peer: FaultyPeer) -> int:
-        """The liar's turn to send a message of its own, if the protocol has such lies. Returns the nanoseconds until its next turn."""
+        """Let the faulty peer send a forged message, if the protocol has any.
+
+        Return the nanoseconds until its next turn.
+        """
         return self._cluster.time_unit
 
-    # ---- disks
+    # ---- disk faults
 
     def _draw_slow_disk(self, stream: RandomStream) -> list[int]:
         return [self._pick_member(stream), stream.choice((1, 10, 100, 1000))]
@@ -329,7 +339,7 @@ class Nemesis(BaseNemesis):
         return [self._pick_member(stream), self._downtime(stream)]
 
     def _full_disk(self, sid: int, duration: int) -> None:
-        """No space for a while; the member stops at its next write, and is started again when there is some."""
+        """Fill the disk for a while. The member stops at its next write, and is restarted when there is space."""
         self._cluster.disks[sid].fill()
         self._cluster.scheduler.after(duration, self._free, sid)
 
@@ -342,7 +352,7 @@ class Nemesis(BaseNemesis):
         return [self._pick_member(stream), stream.between(1, 3), int(stream.chance(0.5)), self._downtime(stream)]
 
     def _failing_read(self, sid: int, count: int, restart: int, down: int) -> None:
-        """The member cannot read some of what it asks its disk for next; with ``restart`` that is what it recovers from."""
+        """Make the member's next ``count`` reads fail. With ``restart``, these are the reads of its recovery."""
         self._cluster.disks[sid].fail_reads(count)
         if restart:
             self._crash(sid, down)

@@ -1,9 +1,9 @@
-"""A virtual network of TCP connections: bytes in order, late, in pieces; cut off by partitions and resets.
+"""A virtual network of TCP connections, with delays, fragmentation, partitions and resets.
 
-What TCP promises, holds: within one connection nothing is lost, doubled or reordered, and a connection that breaks keeps some
-beginning of what was sent, to any byte. A lost packet is a late one (it is sent again), and everything behind it waits. A
-blocked direction holds what is sent until it opens; both ends believe in the connection meanwhile. A process that dies
-closes its connections; a machine that loses power does not, and the other end learns of it only when the machine is back.
+TCP's guarantees hold: within a connection nothing is lost, duplicated or reordered, and a broken connection delivers
+some prefix of the sent bytes. A lost packet is retransmitted, and delays everything behind it. A blocked direction
+holds its data until it opens; both ends consider the connection alive meanwhile. A dying process closes its
+connections. A machine that loses power does not, so its peers notice only when it is back.
 """
 
 from collections import deque
@@ -22,19 +22,28 @@ from quorate.simulation.engine.trace import Trace
 HIGH_WATER = 1 << 20
 LOW_WATER = 1 << 18
 KERNEL_BUFFER = 1 << 17
-"""Bytes that the network takes before they count as queued."""
+"""The bytes that the kernel accepts before further bytes count as queued."""
 LINGER_TIMEOUT = 30 * SECOND
-"""A closing connection is aborted when its peer has taken nothing for this long."""
+"""A closing connection is aborted when its peer has read nothing for this long."""
 _SYN_RETRY = SECOND
 
 
 class TraceFormatter(Protocol):
+    """Turns the bytes of one direction of a connection into text for the trace."""
+
     def feed(self, data: bytes) -> str: ...
 
 
 class NetworkConditions:
-    """``delay``: typical nanoseconds one way; ``slowdown`` multiplies it. ``split``: the chance that data come in two pieces.
-    ``loss``: the chance that a packet is lost and sent again after about ``retransmission`` ns."""
+    """The quality of the network.
+
+    Attributes:
+        delay: the typical one-way delay, in nanoseconds.
+        slowdown: a factor on the delay.
+        split: the probability that a write arrives in two pieces.
+        loss: the probability that a packet is lost.
+        retransmission: the typical delay until a lost packet is sent again, in nanoseconds.
+    """
 
     __slots__ = ("delay", "loss", "retransmission", "slowdown", "split")
 
@@ -47,16 +56,18 @@ class NetworkConditions:
 
 
 class Network:
+    """The network between all machines of a run."""
+
     def __init__(self, scheduler: Scheduler, stream: RandomStream, conditions: NetworkConditions, trace: Trace) -> None:
         self.scheduler = scheduler
         self.conditions = conditions
         self.trace = trace
         self.ends: list[ConnectionEnd] = []
-        """Every end of a connection that is not over, in the order in which they were made."""
+        """The ends of all unfinished connections, oldest first."""
         self.new_formatter: Callable[[int, bool], TraceFormatter] | None = None
-        """Makes what puts the bytes of a connection in words, from (the listener's port, whether toward the listener)."""
+        """Creates a formatter, given the listener's port and whether the direction is toward the listener."""
         self.on_connection: Callable[[ConnectionEnd, ConnectionEnd], None] | None = None
-        """Told of each new connection: the end that called, and the end that accepts."""
+        """Called for each new connection with its connecting end and its accepting end."""
         self._stream = stream
         self._machines: dict[str, Machine] = {}
         self._listeners: dict[tuple[str, int], _Listener] = {}
@@ -67,7 +78,7 @@ class Network:
     def attach(self, machine: Machine) -> None:
         self._machines[machine.address] = machine
 
-    # ---- what processes ask for
+    # ---- calls from processes
 
     def listen(self, environment: SimulatedEnvironment, port: int, accept: Callable[[], Handler]) -> "_Listener":
         host = environment.machine.address
@@ -88,7 +99,7 @@ class Network:
         self.scheduler.after(self.delay(), attempt.arrive)
         self.scheduler.after(timeout_ms * MILLISECOND, attempt.fail, f"no connection within {timeout_ms} ms")
 
-    # ---- what the world does to it
+    # ---- delays and faults
 
     def delay(self) -> int:
         conditions = self.conditions
@@ -98,7 +109,7 @@ class Network:
         return delay
 
     def block(self, source: Machine, target: Machine) -> None:
-        """Nothing gets from ``source`` to ``target`` any more. Blocks add up."""
+        """Block all traffic from ``source`` to ``target``. Blocks nest: each needs its own ``unblock``."""
         self._blocked[source, target] = self._blocked.get((source, target), 0) + 1
 
     def unblock(self, source: Machine, target: Machine) -> None:
@@ -110,7 +121,7 @@ class Network:
             self._release(source, target)
 
     def heal(self) -> None:
-        """Every direction is open and fast again."""
+        """Remove all blocks, slowdown and packet loss."""
         blocked = list(self._blocked)
         self._blocked.clear()
         self.conditions.slowdown = 1
@@ -127,12 +138,12 @@ class Network:
                 self.scheduler.after(self.delay(), end.release_held)
 
     def reset(self, end: "ConnectionEnd") -> None:
-        """Break a connection in the middle of whatever is on its way."""
+        """Reset a connection. Data in flight may be cut at any byte."""
         end.sever("connection reset by peer")
         end.other.sever("connection reset by peer")
 
     def ended(self, machine: Machine, powered: bool) -> None:
-        """The machine's process is gone."""
+        """Close the listeners and connections of a dead process. Peers are notified only if ``powered``."""
         for key in [key for key, listener in self._listeners.items() if listener.environment.machine is machine]:
             del self._listeners[key]
         for end in [end for end in self.ends if end.machine is machine and end.connected]:
@@ -186,7 +197,7 @@ class _Listener:
 
 
 class _Attempt:
-    """A connection being made."""
+    """A connection attempt."""
 
     __slots__ = ("_finished", "_network", "environment", "handler", "host", "port")
 
@@ -231,12 +242,12 @@ class _Attempt:
 
 
 _CONNECTED = b"connected"
-"""Comes first toward the end that asked for the connection; known by its identity."""
+"""The first message to the connecting end. It is recognized by identity."""
 _FIN = b"fin"
 
 
 class ConnectionEnd:
-    """One end of a connection: quorate.common.environment.Connection for the process at it."""
+    """One end of a connection. It implements ``common.environment.Connection`` for its process."""
 
     __slots__ = (
         "_draining",
@@ -280,35 +291,34 @@ class ConnectionEnd:
         self.local = local
         self.peer = peer
         self.open = True
-        """Not closed by this end, nor known by it to be closed."""
+        """True until this end closes the connection or learns that it is closed."""
         self.connected = handler is None
-        """Whether this end knows that the connection is there; the one that asked for it learns later."""
+        """Whether this end knows that the connection is established. The connecting end learns it later."""
         self.process_dead = False
-        """The process is dead."""
         self.finished = False
         self.held: deque[bytes] = deque()
-        """What would have arrived but for a blocked direction, in order."""
+        """The data that a blocked direction holds back from this end, in order."""
         self.formatter: TraceFormatter | None = None
         self.forge: Callable[[bytes], bytes] | None = None
-        """Turns the bytes that this end writes into the bytes that are sent."""
+        """Transforms the bytes that this end writes before they are sent."""
         self._network = network
         self._handler = handler
         self._in_flight: deque[tuple[bytes, int]] = deque()
-        """(data, its number in the trace) on their way to this end."""
+        """The data in flight to this end, each with its message number in the trace."""
         self._last_arrival = 0
-        """No later data arrive before this time."""
+        """The latest scheduled arrival. Later data cannot arrive before it."""
         self._outstanding = 0
-        """Bytes written here and not taken by the other end's process."""
+        """The bytes written here that the peer's process has not read yet."""
         self._is_severed = False
-        """Nothing more gets to this end."""
+        """If True, no newly sent data reaches this end."""
         self._draining = False
-        """Closed by this end, which waits for the network to take what is queued."""
+        """True while this end is closed and waits for its queued data to drain."""
         self._reason = ""
-        """Why this end closed the connection, if it did."""
+        """The reason why this end closed the connection, or ""."""
         self._reading = True
         self._writing = True
         self._sending: deque[bytes | tuple[File, int, int]] = deque()
-        """A part of a file (where it begins, how long it is) that is being read, and what was written behind it."""
+        """A file range (file, offset, length) that is being read, and everything written after it."""
         self._inbox: deque[bytes] = deque()
 
     # ---- Connection
@@ -346,7 +356,7 @@ class ConnectionEnd:
 
     def _file_read(self, length: int, data: bytes | StorageError) -> None:
         if not self._sending:
-            return  # the connection is gone
+            return  # The connection is closed.
         if isinstance(data, StorageError) or len(data) < length:
             self._sending.clear()
             self.other.sever("connection reset by peer")
@@ -427,10 +437,10 @@ class ConnectionEnd:
     def queued(self) -> int:
         return max(self._outstanding - KERNEL_BUFFER, 0)
 
-    # ---- the way over
+    # ---- transmission
 
     def transmit(self, data: bytes) -> None:
-        """Send to the other end."""
+        """Schedule the arrival of ``data`` at the other end."""
         network = self._network
         other = self.other
         if other._is_severed:
@@ -455,7 +465,7 @@ class ConnectionEnd:
 
     def _arrive(self) -> None:
         if not self._in_flight:
-            return  # lost when the connection broke
+            return  # The data was lost when the connection broke.
         data, link = self._in_flight.popleft()
         network = self._network
         if self.held or network.is_blocked(self.other.machine, self.machine):
@@ -475,7 +485,7 @@ class ConnectionEnd:
 
     def _deliver(self, data: bytes) -> None:
         if self.process_dead or not self.environment.alive:
-            # nobody knows of this connection here: the sender is told, if there is a kernel to tell it
+            # This machine does not know the connection. If it is powered, its kernel sends a reset.
             if self.machine.powered and data is not _FIN:
                 self.other.sever("connection reset by peer")
             self.finished = True
@@ -484,7 +494,7 @@ class ConnectionEnd:
         self.machine.enter(self.environment, self._on_data, data)
 
     def _on_data(self, data: bytes) -> None:
-        """In the process."""
+        """Handle arriving data inside the process."""
         if data is _CONNECTED:
             self.connected = True
             if self._handler is not None:
@@ -517,7 +527,7 @@ class ConnectionEnd:
             self._received(self._inbox.popleft())
 
     def _on_consumed(self, count: int) -> None:
-        """The other end's process has taken this many bytes."""
+        """Record that the peer's process has read ``count`` bytes."""
         self._outstanding -= count
         if self._draining:
             if not self.queued():
@@ -525,16 +535,18 @@ class ConnectionEnd:
         elif not self._writing and self.queued() <= LOW_WATER:
             self._network.scheduler.after(0, self.machine.enter, self.environment, self._resume_writing)
 
-    # ---- the end
+    # ---- accepting and closing
 
     def accepted(self, accept: Callable[[], Handler]) -> None:
-        """In the listening process."""
+        """Accept the connection inside the listening process."""
         self._handler = handler = accept()
         self._guarded(handler.connected, self)
 
     def sever(self, reason: str, whole: bool = False) -> None:
-        """The connection breaks toward this end: some beginning of what is on its way arrives, all of it if ``whole``, to any
-        byte; then this end is told."""
+        """Break the connection toward this end, and then notify it.
+
+        A random prefix of the bytes in flight still arrives, or all of them if ``whole``.
+        """
         network = self._network
         if self.process_dead or self.finished:
             self.finished = True
@@ -556,13 +568,13 @@ class ConnectionEnd:
                 if len(data) > 1 and data is not _FIN and data is not _CONNECTED and stream.chance(0.5):
                     in_flight.append((data[: stream.between(1, len(data) - 1)], link))
             if was_held:
-                in_flight.clear()  # it came behind what is lost
+                in_flight.clear()  # This data follows the lost data.
         self._last_arrival = max(self._last_arrival, network.scheduler.now + network.delay())
         network.scheduler.at(self._last_arrival, self._severed, reason)
 
     def _severed(self, reason: str) -> None:
         if self.held and self.open:
-            # behind what a blocked direction holds; that is told by heartbeats, or when the direction opens
+            # A blocked direction holds earlier data. The process finds out by heartbeats, or when it opens.
             self._network.scheduler.after(_SYN_RETRY, self._severed, reason)
             return
         self.machine.enter(self.environment, self._broken, reason)
@@ -574,7 +586,7 @@ class ConnectionEnd:
             self._closed_here()
 
     def _lost(self, reason: str) -> None:
-        """The other end is gone."""
+        """Handle the loss of the other end."""
         self.open = False
         self._sending.clear()
         network = self._network
@@ -585,13 +597,13 @@ class ConnectionEnd:
             self._handler = None
             handler.closed(reason)
         if not self.other.finished and not self.other.process_dead:
-            # we do not keep half a connection: whatever the other end still believes, it is told
+            # Half-open connections are not kept: the other end is always notified.
             self.other.sever("closed by the peer", whole=True)
 
     def _closed_here(self) -> None:
         self._draining = False
         if self._inbox:
-            # closing a socket with unread data resets the connection (RFC 2525, 2.17)
+            # Closing a socket with unread data resets the connection (RFC 2525, section 2.17).
             self._inbox.clear()
             self.other.sever("connection reset by peer")
         handler = self._handler
@@ -605,7 +617,7 @@ class ConnectionEnd:
         self._network.forget(self)
 
     def _guarded(self, call: Callable[..., None], *args: object) -> None:
-        """What a handler raises as the peer's fault ends its connection and nothing else."""
+        """Call the handler. A RemoteProtocolError aborts only this connection."""
         try:
             call(*args)
         except RemoteProtocolError as error:

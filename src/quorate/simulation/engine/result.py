@@ -1,4 +1,4 @@
-"""How a run ended, and what every simulated protocol offers to those who run many seeds, draw one or shrink one."""
+"""The result of a run, and the interface that the batch runner, trace writers and shrinker need from a simulation."""
 
 from collections.abc import Mapping, Sequence
 from typing import Protocol
@@ -7,12 +7,17 @@ from quorate.simulation.engine.trace import Event
 
 
 class InvariantError(AssertionError):
-    """A promise is broken; the text says which, where and how."""
+    """An invariant is violated. The message says which one, where and how."""
 
 
 class Result:
-    """``failure``: the violation, empty if there is none. ``virtual`` is nanoseconds, ``recovery`` too: from the end of the
-    faults until the system worked again."""
+    """The result of one run.
+
+    Attributes:
+        failure: the invariant violation, or "".
+        virtual: the duration of the run, in virtual nanoseconds.
+        recovery: the virtual nanoseconds from the end of the faults until the system worked again.
+    """
 
     __slots__ = (
         "commits",
@@ -34,29 +39,38 @@ class Result:
         self.options = options
         self.failure = ""
         self.events = 0
-        """Calls made by the scheduler."""
+        """The number of calls that the scheduler made."""
         self.virtual = 0
         self.recovery = 0
         self.commits = 0
         self.operations = 0
-        """What clients asked for, whatever came of it."""
+        """The number of client operations, whatever their outcome."""
         self.digest = 0
         self.probes: Mapping[str, int] = {}
-        """How often something came about, by name."""
+        """The number of hits of each coverage probe."""
         self.trace: Sequence[Event] | None = None
         self.lanes: Sequence[str] = ()
-        """Names of the machines, in the order in which they are to be drawn."""
+        """The machine names, in the order of their lanes in the trace diagram."""
 
 
 class Simulation(Protocol):
-    """One protocol under simulation."""
+    """The simulation of one protocol. ``quorate simulate MODULE:NAME`` runs any object with this interface."""
 
     def options(self, seed: int) -> dict[str, object]:
-        """The faults and sizes that the seed draws: plain values (numbers, strings, booleans, lists of them), so that they can
-        be printed, changed by a shrinker, and handed back."""
+        """Return the faults and sizes that the seed draws.
+
+        The values are plain (numbers, strings, booleans and lists of them), so that they can be printed, changed by the
+        shrinker, and passed to ``run``.
+        """
 
     def smaller(self, options: Mapping[str, object]) -> list[tuple[str, dict[str, object]]]:
-        """Ways to make these options do less, most drastic first: (what was changed, the options then)."""
+        """Return reductions of the options as (description, new options), the most drastic first."""
 
     def run(self, seed: int, options: Mapping[str, object] | None = None, trace: bool = False) -> Result:
-        """Run the seed, with its own options or with these. Never raises for a violation: it is in the result."""
+        """Run one seed. A violation is reported in the result and is never raised.
+
+        Args:
+            seed: determines all random choices.
+            options: the options to use, or None for those that the seed draws.
+            trace: whether to keep the events in ``Result.trace``.
+        """

@@ -1,4 +1,4 @@
-"""What every simulated run has in common, and how the runs of one protocol are offered to those who run many of them."""
+"""The base class of runs, and the adapter that makes a ``result.Simulation`` of a protocol's run and options."""
 
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -12,27 +12,34 @@ AnyWorld = TypeVar("AnyWorld", bound=World)
 
 
 class Run(Generic[AnyWorld]):
-    """One run of a world: ``execute`` goes through its phases, and tells how it ended."""
+    """One run of a world. A subclass implements its phases in ``execute``."""
 
     logged: Callable[[logging.LogRecord], None] | None = None
-    """Told of what the production code logs as an error meanwhile, if that should not happen."""
+    """If set, this receives every error that the production code logs during the run."""
 
     def __init__(self, world: AnyWorld, options: dict[str, Any]) -> None:
         self.world = world
         self.options = options
         self.recovery = 0
-        """Nanoseconds, from the end of the faults until the system worked again."""
+        """The nanoseconds from the end of the faults until the system worked again."""
 
     def execute(self) -> Result:
+        """Run all phases and return the result."""
         raise NotImplementedError
 
     def execute_checking_logs(self) -> Result:
-        """``execute``, with what is logged as an error told to ``logged``."""
+        """Call ``execute``, and pass logged errors to ``logged`` meanwhile."""
         with _capture_errors(self.logged):
             return self.execute()
 
     def result(self, schedule: object, operations: int, lanes: Sequence[str]) -> Result:
-        """How it ended; ``schedule``: the faults that struck, ``operations``: how many clients asked for, ``lanes``: who is drawn."""
+        """Build the result of the run.
+
+        Args:
+            schedule: the injected faults.
+            operations: the number of client operations.
+            lanes: the machines to show in the trace diagram.
+        """
         world = self.world
         result = Result(world.seed, {**self.options, "schedule": schedule})
         result.failure = world.failure
@@ -48,7 +55,7 @@ class Run(Generic[AnyWorld]):
         return result
 
     def run_until(self, end: int, events: int = 1 << 62) -> None:
-        """Until that very instant, or a failure; after so many more ``events`` it is cut short."""
+        """Run until exactly the time ``end``, until a failure, or for at most ``events`` more events."""
         world, scheduler = self.world, self.world.scheduler
         scheduler.at(end, _noop)
         events_max = scheduler.events + events
@@ -59,8 +66,10 @@ class Run(Generic[AnyWorld]):
     def wait_until(
         self, condition: Callable[[], bool], timeout: int, interval: int, describe: Callable[[], str]
     ) -> None:
-        """Until ``condition`` holds, which is looked at every ``interval``: at fixed instants, so that a run with the same faults given is the same run. It is a
-        violation, told by ``describe``, if that takes longer than ``timeout``."""
+        """Run until ``condition`` holds. After ``timeout``, report a liveness violation with the text of ``describe``.
+
+        The condition is polled at fixed instants, every ``interval``, so that a replayed schedule gives the same run.
+        """
         world, scheduler = self.world, self.world.scheduler
         limit = scheduler.now + timeout
         while not condition() and not world.failure:
@@ -74,26 +83,26 @@ class Run(Generic[AnyWorld]):
 
 
 def _noop() -> None:
-    """An instant to stop at."""
+    """Mark an instant at which the run can stop."""
 
 
 class OptionsModule(Protocol):
-    """What a run is like: the module that draws it from its seed (``swarm`` has what they have in common)."""
+    """The interface of a protocol's module ``options``. ``swarm`` has the parts that these modules share."""
 
     @property
-    def FAULTS(self) -> Sequence[str]: ...  # noqa: N802  # a constant of the module
+    def FAULTS(self) -> Sequence[str]: ...  # noqa: N802  # a module constant
 
     def draw(self, seed: int) -> dict[str, Any]: ...
 
     def complete(self, seed: int, changes: Mapping[str, object] | None) -> dict[str, Any]:
-        """The seed's options with ``changes``. Raises UsageError for a name or a kind of value that there is not."""
+        """Return the seed's options with ``changes`` applied. Raise UsageError for an unknown name or a bad value."""
 
     def smaller(self, options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
-        """Ways to make a run do less, the most drastic first."""
+        """Return reductions of the options, the most drastic first."""
 
 
 class ProtocolSimulation:
-    """``result.Simulation``."""
+    """An implementation of ``result.Simulation``, made from a protocol's ``Run`` class and module ``options``."""
 
     def __init__(self, run: Callable[[int, dict[str, Any], bool], Run[Any]], swarm: OptionsModule) -> None:
         self._run = run

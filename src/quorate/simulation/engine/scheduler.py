@@ -1,7 +1,7 @@
-"""Virtual time: a queue of calls, the clocks that machines read, and the streams of chance that a run draws from.
+"""Virtual time: the event queue, the machines' clocks, and the random streams of a run.
 
-Everything is an integer number of nanoseconds. Calls due at the same instant are made in the order in which they were
-scheduled, so one seed gives one run.
+All times are integer nanoseconds. Calls that are due at the same instant run in the order in which they were scheduled,
+so a seed determines its run.
 """
 
 from collections.abc import Callable, Sequence
@@ -21,7 +21,7 @@ _MILLION = 1_000_000
 
 
 class Scheduler:
-    """``events`` counts the calls made."""
+    """The event queue. ``now`` is the virtual time, and ``events`` counts the calls made."""
 
     __slots__ = ("_heap", "_issued", "events", "now")
 
@@ -40,7 +40,7 @@ class Scheduler:
         heappush(self._heap, (self.now + delay, self._issued, call, args))
 
     def step(self) -> bool:
-        """Make the next call; False if there is none."""
+        """Make the next call. Return False if the queue is empty."""
         if not self._heap:
             return False
         self.now, _, call, args = heappop(self._heap)
@@ -50,7 +50,7 @@ class Scheduler:
 
 
 class Clock:
-    """A machine's monotonic clock: its own origin, a rate that is off by some parts per million, and jumps forward."""
+    """A machine's monotonic clock, with its own origin, a drift in parts per million, and forward jumps."""
 
     __slots__ = ("_base", "_drift", "_since")
 
@@ -60,18 +60,19 @@ class Clock:
         self._drift = drift_ppm
 
     def local(self, now: int) -> int:
+        """Return the clock's reading at the virtual time ``now``."""
         past = now - self._since
         return self._base + past + past * self._drift // _MILLION
 
     def when(self, local: int) -> int:
-        """The first instant at which this clock shows at least ``local`` (which may have passed)."""
+        """Return the first virtual time at which the clock reads at least ``local``. It may be in the past."""
         now = self._since + (local - self._base) * _MILLION // (_MILLION + self._drift)
         while self.local(now) < local:
             now += 1
         return now
 
     def change(self, now: int, jump: int, drift_ppm: int) -> None:
-        """Go ``jump`` forward at once, and at another rate from here on."""
+        """Move the clock forward by ``jump``, and set its drift from now on."""
         assert jump >= 0, "a monotonic clock never goes back"
         self._base = self.local(now) + jump
         self._since = now
@@ -79,9 +80,9 @@ class Clock:
 
 
 class RandomStream:
-    """One named stream of chance, so that a draw added to one part of a run does not shift the others.
+    """A named stream of random numbers. A draw that is added to one stream does not shift the others.
 
-    Built on ``Random.random`` alone, whose values are the same in every version of Python.
+    It uses only ``Random.random``, whose values are the same in every Python version.
     """
 
     __slots__ = ("_random",)
@@ -93,15 +94,15 @@ class RandomStream:
         return self._random() < probability
 
     def between(self, low: int, high: int) -> int:
-        """Uniform, both ends included."""
+        """Return a uniform integer between ``low`` and ``high``, both inclusive."""
         return low + int(self._random() * (high - low + 1))
 
     def around(self, mean: int) -> int:
-        """Mostly less than ``mean``, seldom much more (the product of two draws has a long tail)."""
+        """Return a value with this mean and a long tail. Most values are below the mean."""
         return int(mean * 4 * self._random() * self._random())
 
     def log_uniform(self, low: int, high: int) -> int:
-        """Uniform in magnitude: as likely between 1 and 10 as between 10 and 100."""
+        """Return a log-uniform integer: it is as likely to be between 1 and 10 as between 10 and 100."""
         return int(low * (high / low) ** self._random())
 
     def choice(self, items: Sequence[Item]) -> Item:

@@ -1,8 +1,8 @@
-"""A smaller run that still fails: fewer faults, shorter, with less of everything.
+"""Shrinks a failing run to a smaller one that still fails: shorter, with fewer faults, members and clients.
 
-First the options are made smaller, for as long as the run fails in the same way. Then the faults that struck become a given
-schedule, and parts of it are left out, halves first (delta debugging: Zeller and Hildebrandt, "Simplifying and Isolating
-Failure-Inducing Input", 2002). Two failures are the same if the texts before their first colons are.
+First the options are reduced for as long as the run fails in the same way. Then the injected faults become a fixed
+schedule, and parts of it are removed, halves first (delta debugging: Zeller and Hildebrandt, "Simplifying and Isolating
+Failure-Inducing Input", 2002). Two failures are the same if their texts are equal up to the first colon.
 """
 
 import json
@@ -29,13 +29,24 @@ def shrink(
     runs_max: int = RUNS_MAX,
     progress: Callable[[str], None] = lambda text: None,
 ) -> tuple[Result, dict[str, object]]:
-    """The smallest run found that fails as ``result`` does, which came of the options ``given`` (None for the seed's own), maybe
-    ``result`` itself; and the options that repeat it. ``time_budget`` in seconds, 0 for none."""
+    """Search for the smallest run that fails in the same way as ``result``.
+
+    Args:
+        simulation: the simulation to run.
+        result: the failed run.
+        given: the options of that run, or None for the seed's own.
+        time_budget: the time limit in seconds; 0 for none.
+        runs_max: the maximum number of runs to try.
+        progress: called with a line of text after each successful reduction.
+
+    Returns:
+        The smallest failing run found, which may be ``result`` itself, and the options that reproduce it.
+    """
     return _Shrinker(simulation, result, given, time_budget, runs_max, progress).smallest()
 
 
 def differences(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:
-    """What became of the options, one line for each that changed; of a schedule, how many faults it has."""
+    """Return one line for each option that changed, and one with the numbers of faults in the two schedules."""
     lines: list[str] = []
     for name, old in before.items():
         new = after.get(name)
@@ -60,9 +71,9 @@ class _Shrinker:
         self._seed = result.seed
         self._kind = failure_kind(result.failure)
         self._options: dict[str, Any] = dict(simulation.options(result.seed) if given is None else given)
-        """What the smallest run was given: with them it is exactly repeated."""
+        """The options that reproduce the smallest run exactly."""
         self._failing: list[tuple[Result, dict[str, Any]]] = [(result, self._options)]
-        """What failed, and the options it was given; the latest is the smallest."""
+        """The failing runs with their options. The last one is the smallest."""
         self._runs_left = runs_max
         self._deadline = time.monotonic() + time_budget if time_budget else float("inf")
         self._progress = progress
@@ -79,8 +90,11 @@ class _Shrinker:
         return self._failing[-1]
 
     def _pin_schedule(self) -> None:
-        """Give the faults that struck instead of drawing them. They may strike a little otherwise then (between other events
-        of the same instant), so a run that no longer fails is no reason to give up on those before it."""
+        """Replace the drawn faults by a fixed schedule.
+
+        Replayed faults may be ordered differently among the events of one instant. If the smallest run then passes, the
+        earlier failing runs are tried.
+        """
         for result, options in reversed(self._failing[-PINS_MAX:]):
             injected = result.options.get("schedule")
             if isinstance(injected, list) and self._fails({**options, "schedule": injected}):
@@ -103,7 +117,7 @@ class _Shrinker:
         return True
 
     def _shrink_options(self) -> bool:
-        """Take the first way that still fails, as long as there is one; False if there was none at all."""
+        """Repeatedly take the first reduction that still fails. Return False if there was none."""
         improved, any_improved = True, False
         while improved:
             improved = False
@@ -125,6 +139,6 @@ class _Shrinker:
                     self._progress(f"still fails: {len(fewer)} faults")
                 else:
                     index += size
-            # what could not go before may go without what went after it
+            # Repeat the last pass: a removal may have made an earlier fault unnecessary.
             if size > 1 or len(faults) == before:
                 size //= 2

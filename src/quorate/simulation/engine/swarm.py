@@ -1,4 +1,7 @@
-"""What the options of every simulation have in common: faults that a seed switches on, and a schedule of those that struck."""
+"""Helpers for the options of every simulation: validation, and reductions for the shrinker.
+
+Each seed enables a random subset of the fault kinds (swarm testing), or replays a given schedule.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
@@ -9,7 +12,11 @@ from quorate.errors import UsageError
 def complete(
     draw: Callable[[int], dict[str, Any]], faults: Sequence[str], seed: int, changes: Mapping[str, object] | None
 ) -> dict[str, Any]:
-    """The seed's options with ``changes``. Raises UsageError for a name or a kind of value that there is not."""
+    """Return the seed's options with ``changes`` applied.
+
+    Raises:
+        UsageError: an option is unknown, or its value has the wrong type or range.
+    """
     options = draw(seed)
     for name, value in (changes or {}).items():
         if name not in options:
@@ -32,8 +39,10 @@ def complete(
 
 
 class Reductions:
-    """To make a run with ``options`` do less, the most drastic first: begins with those to have fewer faults, as long as it is the seed that draws
-    when they strike."""
+    """The reductions of a run's options, the most drastic first.
+
+    Unless the options have a fixed schedule, the list starts with the reductions that inject fewer faults.
+    """
 
     def __init__(self, options: Mapping[str, Any]) -> None:
         self._options = options
@@ -50,6 +59,6 @@ class Reductions:
             self.add("half as many faults", faults=options["faults"] // 2)
 
     def add(self, text: str, **values: Any) -> None:
-        """If that changes anything."""
+        """Add a reduction, unless it changes no option."""
         if any(self._options[name] != value for name, value in values.items()):
             self.found.append((text, {**self._options, **values}))

@@ -1,54 +1,58 @@
-"""What happened in a run: a digest of everything, and, if asked for, the events that a drawing or a reader needs.
+"""The trace of a run: a digest of everything that happened and, on request, the list of events.
 
-The digest is what "the same run" means: two runs with equal digests delivered the same bytes at the same virtual times to
-the same machines, and the same faults struck.
+The digest defines "the same run": two runs with equal digests delivered the same bytes to the same machines at the same
+virtual times, and had the same faults.
 """
 
 from typing import Final, NamedTuple
 from zlib import crc32
 
-# kinds of events, and what `text` says
+# The event kinds, with the meaning of their fields.
 START: Final = "start"
 """A process starts on the machine ``where``."""
 CRASH: Final = "crash"
-"""The process is gone; the text says whether it was killed or failed."""
+"""A process ends. The text says whether it was killed or failed."""
 PAUSE: Final = "pause"
 RESUME: Final = "resume"
 SEND: Final = "send"
-"""Bytes leave ``where`` for ``other``; ``link`` is this message's number, the text describes what is in them."""
+"""Bytes leave ``where`` for ``other``. ``link`` is the message number, and the text describes the content."""
 DELIVER: Final = "deliver"
 """The message ``link`` arrives at ``where`` from ``other``."""
 CONNECT: Final = "connect"
 CLOSE: Final = "close"
 ROLE: Final = "role"
-"""A member's role: LOOKING, FOLLOWING, LEADING or OBSERVING, its epoch and leader."""
+"""A member changes its role. The text has the role (such as LOOKING or LEADING), the epoch and the leader."""
 COMMIT: Final = "commit"
-"""``where`` applies a committed entry; the text is its zxid and operation."""
+"""The member ``where`` applies a committed entry. The text identifies it, for example by its zxid."""
 WRITE: Final = "write"
-"""The disk has made something durable."""
+"""A disk has made data durable."""
 FAULT: Final = "fault"
-"""A fault strikes ``where`` (and ``other``, for a cut between two); also the beginning and end of partitions."""
+"""A fault is injected at ``where``. For the start and end of a partition, ``other`` is the other side."""
 CLIENT: Final = "client"
-"""A client invokes or ends an operation."""
+"""A client invokes or completes an operation."""
 PHASE: Final = "phase"
-"""The run goes on to its next phase."""
+"""The run enters its next phase."""
 FAILURE: Final = "failure"
 """The violation that ended the run."""
 
 
 class Event(NamedTuple):
+    """One event of a trace."""
+
     time: int
-    """Virtual nanoseconds."""
+    """The virtual time, in nanoseconds."""
     kind: str
     where: str
-    """The machine's name; "" for the run as a whole."""
+    """The machine's name, or "" for the run as a whole."""
     other: str
     text: str
     link: int
-    """Pairs a SEND with its DELIVER; 0 for other kinds."""
+    """The number that pairs a SEND with its DELIVER; 0 for other kinds."""
 
 
 class Trace:
+    """The digest of a run and, if ``keep`` is set, its events."""
+
     __slots__ = ("digest", "events")
 
     def __init__(self, keep: bool) -> None:
@@ -56,15 +60,16 @@ class Trace:
         self.events: list[Event] | None = [] if keep else None
 
     def note(self, time: int, kind: str, where: str, other: str = "", text: str = "") -> None:
+        """Record an event and add it to the digest."""
         self.digest = crc32(f"{time} {kind} {where} {other} {text}".encode(), self.digest)
         if self.events is not None:
             self.events.append(Event(time, kind, where, other, text, 0))
 
     def show(self, time: int, kind: str, where: str, other: str, text: str, link: int) -> None:
-        """Something that only a drawing needs: the digest knows it from what is delivered."""
+        """Record an event for display only. The digest already covers it through the delivered bytes."""
         if self.events is not None:
             self.events.append(Event(time, kind, where, other, text, link))
 
     def add_to_digest(self, data: bytes, time: int) -> None:
-        """Take delivered bytes into the digest."""
+        """Add delivered bytes to the digest."""
         self.digest = crc32(data, self.digest ^ (time & 0xFFFFFFFF))

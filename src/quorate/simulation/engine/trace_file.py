@@ -1,7 +1,7 @@
-"""A run's trace as JSON lines, for programs: the run first, then each event. Equal runs give equal bytes.
+"""Writes a run's trace as JSON lines. Equal runs give equal bytes.
 
-The first line is ``{"seed", "failure", "digest", "lanes", "options"}``, the others are ``[time, kind, where, other, text, link]``
-as :class:`quorate.simulation.engine.trace.Event` has them.
+The first line is ``{"seed", "failure", "digest", "lanes", "options"}``. Each other line is one
+:class:`quorate.simulation.engine.trace.Event`, as ``[time, kind, where, other, text, link]``.
 """
 
 import json
@@ -11,7 +11,7 @@ from quorate.simulation.engine.result import Result
 
 
 def lines(result: Result) -> Iterator[str]:
-    """The lines, each with its end, of a run that was made with its trace."""
+    """Yield the newline-terminated lines of a run that kept its trace."""
     assert result.trace is not None, "the run was made without a trace"
     head = {
         "seed": result.seed,

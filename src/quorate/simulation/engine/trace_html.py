@@ -1,4 +1,4 @@
-"""A run drawn as one HTML page that needs nothing else: time runs downward, a lane for each machine, messages as arrows."""
+"""Renders a run as a self-contained HTML page: time runs downward, machines are lanes, and messages are arrows."""
 
 import html
 import json
@@ -12,7 +12,7 @@ from quorate.simulation.engine.trace import FAULT, Event
 
 
 def fault_events(options: Mapping[str, object]) -> list[Event]:
-    """The schedule of faults as events of the run as a whole: not every fault shows otherwise."""
+    """Return the fault schedule as events of the whole run, because some faults leave no other event."""
     schedule = options.get("schedule")
     if not isinstance(schedule, list):
         return []
@@ -28,7 +28,7 @@ def _time(event: Event) -> int:
 
 
 def page(result: Result) -> str:
-    """The page of a run that was made with its trace."""
+    """Return the HTML page of a run that kept its trace."""
     assert result.trace is not None, "the run was made without a trace"
     kinds: dict[str, int] = {}
     lanes = {name: number for number, name in enumerate(result.lanes)}
@@ -53,7 +53,7 @@ def page(result: Result) -> str:
         "options": dict(result.options),
     }
     text = json.dumps(data, separators=(",", ":"), ensure_ascii=True)
-    # nothing in it may end the element that it stands in
+    # The data must not be able to close its script element.
     text = text.replace("<", "\\u003c")
     template = resources.files("quorate.simulation.engine").joinpath("trace.html").read_text(encoding="utf-8")
     head, _, rest = template.partition("TITLE")

@@ -1,4 +1,4 @@
-"""What every simulated world has: its time, its trace, what came about in it and the first promise that was broken."""
+"""The state that every simulated world has: virtual time, the trace, coverage probes and the first violation."""
 
 from collections import Counter
 from typing import Any
@@ -9,8 +9,14 @@ from quorate.simulation.engine.trace import Trace
 
 
 class World:
-    """``failure`` is the first broken promise, and ends the run; ``error`` the exception behind it, if there is one. ``probes``: how often something came
-    about, by name. ``commits``: what was applied anywhere."""
+    """The base class of simulated worlds.
+
+    Attributes:
+        failure: the first invariant violation, which ends the run; "" until then.
+        error: the exception behind the failure, if any.
+        probes: the number of hits of each coverage probe.
+        commits: the number of applied entries.
+    """
 
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         self.seed = seed
@@ -23,9 +29,11 @@ class World:
         self.commits = 0
 
     def report_violation(self, text: str) -> None:
+        """Record an invariant violation. Only the first one is kept."""
         if not self.failure:
             self.failure = text
             self.trace.note(self.scheduler.now, kinds.FAILURE, "", text=text)
 
     def probe(self, name: str) -> None:
+        """Count a hit of the coverage probe ``name``."""
         self.probes[name] += 1

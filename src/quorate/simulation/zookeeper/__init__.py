@@ -1,6 +1,6 @@
-"""Simulated ZooKeeper ensembles: production members and clients on virtual machines."""
+"""The ZooKeeper simulation: an ensemble of production members and their clients on virtual machines."""
 
 from quorate.common.mypyc import prefer_sources
 
-# the watchers replace calls of the member
+# The observers replace methods of the member, which is impossible in a compiled module.
 prefer_sources("quorate.zookeeper.server.member")

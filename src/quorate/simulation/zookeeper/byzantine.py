@@ -1,4 +1,7 @@
-"""The lies of a member of an ensemble (see ``simulation.engine.byzantine``). It changes some of the messages that its honest core sends, and adds others."""
+"""The forged messages of an ensemble member (see ``simulation.engine.byzantine``).
+
+The faulty peer changes some of the messages that its correct core sends, and adds others.
+"""
 
 from typing import Final
 
@@ -35,15 +38,17 @@ from quorate.zookeeper.protocol.constants import Op
 from quorate.zookeeper.protocol.txns import HEADER, Create, CreateSession, Multi, Txn
 
 _SHARE: Final = 0.1
-"""Of the liar's messages. Most lies end their link, and a link must last long enough to reach every phase."""
+"""The fraction of messages that are forged. Most forgeries close their link, and a link must last through every
+phase.
+"""
 _EPOCH_JUMP_MAX: Final = 1 << 16
-"""Epochs that the liar pretends to know of, at most."""
+"""The maximum number of epochs that the faulty peer pretends to be ahead."""
 _SESSION: Final = b"the liar"
-"""Every forged transaction begins with this session id."""
+"""The session id at the start of every forged transaction."""
 
 
 def tamper(stream: RandomStream, peer: Peer, message: Message) -> list[Message]:
-    """What the liar sends in place of ``message``."""
+    """Return the messages that the faulty peer sends instead of ``message``."""
     if not stream.chance(_SHARE):
         return [message]
     if isinstance(message, Notification):
@@ -52,7 +57,7 @@ def tamper(stream: RandomStream, peer: Peer, message: Message) -> list[Message]:
 
 
 def forgery_in(write: WriteRequest) -> str:
-    """The lie that ``write`` puts on a disk; empty if there is none."""
+    """Describe the forged value that ``write`` would store, or return "" if there is none."""
     if isinstance(write, StoreAcceptedEpoch | StoreCurrentEpoch) and write.epoch >= ABSURD_32[0]:
         return f"epoch {write.epoch:#x}"
     for entry in write.entries if isinstance(write, Append | InstallSnapshot) else ():
@@ -71,7 +76,7 @@ def _absurd_vote(stream: RandomStream, honest: Notification) -> Notification:
 def _absurd(stream: RandomStream, peer: Peer, message: Message) -> list[Message]:
     epoch, zxid = stream.choice(ABSURD_32), stream.choice(ABSURD_64)
     if isinstance(message, FollowerInfo):
-        # an epoch that is only far ahead is believed, and the ensemble goes on from it
+        # An epoch that is far ahead but not absurd is accepted, and the ensemble continues from it.
         ahead = message.accepted_epoch + stream.log_uniform(1, _EPOCH_JUMP_MAX)
         return [FollowerInfo(message.sid, stream.choice((epoch, ahead)), message.observer)]
     if isinstance(message, LeaderInfo):
@@ -89,7 +94,7 @@ def _absurd(stream: RandomStream, peer: Peer, message: Message) -> list[Message]
 
 
 def _forged(stream: RandomStream, peer: Peer, message: Message) -> list[Message]:
-    """A damaged transaction or request comes first, or a transaction of an epoch that is over."""
+    """Prepend a corrupt transaction or request, or a transaction of a past epoch."""
     if isinstance(message, Proposals):
         zxid = message.entries[0].zxid
         return [Proposals([ZabEntry(zxid, _damaged(stream, zxid))], message.inform), message]
@@ -103,7 +108,7 @@ def _out_of_order(stream: RandomStream, peer: Peer, message: Message) -> list[Me
     epoch, last = peer.replica.accepted_epoch, peer.replica.history.last
     wrong: list[Message] = [FollowerInfo(peer.settings.sid, epoch, False), LeaderInfo(epoch), AckEpoch(last, epoch)]
     if isinstance(message, FollowerInfo | LeaderInfo | AckEpoch | Ping):
-        # during a synchronisation, these would be plausible
+        # During synchronization these would be plausible.
         wrong += [Diff(last), Trunc(0), NewLeader(first_zxid(epoch)), UpToDate()]
     if isinstance(message, FollowerInfo | LeaderInfo | AckEpoch | Diff | Trunc | Snap):
         wrong += [Acks(last, last), Commits(last, last), _proposal(last + 1)]

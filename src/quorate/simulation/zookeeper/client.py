@@ -1,6 +1,6 @@
-"""The client for ZooKeeper's protocol on a virtual machine, with a history of all it asked for and heard.
+"""A ZooKeeper client on a virtual machine that records all its operations and events in a history.
 
-It numbers its requests through, or from 1 again on each connection, as kazoo does. Bytes that it cannot understand are a violation.
+It numbers its requests continuously, or from 1 on each connection as kazoo does. A malformed response is a violation.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -18,12 +18,16 @@ from quorate.zookeeper.client.requests import Reply, WatchedEvent
 from quorate.zookeeper.protocol.constants import Event, KeeperState
 
 BACKOFF = 20 * MILLISECOND
-"""Typical pause after all servers have been tried."""
+"""The typical pause after all servers have been tried."""
 
 
 class ZooKeeperClient(client.Client):
-    """``completion`` hears of every operation that has come to its end. ``name`` is that of the present session; ``resets_xid``:
-    requests are numbered from 1 on every connection."""
+    """A client that records a history.
+
+    Args:
+        ended: called for each completed operation.
+        resets_xid: whether requests are numbered from 1 on every connection.
+    """
 
     def __init__(
         self,
@@ -40,29 +44,29 @@ class ZooKeeperClient(client.Client):
         self.servers = stream.shuffled(servers)
         self.history = history
         self.chunks_received = 0
-        """Chunks of bytes received."""
         self._env = env
         self._stream = stream
         self._name = name
         self._sessions = 0
-        """How many it has had."""
+        """The number of sessions that the client has had."""
         self._session_id = 0
-        """The present session; 0 for none."""
+        """The id of the current session, or 0."""
         self._ended = ended
         self._resets_xid = resets_xid
 
     @property
     def name(self) -> str:
+        """The name of the current session in the history."""
         return f"{self._name}.{self._sessions}"
 
     def submit(self, name: str, key: str | None, value: Mapping[str, Any]) -> Operation:
-        """Ask for something; only while connected."""
+        """Send a request and record its invocation. The client must be connected."""
         operation = self.history.invoke(self.name, name, key, value)
         self.ask(requests.request(name, key, value), partial(self._replied, operation))
         return operation
 
     def run_in_process(self, call: Callable[[], None]) -> None:
-        """Make the call in this client's process, as soon as that runs."""
+        """Run ``call`` in this client's process, as soon as that is not paused."""
         self._env.machine.enter(self._env, call)
 
     def pause(self) -> int:
@@ -75,14 +79,14 @@ class ZooKeeperClient(client.Client):
         except RemoteProtocolError as error:
             raise InvariantError(f"wire: client {self.name}: {error}") from error
 
-    # ---- the history
+    # ---- history
 
     def _replied(self, operation: Operation, reply: Reply) -> None:
         self.history.end(operation, *requests.completion(operation.name, operation.value, reply))
         self._ended(operation)
 
     def _note(self, name: str, key: str | None, value: object, result: object) -> None:
-        """Something that happened to the session at once."""
+        """Record a session event as an operation that completes at once."""
         operation = self.history.invoke(self.name, name, key, value)
         self.history.end(operation, "ok", result)
         self._ended(operation)

@@ -1,4 +1,4 @@
-"""The clients of a run: each on a machine of its own, with the workload that drives them and the history they leave."""
+"""The clients of a run, each on its own machine, with their workload and their shared history."""
 
 from collections.abc import Callable
 from random import Random
@@ -37,7 +37,7 @@ class ZooKeeperClients:
         )
 
     def _ended(self, operation: Operation) -> None:
-        """Whatever a client heard of as done is done for good."""
+        """Pass a completed operation to the checker and the workload. An acknowledged write must never be lost."""
         world = self._world
         if operation.outcome == "ok":
             if operation.name in WRITES:
@@ -55,27 +55,27 @@ class ZooKeeperClients:
     # ---- the end of a run
 
     def quiesce(self) -> None:
-        """Nothing new is asked for; what is under way ends."""
+        """Stop sending new requests. Outstanding requests still complete."""
         self._workload.quiesce()
 
     def write(self) -> Callable[[], bool]:
-        """Ask for one write; whether it has succeeded by now."""
+        """Start one write. Return a function that tells whether it has succeeded."""
         return self._workload.one_write()
 
     def idle(self) -> bool:
         return all(client.session.outstanding == 0 and client.ready for client in self._clients)
 
     def chunks_received(self) -> list[int]:
-        """How often each client has heard from a server."""
+        """Return the number of chunks that each client has received."""
         return [client.chunks_received for client in self._clients]
 
     def sessions(self) -> set[int]:
-        """Those that a client holds."""
+        """Return the ids of the sessions that the clients hold."""
         return {client.session.id for client in self._clients}
 
     @property
     def expiries(self) -> int:
-        """How many sessions clients have been told to be gone."""
+        """The number of session expirations that clients have seen."""
         return sum(operation.name == "expired" for operation in self.history.operations)
 
     def state(self) -> str:

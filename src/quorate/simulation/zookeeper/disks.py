@@ -1,4 +1,4 @@
-"""The disks of one member: one folder for everything, or one for the log and one for the data, as zoo.cfg allows."""
+"""The disks of one member: one folder for everything, or separate log and data folders, as zoo.cfg allows."""
 
 from quorate.errors import QuorateError
 from quorate.simulation.engine.disk.device import VirtualDisk
@@ -12,7 +12,7 @@ from quorate.zookeeper.persistence.txn_log import FOLDER, LOG_PREFIX, SNAPSHOT_P
 
 
 class MemberDisks(WatermarkedVolumes):
-    """The log's disk and the data's. ``trusted``: no flipped bit waits in a file."""
+    """The log disk and the data disk. ``trusted`` is False while a file may contain a flipped bit."""
 
     def __init__(self, world: World, sid: int, machine: Machine) -> None:
         options = world.options
@@ -32,9 +32,9 @@ class MemberDisks(WatermarkedVolumes):
         self._flips: list[tuple[VirtualFiles, BitFlip]] = []
 
     def flip_bit(self, stream: RandomStream) -> str:
-        """Flip some bit of a log or snapshot; what it did, "" if there is no file.
+        """Flip a random bit of a log or snapshot. Return a description, or "" if nothing was flipped.
 
-        The epochs' files are spared: Apache's format has no checksum for them.
+        The epoch files are excluded, because Apache ZooKeeper's format has no checksum for them.
         """
         paths = [
             (volume, f"{FOLDER}/{name}")
@@ -53,7 +53,7 @@ class MemberDisks(WatermarkedVolumes):
         return str(flip)
 
     def repair(self) -> None:
-        """Take back every flip whose file is still there."""
+        """Undo every bit flip whose file still exists."""
         for volume, flip in reversed(self._flips):
             volume.undo_flip(flip)
         self._flips.clear()
@@ -64,12 +64,14 @@ class MemberDisks(WatermarkedVolumes):
         self._flips.clear()
         super().wipe()
 
-    # ---- for the judge
+    # ---- for the checker
 
     def durable(self) -> tuple[int, set[int], int, int] | None:
-        """What a loss of power now would surely leave: the last zxid, the zxids after the snapshot, the accepted and the current epoch.
+        """Return the state that is certain to survive a power loss now.
 
-        None if the member would not start.
+        Returns:
+            The last zxid, the zxids of the snapshot and the entries after it, the accepted epoch and the current epoch.
+            None if recovery would fail.
         """
         log, data = self.files[0].durable(), self.files[-1].durable()
         try:

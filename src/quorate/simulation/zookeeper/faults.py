@@ -1,8 +1,10 @@
-"""The faults that only an ensemble has: damaged disks, clients that are silent or cut off, members that lag; and the sniper, which hits members and links in the
-middle of discovery, synchronisation and writes, where chance alone seldom does.
+"""The faults of an ensemble: damaged disks, silent or partitioned clients, lagging members, and the sniper.
 
-Data are never damaged where that could lose what was acknowledged: a disk is emptied, or a bit of it flipped, only while enough
-other voters hold everything it holds. Any loss that follows is a bug of ours.
+The sniper is targeted fault injection. It hits members and links during discovery, synchronization and writes, which
+random timing rarely does.
+
+No fault destroys the last copies of acknowledged data: a disk is wiped or corrupted only while enough other voters hold
+everything on it. Any data loss is therefore a bug.
 """
 
 from typing import Any, Final
@@ -71,7 +73,7 @@ class Nemesis(nemesis.Nemesis):
         clients[which % len(clients)].pause(self._world.scheduler.now + duration)
 
     def _draw_cut_client(self, stream: RandomStream) -> list[Any]:
-        """Cut a client off from some members, in one direction or both."""
+        """Choose a client, the members to partition it from, and one or both directions."""
         members = self._world.members
         some = stream.shuffled(members)[: stream.between(1, len(members))]
         return [stream.between(0, 1 << 20), some, stream.between(0, 2), self._cut_duration(stream)]
@@ -94,7 +96,9 @@ class Nemesis(nemesis.Nemesis):
         ]
 
     def _lagging(self, sid: int, duration: int, moves: int) -> None:
-        """A member that serves falls behind, because it does not hear its leader for a while; clients move to it meanwhile."""
+        """Block the leader's messages to a serving member so that it lags, and move clients to that member
+        meanwhile.
+        """
         world = self._world
         leader = world.leader()
         if leader and leader != sid:
@@ -125,17 +129,17 @@ class Nemesis(nemesis.Nemesis):
                 self._aim(sid)
 
     def written(self, sid: int, write: WriteRequest) -> None:
-        # appends are many, and the ways in which they go wrong few
+        # Appends are frequent and have few failure modes.
         share = 0.1 if isinstance(write, Append) else 1.0
         if self._stream.chance(self._options["sniper"] * share):
             self._aim(sid)
 
     def _later(self, delay: int, kind: str, *arguments: int) -> None:
-        # not in the same instant: a schedule says when, but not among what else
+        # Never inject in the same instant: a schedule records the time, but not the order within an instant.
         self._world.scheduler.after(max(delay, 1), self._replay, [0, kind, *arguments])
 
     def _aim(self, sid: int) -> None:
-        """Hit this member or its connections about now."""
+        """Schedule an imminent fault for this member or for a connection."""
         if not self._active:
             return
         stream = self._stream

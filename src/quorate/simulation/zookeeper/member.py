@@ -1,7 +1,4 @@
-"""One life of one ZooKeeper member on a virtual machine: the production store, server and Zab core, watched from outside.
-
-Nothing is replaced: the watchers wrap the calls by which the production driver reports what it does.
-"""
+"""The addresses and configuration of a simulated ZooKeeper member, and the record of its durability promises."""
 
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
@@ -21,41 +18,41 @@ def address_of(sid: int) -> str:
 
 
 class MemberPromises:
-    """What a member has told others that its disk holds, over all its lives; recovery must find it there."""
+    """The state that a member has reported as durable, across all its incarnations. Recovery must find it."""
 
     __slots__ = ("accepted_epoch", "current_epoch", "entries", "synced", "zxid")
 
     def __init__(self) -> None:
         self.zxid = 0
-        """The last entry acknowledged, unless the member has since been told to cut its log or to take another state."""
+        """The last acknowledged entry. A truncation or a snapshot installation resets it."""
         self.accepted_epoch = 0
         self.current_epoch = 0
         self.entries: list[int] = []
-        """The zxids of what was written since the latest snapshot, synced or not."""
+        """The zxids written since the latest snapshot, synced or not."""
         self.synced = 0
         """The last entry that the member knows to be durable."""
 
     def forget(self) -> None:
-        """The disk was damaged or emptied: the operator, not the member, broke these."""
+        """Drop all promises, because the disk was damaged or wiped through no fault of the member."""
         self.zxid = self.accepted_epoch = self.current_epoch = self.synced = 0
         self.entries.clear()
 
     def holds(self, zxid: int) -> bool:
-        """Whether the entry is on the disk, by what the member knows."""
+        """Return whether the member knows that the entry is durable."""
         entries = self.entries
         place = bisect_right(entries, zxid) - 1
         return self.synced >= zxid and place >= 0 and entries[place] == zxid
 
     @property
     def written(self) -> int:
-        """The last entry written: a leader's own log counts for a quorum without a message."""
+        """The last written entry. A leader's own log counts toward a quorum without a message."""
         return self.entries[-1] if self.entries else 0
 
     def append(self, entries: Sequence[ZabEntry]) -> None:
         self.entries += [entry.zxid for entry in entries]
 
     def cut(self, zxid: int) -> list[int]:
-        """Forget what is after ``zxid``, and return it."""
+        """Remove and return the entries after ``zxid``."""
         kept = bisect_right(self.entries, zxid)
         gone = self.entries[kept:]
         del self.entries[kept:]

@@ -1,7 +1,8 @@
-"""What one run is like, drawn from its seed: the ensemble's size and timing, the machines, the clients, and which faults there are.
+"""The options of a run, drawn from its seed: ensemble size and timing, machines, clients and enabled faults.
 
-A random subset of the faults is on in each run (swarm testing), because some bugs need the absence of a fault as much as the
-presence of another. All values are plain, so that they can be printed, changed and handed back. Times are nanoseconds.
+Each run enables a random subset of the faults (swarm testing), because some bugs need the absence of one fault as much
+as the presence of another. All values are plain, so that they can be printed, changed and passed back. Times are
+nanoseconds.
 """
 
 from collections.abc import Mapping
@@ -83,9 +84,9 @@ def smaller(options: Mapping[str, Any]) -> list[tuple[str, dict[str, Any]]]:
     change("no drift", drift_ppm=0)
     change("no split data", split=0.0)
     change("no batching", batching=0.0)
-    change("no watches that stay", lasting_watches=False)
+    change("no persistent watches", lasting_watches=False)
     change("honest votes", blind=False)
-    change("everyone in the end", core_only=False)
+    change("no quorum-only recovery", core_only=False)
     change("no wait for sessions to expire", expiry=False)
     change("one disk", two_disks=False)
     change("no preallocation", preallocate=0)

@@ -1,4 +1,4 @@
-"""A client's requests and replies in the words of a history, which quorate.verification.checkers.zookeeper judges."""
+"""Converts between ZooKeeper requests and replies and the history format of ``verification.checkers.zookeeper``."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -40,7 +40,7 @@ def request(name: str, key: str | None, value: Mapping[str, Any]) -> Request:
 
 
 def completion(name: str, value: Mapping[str, Any], reply: Reply) -> tuple[Completion, dict[str, Any] | None]:
-    """How the operation ended, and with which result."""
+    """Return the outcome and the result of an operation."""
     if reply.unknown:
         return "unknown", None
     result: dict[str, Any] = {"zxid": reply.zxid}
@@ -67,7 +67,7 @@ def _result(name: str, value: Any) -> dict[str, Any]:
 
 
 def stat_fields(stat: Stat) -> dict[str, int]:
-    """Without the times of day."""
+    """Return the fields of a Stat, without its timestamps."""
     return {
         "czxid": stat.czxid,
         "mzxid": stat.mzxid,

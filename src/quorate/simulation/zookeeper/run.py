@@ -1,6 +1,4 @@
-"""One run of a ZooKeeper ensemble from one seed: a phase in which anything may happen, then one without faults in which the
-ensemble must recover, then the judgement of everything that clients saw.
-"""
+"""One run of a ZooKeeper ensemble: a phase with faults, a recovery phase without them, and a check of the history."""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -21,13 +19,17 @@ from quorate.zookeeper.protocol.txns import unpack_txn
 _POLLS_PER_TICK = 50
 
 EVENTS_MAX = 40_000
-"""Of the first phase; a run that needs more is cut short, not failed."""
+"""The event limit of the fault phase. A run that reaches it is cut short and does not fail."""
 
 
 def recovery_timeout(options: Mapping[str, Any], all_up: bool) -> int:
-    """How long recovery may take: syncLimit if an election left two that would lead and a few attempts, and then what a client
-    needs to find a member that serves. No initLimit if everybody is up, for then a member that waits for it waits for
-    nothing; but a member that is gone without a word is waited for, and may be elected once more by those who heard it vote."""
+    """Return the time limit for recovery, in nanoseconds.
+
+    It allows syncLimit, in case an election leaves two prospective leaders, a few attempts, and the time that a client
+    needs to find a serving member. If all members are up, it does not allow initLimit, because no member has a reason
+    to wait that long. Otherwise it does: the others wait for a member that vanished silently, and those that received
+    its vote may elect it again.
+    """
     ticks = options["sync_limit"] + 1 + 2 * options["session_ticks"]
     if not all_up:
         ticks += 2 * options["init_limit"]
@@ -55,7 +57,7 @@ class Run(run.Run[World]):
         lanes = [machine.name for machine in machines]
         return self.result(self.nemesis.schedule, len(self.clients.history.operations), lanes)
 
-    # ---- the phases
+    # ---- phases
 
     def _run_faults(self) -> None:
         world, options = self.world, self.options
@@ -69,7 +71,7 @@ class Run(run.Run[World]):
         world, options = self.world, self.options
         if options["core_only"] and len(world.voters) > 1:
             core = tuple(sorted(self._core.shuffled(world.voters)[: len(world.voters) // 2 + 1]))
-            # a member with a damaged disk abstains, so it does not make a quorum
+            # A member with a damaged disk abstains, so it does not count toward a quorum.
             if world.damaged.isdisjoint(core):
                 world.trace.note(world.scheduler.now, kinds.PHASE, "", text=f"only {core} stay up")
                 self.nemesis.stop(core)
@@ -80,7 +82,7 @@ class Run(run.Run[World]):
             self._recovered(world.members)
 
     def _recovered(self, members: tuple[int, ...]) -> None:
-        """A client's write succeeds again; then the members are equal."""
+        """Wait until a client's write succeeds and the members converge, and compare their trees."""
         world = self.world
         healed = world.scheduler.now
         self.clients.quiesce()
@@ -92,16 +94,16 @@ class Run(run.Run[World]):
             world.compare_trees(members)
 
     def _expire(self) -> None:
-        """Sessions that no client holds any more expire; the others survive lost connections and the loss of the leader."""
+        """Check that abandoned sessions expire, and that the others survive lost connections and a leader failure."""
         world = self.world
         world.trace.note(world.scheduler.now, kinds.PHASE, "", text="sessions without a client expire")
         clients, before = self.clients, self.clients.chunks_received()
-        # a connection to a process that is gone shows only when the client says something
+        # A client notices a connection to a dead process only when it sends.
         self._until(
             lambda: (
                 all(now > then for now, then in zip(clients.chunks_received(), before, strict=True)) and clients.idle()
             ),
-            "some client hears nothing",
+            "a client receives nothing",
             world.members,
         )
         held, expiries, before = clients.sessions(), clients.expiries, clients.chunks_received()
@@ -111,7 +113,7 @@ class Run(run.Run[World]):
             lambda: (
                 all(now > then for now, then in zip(clients.chunks_received(), before, strict=True)) and clients.idle()
             ),
-            "clients do not come back",
+            "clients do not reconnect",
             world.members,
         )
         leader = world.leader()
@@ -124,10 +126,10 @@ class Run(run.Run[World]):
             world.members,
         )
         if not world.failure and (clients.expiries != expiries or clients.sessions() != held):
-            world.report_violation("sessions: a client lost its session, though it could have come back in time")
+            world.report_violation("sessions: a client lost its session, though it could have reconnected in time")
 
     def _sessions(self) -> set[int]:
-        """As the leader knows them."""
+        """Return the sessions that the leader knows."""
         leader = self.world.member(self.world.leader())
         return set() if leader is None else set(leader.server.tree.sessions)
 
@@ -146,7 +148,7 @@ class Run(run.Run[World]):
             condition, recovery_timeout(self.options, all_up), self.options["tick"] // _POLLS_PER_TICK, describe
         )
 
-    # ---- the judgement
+    # ---- the final check
 
     def _check_history(self) -> None:
         world = self.world
@@ -159,7 +161,7 @@ class Run(run.Run[World]):
             world.report_violation(f"{violations[0]}{more}")
 
     def _visible_tree(self) -> dict[str, tuple[bytes, dict[str, int]]]:
-        """A member's tree, as a client would see it."""
+        """Return a member's tree as a client would see it."""
         member = self.world.member(self.world.members[0])
         assert member is not None
         nodes = member.server.tree.nodes

@@ -1,8 +1,8 @@
-"""The bytes of a ZooKeeper connection in words, for a trace: what the frames say that a chunk of bytes completes.
+"""Formats the bytes of a ZooKeeper connection for the trace, by the frames that each chunk completes.
 
-Each direction of a connection has a describer of its own, because frames need not end where chunks do. The production code's
-decoders are used, so what is described is what a member reads. Describing never fails: from bytes that are no frame on, it says
-how many bytes there were and why they could not be read.
+Each direction of a connection has its own formatter, because frames can span chunks. The production decoders are used,
+so the text shows what a member reads. Formatting never fails: from the first invalid frame on, it reports the number of
+bytes, and the first time also the decoding error.
 """
 
 import struct
@@ -48,21 +48,21 @@ from quorate.zookeeper.protocol.txns import Create, Delete, Error, Multi, Record
 PortKind = Literal["quorum", "election", "client"]
 
 SEPARATOR: Final = "; "
-"""Between the frames of one chunk; the first word of each is its type."""
+"""The separator between the frames of one chunk. Each frame's text starts with its type."""
 FRAME_MAX: Final = 64 << 20
-"""A longer frame is taken for garbage."""
+"""A longer frame is treated as garbage."""
 LISTED_MAX: Final = 4
-"""Proposals that are told apart in one chunk; of more, the range is told."""
+"""The maximum number of proposals to list individually. More are shown as a range."""
 _PATH_MAX: Final = 80
 _REASON_MAX: Final = 160
 
 _STATES: Final = ("LOOKING", "FOLLOWING", "LEADING", "OBSERVING")
 _MALFORMED: Final = (RemoteProtocolError, RequestError, struct.error, ValueError, IndexError)
-"""What the decoders raise for bytes that are not what they should be (UnicodeDecodeError is a ValueError)."""
+"""The errors that the decoders raise for malformed bytes. UnicodeDecodeError is a ValueError."""
 
 
 class ZooKeeperFormatter:
-    """One direction of one connection. ``toward_server`` is the direction from the end that dialled to the one that listened."""
+    """Formats one direction of one connection. ``toward_server`` is the direction toward the listening end."""
 
     __slots__ = ("_broken", "_read")
 
@@ -78,19 +78,19 @@ class ZooKeeperFormatter:
             assert_never(kind)
 
     def feed(self, data: bytes) -> str:
-        """The frames that ``data`` completes, joined by SEPARATOR; what it adds to, if it completes none."""
+        """Describe the frames that ``data`` completes, joined by SEPARATOR, or else the incomplete frame."""
         if self._broken:
             return f"garbage {len(data)} bytes"
         try:
             return self._read(data)
-        except Exception as error:  # a trace must not end the run it describes, whatever the decoders make of the bytes
+        except Exception as error:  # No decoder error may end the run that is being traced.
             self._broken = True
             reason = " ".join(str(error).split())[:_REASON_MAX] or type(error).__name__
             return f"garbage {len(data)} bytes: {reason}"
 
 
 class _Frames:
-    """Cuts a stream into frames with a length of four bytes before them."""
+    """Splits a stream into frames with a four-byte length prefix."""
 
     __slots__ = ("buffer",)
 
@@ -98,7 +98,7 @@ class _Frames:
         self.buffer = b""
 
     def next(self, size_max: int) -> bytes | None:
-        """The next frame, None until it is all there. Raises RemoteProtocolError for a length beyond ``size_max``."""
+        """Return the next complete frame, or None. Raise RemoteProtocolError for a length above ``size_max``."""
         buffer = self.buffer
         if len(buffer) < 4:
             return None
@@ -227,7 +227,7 @@ def _payload(payload: bytes) -> str:
 
 
 def transaction(txn: Txn) -> str:
-    """A transaction in a few words: ``setData /a by 0x1000000000000``."""
+    """Return a short description of a transaction, such as ``setData /a by 0x1000000000000``."""
     session = f" by {txn.session & 0xFFFFFFFFFFFFFFFF:#x}" if txn.session else ""
     return _record(txn.record) + session
 
@@ -242,7 +242,7 @@ def _record(record: Record) -> str:
         return f"{name} {_path(record.path)}"
     if isinstance(record, SetData):
         return f"{name} {_path(record.path)} version {record.version}"
-    path = getattr(record, "path", None)  # setACL and check have one, the sessions' records have none
+    path = getattr(record, "path", None)  # setACL and check have a path; session records do not.
     return name if path is None else f"{name} {_path(path)}"
 
 
@@ -344,11 +344,11 @@ def _reply(frame: bytes) -> str:
     return f"reply xid {xid} zxid {_hex(zxid)} {_code(error)}"
 
 
-# ---- words
+# ---- names and numbers
 
 
 def op_name(op: int) -> str:
-    """As ZooKeeper's documentation spells it: ``setData`` for SET_DATA."""
+    """Return the operation's name as in ZooKeeper's documentation, such as ``setData`` for SET_DATA."""
     try:
         first, *rest = Op(op).name.lower().split("_")
     except ValueError:

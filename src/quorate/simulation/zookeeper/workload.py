@@ -1,4 +1,4 @@
-"""What the clients of a run ask for: few nodes, so that they get in each other's way, and every kind of request."""
+"""The ZooKeeper workload: every kind of request, on so few znodes that the clients conflict."""
 
 from collections.abc import Callable, Sequence
 from typing import Any, Final
@@ -14,9 +14,9 @@ CHILDREN: Final = ("/p0/a", "/p0/b", "/p1/a")
 CONTAINER: Final = "/box"
 PATHS: Final = (*REGISTERS, *REGISTERS, *PARENTS, *EPHEMERALS, *CHILDREN, CONTAINER)
 WATCHED: Final = ("/", *PARENTS, *REGISTERS, *EPHEMERALS, *CHILDREN)
-"""By the watches that stay."""
+"""The paths for persistent watches."""
 OUTSTANDING_MAX: Final = 12
-"""Requests that a client may have on their way at once."""
+"""The maximum number of outstanding requests per client."""
 
 _KINDS: Final = (
     *("set",) * 20,
@@ -34,11 +34,16 @@ _KINDS: Final = (
 )
 
 _WATCH_EVERY: Final = 10
-"""Requests for each that sets a watch that stays."""
+"""The mean number of requests per persistent watch that is added."""
 
 
 class ZooKeeperWorkload:
-    """``interval``: nanoseconds between two requests, of whatever client, on average. ``watch_stream`` draws the watches that stay; None: there are none."""
+    """Generates random requests.
+
+    Args:
+        interval: the mean time between two requests over all clients, in nanoseconds.
+        watch_stream: the stream that draws persistent watches, or None for no such watches.
+    """
 
     def __init__(
         self,
@@ -56,7 +61,7 @@ class ZooKeeperWorkload:
         self._active = True
         self._values = 0
         self._versions: dict[tuple[ZooKeeperClient, str], int] = {}
-        """The version that a client has last seen of a node."""
+        """The last version of each znode that each client has seen."""
 
     def start(self) -> None:
         self._scheduler.after(self._stream.around(self._interval), self._next)
@@ -76,7 +81,7 @@ class ZooKeeperWorkload:
         self._scheduler.after(stream.around(self._interval * count), self._next)
 
     def _watch(self, stream: RandomStream) -> None:
-        """Every now and then some client begins to watch a node for good."""
+        """Let a random client add a persistent watch, and schedule the next one."""
         if not self._active:
             return
         client, path, recursive = stream.choice(self._clients), stream.choice(WATCHED), stream.chance(0.5)
@@ -94,7 +99,7 @@ class ZooKeeperWorkload:
                 getattr(self, f"_{self._stream.choice(_KINDS)}")(client)
 
     def seen(self, client: ZooKeeperClient, operation: Operation) -> None:
-        """An operation of this client has succeeded."""
+        """Remember the znode version from a successful operation."""
         result = operation.result
         stat = result.get("stat") if isinstance(result, dict) and operation.name in ("get", "set", "exists") else None
         if stat is not None:
@@ -103,7 +108,7 @@ class ZooKeeperWorkload:
     # ---- requests
 
     def _data(self, client: ZooKeeperClient) -> str:
-        """No two are alike."""
+        """Return a unique value."""
         self._values += 1
         return f"{client.name} {self._values}"
 
@@ -170,7 +175,7 @@ class ZooKeeperWorkload:
     # ---- the end of a run
 
     def one_write(self) -> Callable[[], bool]:
-        """Ask for one write, again until it succeeds; whether it has."""
+        """Return a function to poll. It retries one write, and returns True once the write has succeeded."""
         submitted: list[Operation] = []
         waiting: list[int] = []
 

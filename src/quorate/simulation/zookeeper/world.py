@@ -1,4 +1,8 @@
-"""An ensemble and its clients: members, the judge of what they do, and operators who look after damaged disks."""
+"""A simulated ensemble: its members, the invariant checks, and the operator who handles damaged disks.
+
+Each member runs the production store, server and Zab core. No logic is replaced: the observers only wrap the calls
+through which the production driver acts.
+"""
 
 import logging
 import re
@@ -42,7 +46,7 @@ _PORT_KINDS: Final[dict[int, PortKind]] = {CLIENT_PORT: "client", QUORUM_PORT: "
 
 
 class Sniper(Protocol):
-    """Told of everything a member sends on its quorum port or writes."""
+    """Receives every quorum message that a member sends and every write that it makes."""
 
     def sent(self, sid: int, channel: int, messages: list[Message]) -> None: ...
 
@@ -56,7 +60,7 @@ class SpecRecorder(Protocol):
 
 
 class MemberIncarnation:
-    """A process from its start to its end. ``member`` is None until recovery has succeeded."""
+    """One process of a member. ``member`` is None until recovery has succeeded."""
 
     def __init__(self, world: "World", sid: int, env: SimulatedEnvironment) -> None:
         self.world = world
@@ -67,7 +71,7 @@ class MemberIncarnation:
         self._number = world.starts
 
     def begin(self) -> None:
-        """In the process. Raises what recovery raises."""
+        """Recover and start. This runs inside the process, and raises the errors of recovery."""
         world, env = self.world, self.env
         config = member_config(world.options, self.sid, world.members, world.voters)
         log_disk, data_disk = world.disks[self.sid].disks
@@ -105,7 +109,7 @@ class MemberIncarnation:
         self.world.stopped(self, reason)
 
     def _check_recovery(self, member: ZooKeeperMember) -> None:
-        """Whatever was promised is there."""
+        """Check that recovery found everything that the member promised."""
         world, sid = self.world, self.sid
         tree = member.server.tree
         promises = world.promises[sid]
@@ -132,7 +136,7 @@ class MemberIncarnation:
 
 
 class _Patchable:
-    """The server or the core, with calls that can be replaced: those of a compiled object can't be."""
+    """A proxy for the server or the core whose methods can be replaced. Those of a compiled object cannot."""
 
     def __init__(self, replaced: object) -> None:
         self._replaced = replaced
@@ -142,7 +146,7 @@ class _Patchable:
 
 
 class _Observer:
-    """Tells the judge what the member does, at the moment it does it."""
+    """Reports each action of a member to the checker as it happens."""
 
     def __init__(self, incarnation: MemberIncarnation, member: ZooKeeperMember) -> None:
         self._world = incarnation.world
@@ -158,9 +162,9 @@ class _Observer:
         self._write = member._write
         self._persisted = core.persisted
         self._unsynced: deque[tuple[int, int]] = deque()
-        """(token, last entry) of writes that the member does not know to be durable."""
+        """The (token, last entry) of each write that the member does not yet know to be durable."""
         if member.peer is not None:
-            # what recovery found is durable once the first token is
+            # The recovered state is durable once the first token is.
             self._unsynced.append((member.peer.outbox.issued, member.peer.replica.history.last))
         for owner, name in (
             (server, "apply"),
@@ -245,18 +249,20 @@ class _Observer:
             promises.accepted_epoch = max(promises.accepted_epoch, message.epoch)
 
     def _check_truncation(self, promises: MemberPromises, write: Truncate | InstallSnapshot) -> None:
-        """The member's disk is about to lose the end of its history. What is committed must not be in it: it may be one of
-        the few that hold it."""
+        """Check a write that discards the end of the member's history.
+
+        It must not discard a committed entry, because this member may be one of the few that hold it.
+        """
         world, sid = self._world, self._sid
         kept = set() if isinstance(write, Truncate) else {entry.zxid for entry in write.entries}
         for zxid in promises.cut(write.zxid):
             if sid in world.voters and sid not in world.damaged and world.checker.committed(zxid) and zxid not in kept:
                 world.report_violation(
-                    f"durability: member {sid} is to give up {zxid:#x}, which is committed, with all after {write.zxid:#x}"
+                    f"durability: member {sid} discards the committed entry {zxid:#x} by truncating to {write.zxid:#x}"
                 )
                 break
         promises.zxid = 0
-        # what is under way and not cut is still to become durable, the rest is not
+        # Pending writes become durable only up to the truncation point.
         self._unsynced = deque((token, min(last, write.zxid)) for token, last in self._unsynced)
         if isinstance(write, InstallSnapshot):
             promises.entries[:] = [write.zxid]
@@ -288,7 +294,10 @@ _STATE_NAMES = {
 
 
 class _BlindElection(Election):
-    """Votes with whatever history it likes while there are faults: the election is a hint, and no promise of Zab may rest on it."""
+    """An election that votes with a random history while faults are active.
+
+    The election is only a hint, and no guarantee of Zab may depend on it.
+    """
 
     def __init__(self, world: "World", peer: Peer, stream: RandomStream) -> None:
         settings = peer.settings
@@ -304,6 +313,8 @@ class _BlindElection(Election):
 
 
 class World(Cluster[MemberIncarnation, MemberDisks]):
+    """An ensemble of voters and observers."""
+
     def __init__(self, seed: int, options: dict[str, Any], keep_trace: bool) -> None:
         super().__init__(seed, options, keep_trace, options["tick"])
         if keep_trace:
@@ -314,14 +325,14 @@ class World(Cluster[MemberIncarnation, MemberDisks]):
         self.voters = tuple(range(1, voters + 1))
         self.members = tuple(range(1, voters + observers + 1))
         self.faults_active = True
-        """Whether faults may still strike."""
+        """Whether the fault phase is still running."""
         self.sniper: Sniper | None = None
         self.spec: SpecRecorder | None = None
-        """Records the members' steps in the terms of the specification, if asked to."""
+        """If set, this records the members' steps for validation against the TLA+ specification."""
         self.checker = LogAgreement(self.voters)
         self.promises = {sid: MemberPromises() for sid in self.members}
         self.damaged: set[int] = set()
-        """Members whose disk does not hold what it should, through no fault of theirs."""
+        """The members that lost data through an injected disk fault."""
         for sid in self.members:
             machine = self.machine(f"m{sid}", address_of(sid), f"machine m{sid}")
             self.register_member(sid, machine, MemberDisks(self, sid, machine))
@@ -330,13 +341,15 @@ class World(Cluster[MemberIncarnation, MemberDisks]):
     def member_ids(self) -> tuple[int, ...]:
         return self.members
 
-    # ---- lives
+    # ---- incarnations
 
     def new_incarnation(self, sid: int, env: SimulatedEnvironment) -> MemberIncarnation:
         return MemberIncarnation(self, sid, env)
 
     def start_failed(self, incarnation: MemberIncarnation, error: QuorateError) -> None:
-        """The member does not start. Right if its disk was damaged: then the operator empties it."""
+        """Handle a failed recovery. It is legitimate only on a damaged disk, which the operator then wipes or
+        repairs.
+        """
         sid = incarnation.sid
         if sid not in self.damaged:
             super().start_failed(incarnation, error)
@@ -346,13 +359,13 @@ class World(Cluster[MemberIncarnation, MemberDisks]):
         if self.is_redundant(sid):
             self.wipe(sid)
         else:
-            # what it holds is held by too few others: an operator would get it back from the disk, whatever that takes
+            # Too few other members hold its data, so an operator would restore it from the disk at any cost.
             self.probe("the only copy is repaired")
             self.disks[sid].repair()
         self.scheduler.after(self.options["tick"], self.start, sid)
 
     def wipe(self, sid: int) -> None:
-        """The member comes back empty."""
+        """Erase the disks of a stopped member."""
         assert sid not in self.incarnations
         self.note(kinds.FAULT, sid, "emptied")
         self.disks[sid].wipe()
@@ -360,7 +373,7 @@ class World(Cluster[MemberIncarnation, MemberDisks]):
         self.damaged.add(sid)
 
     def served(self, incarnation: MemberIncarnation) -> None:
-        """It has everything again that was committed before."""
+        """Mark a serving member as undamaged: it holds all previously committed entries again."""
         if incarnation.sid in self.damaged and self.disks[incarnation.sid].trusted:
             self.damaged.discard(incarnation.sid)
 
@@ -368,7 +381,9 @@ class World(Cluster[MemberIncarnation, MemberDisks]):
         return super().may_stop(sid) or sid in self.damaged
 
     def is_redundant(self, sid: int) -> bool:
-        """Whether the member's disk may be emptied: enough other voters surely hold all that it holds or ever promised."""
+        """Return whether the member's disk may be wiped: enough other voters durably hold all that it holds or
+        promised.
+        """
         if sid not in self.voters:
             return True
         promises = self.promises[sid]
@@ -385,22 +400,22 @@ class World(Cluster[MemberIncarnation, MemberDisks]):
         for other in self.voters:
             if other != sid and other not in self.damaged:
                 durable = self.disks[other].durable()
-                # a member that has not entered the epoch may still hold a tail that the epoch has given up
+                # A member that has not entered the epoch may still hold a tail that the epoch discarded.
                 if durable is None or durable[2] < accepted or durable[3] < current:
                     continue
-                # an entry below another's snapshot is committed, and so is everything before it
+                # An entry below another member's snapshot is committed, and so is everything before it.
                 if last in durable[1] or last < min(durable[1]):
                     holders += 1
         return holders > len(self.voters) - (len(self.voters) // 2 + 1)
 
-    # ---- what happened
+    # ---- events
 
     def applied(self, sid: int, zxid: int, tree: DataTree) -> None:
         self.commits += 1
         self.note(kinds.COMMIT, sid, f"{zxid:#x}")
 
     def check_first_commit(self, sid: int, zxid: int) -> None:
-        """Nobody has applied this entry before. It must be on the disks of a quorum; a damaged one may have lost it since."""
+        """Check that an entry is durable on a quorum when it is first applied. A damaged voter counts as a holder."""
         holders = sum(voter in self.damaged or self.promises[voter].holds(zxid) for voter in self.voters)
         if holders <= len(self.voters) // 2:
             self.report_violation(
@@ -415,14 +430,14 @@ class World(Cluster[MemberIncarnation, MemberDisks]):
         if "Digests are not matching" in record.getMessage():
             self.report_violation(record.getMessage())
 
-    # ---- the state of the ensemble
+    # ---- ensemble state
 
     def member(self, sid: int) -> ZooKeeperMember | None:
         incarnation = self.incarnations.get(sid)
         return None if incarnation is None else incarnation.member
 
     def leader(self) -> int:
-        """The member that leads a live quorum which serves; 0 if there is none."""
+        """Return the member that leads a serving quorum, or 0 if there is none."""
         for sid in self.voters:
             member = self.member(sid)
             if (
@@ -444,7 +459,7 @@ class World(Cluster[MemberIncarnation, MemberDisks]):
         return 0
 
     def converged(self, sids: tuple[int, ...]) -> bool:
-        """All of these serve, under one leader, and have applied the same history, which is all of it."""
+        """Return whether these members all serve under one leader and have applied its whole history."""
         leader = self.leader()
         if not leader:
             return False
@@ -460,7 +475,7 @@ class World(Cluster[MemberIncarnation, MemberDisks]):
         return True
 
     def compare_trees(self, sids: tuple[int, ...]) -> None:
-        """Members that applied the same history hold the same tree and the same sessions."""
+        """Check that members with the same history have the same tree and the same sessions."""
         trees = [(sid, member.server.tree) for sid in sids if (member := self.member(sid)) is not None]
         first, tree = trees[0]
         for sid, other in trees[1:]:
@@ -468,5 +483,5 @@ class World(Cluster[MemberIncarnation, MemberDisks]):
                 self.report_violation(f"state agreement: members {first} and {sid} differ at {tree.last_zxid:#x}")
             elif other.sessions != tree.sessions:
                 self.report_violation(
-                    f"state agreement: members {first} and {sid} know other sessions at {tree.last_zxid:#x}"
+                    f"state agreement: members {first} and {sid} have different sessions at {tree.last_zxid:#x}"
                 )

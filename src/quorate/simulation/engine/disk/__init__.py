@@ -1,11 +1,13 @@
-"""A virtual disk with everything that POSIX lets a crash do to it.
+"""A virtual disk with every crash behavior that POSIX allows.
 
 ``device``
-    the disk of a process: batches, completions, crashes in their midst, failing syncs;
+    a process's disk: batches, completions, crashes during a batch, failing syncs;
 ``files``
-    what outlives processes: names and contents, what of them a loss of power leaves, full disks, flipped bits;
+    the state that outlives processes: names and contents, power loss, full disks, bit flips;
 ``content``
-    one file's bytes, and how to take back what was not synced;
+    one file's bytes, with an undo log of unsynced changes;
 ``power_loss``
-    which of the unsynced changes to a file's content survive a loss of power.
+    the choice of the unsynced changes that survive a power loss;
+``volumes``
+    all disks of one member, and the faults that the nemesis injects into them.
 """

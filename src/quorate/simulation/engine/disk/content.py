@@ -1,6 +1,6 @@
-"""One file of a virtual disk: its visible content and how to take back every change since its last sync.
+"""One file of a virtual disk: its visible content, and an undo log of the changes since its last sync.
 
-So a sync costs nothing but the forgetting of a list, and nothing is kept twice. Zeros ahead of the data are only a number.
+A sync only drops the undo log, and no data is stored twice. Trailing zeros are stored as a length.
 """
 
 from collections.abc import Sequence
@@ -13,11 +13,11 @@ from quorate.simulation.engine.scheduler import RandomStream
 _ZEROS: Final = bytes(1 << 20)
 
 _Undo = tuple[int, int, int, bytes, int, int]
-"""Kind, offset (or size), end of what was written, what was there before, length of ``data`` and size before."""
+"""(kind, offset or size, end of the write, previous bytes, previous length of ``data``, previous size)."""
 
 
 class VirtualFile:
-    """``data`` is the beginning of the content; zeros follow up to ``size``."""
+    """A file whose content is ``data``, followed by zeros up to ``size``."""
 
     __slots__ = ("data", "modified_ms", "size", "unsynced")
 
@@ -26,7 +26,7 @@ class VirtualFile:
         self.size = 0
         self.modified_ms = 0
         self.unsynced: list[_Undo] = []
-        """Oldest first."""
+        """The undo log, oldest first."""
 
     def write(self, offset: int, new: Piece) -> None:
         if not new:
@@ -66,14 +66,14 @@ class VirtualFile:
         return read_content(self.data, self.size, offset, length)
 
     def durable(self) -> tuple[bytearray, int]:
-        """Content and size as of the last sync; not a copy if nothing has changed since."""
+        """Return the content and size as of the last sync. The content is not a copy if nothing has changed since."""
         if not self.unsynced:
             return self.data, self.size
         data = bytearray(self.data)
         return data, _undo(data, self.size, self.unsynced, [])
 
     def lose_unsynced(self, stream: RandomStream, power_lost: bool) -> None:
-        """Changes that were not synced are lost, some of them; with the ``power_lost`` gone the others are there to stay."""
+        """Lose a random part of the unsynced changes. If ``power_lost``, the surviving changes become durable."""
         if not self.unsynced:
             return
         changes: list[Change] = []
@@ -91,7 +91,7 @@ class VirtualFile:
 
 
 def _undo(data: bytearray, size: int, unsynced: Sequence[_Undo], changes: list[Change]) -> int:
-    """Undo all that is ``unsynced`` in ``data`` and list it in ``changes``, oldest first; the size then."""
+    """Undo the ``unsynced`` changes in ``data``, list them in ``changes`` (oldest first), and return the old size."""
     for kind, offset, end, old, length, size_before in reversed(unsynced):
         changes.append((kind, offset, bytes(data[offset:end]) if kind == WRITE else b""))
         del data[length:]
@@ -111,5 +111,5 @@ def read_content(data: bytearray, size: int, offset: int, length: int) -> bytes:
         return bytes(data[offset:end])
     if offset < written:
         return bytes(data[offset:]) + bytes(end - written)
-    # a reader that looks for the end of the data need not wait for zeros to be made
+    # Reuse one block of zeros, so that a scan for the end of the data allocates nothing.
     return _ZEROS if end - offset == len(_ZEROS) else bytes(end - offset)

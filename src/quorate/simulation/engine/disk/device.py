@@ -1,21 +1,22 @@
-"""A virtual disk: batches that take their time, and die half done; syncs that fail, space that runs out, bits that flip.
+"""A virtual disk with latency, partly executed batches, failing syncs, full disks and bit flips.
 
-It keeps the promises of ``common.disk``, in the manner of ``runtime.disk.file_disk`` and not better: a batch is all that was submitted while the one
-before it was carried out; its writes are visible at once, its syncs come at its end, or before a rename or removal in it, and in any
-order; its completions come together, some time after that. The first failure ends the disk's service for this process.
+It meets the contract of ``common.disk`` in the same way as ``runtime.disk.file_disk``, and guarantees no more. A batch
+is everything that was submitted while the previous batch ran. Its writes are visible at once. Its syncs run in any
+order at its end, or before a rename or removal in it. Its completions arrive together, some time later. After the first
+failure the disk is unusable for this process.
 
-One disk outlives the processes that open it, one at a time. How they end:
+A disk outlives the processes that open it, one at a time. A process can end in two ways:
 
-killed (``crash(power=False)``)
-    What the system was given stays, unsynced as it was: everything carried out, a beginning of what was queued, and the
-    operation under way done, not done or, if it is a write, done up to any byte.
-power lost (``crash(power=True)``)
-    The same, and then of all that was not synced only what ``power_loss`` (a file's content) and ``files`` (names)
-    let survive. What was synced is never lost, but to :meth:`VirtualDisk.flip_bit` and :meth:`VirtualDisk.wipe`.
+killed (``crash(power_lost=False)``)
+    The data that the kernel received stays, still unsynced: all executed operations and a prefix of the queued ones.
+    The operation in progress is done, not done or, if it is a write, done up to any byte.
+power loss (``crash(power_lost=True)``)
+    The same happens first. Then ``power_loss`` (contents) and ``files`` (names) decide which unsynced changes survive.
+    Only :meth:`VirtualFiles.flip_bit` and :meth:`VirtualFiles.wipe` destroy synced data.
 
-A failed sync drops some of the file's unsynced pages and leaves the others as unsynced as they were. Not modelled: a page that
-after a failed sync reads as new and counts as clean, but is not on the drive. A process that opens the file afterwards
-cannot tell it from a page that is there, so no program that reads through the cache is safe from it.
+A failed sync drops some of the file's unsynced pages and leaves the others unsynced. One case is not modeled: a page
+that, after a failed sync, reads as new and counts as clean but is not on the drive. A process that opens the file later
+cannot detect such a page, so no program that reads through the page cache is safe from it.
 """
 
 import contextlib
@@ -51,11 +52,11 @@ class _Submission:
 
 
 def _drop(call: Callable[[], None]) -> None:
-    """No process has the disk open."""
+    """Drop a completion, because no process has the disk open."""
 
 
 class _OpenFile:
-    """A storage.disk.File."""
+    """An implementation of ``common.disk.File``."""
 
     __slots__ = ("_disk", "_file", "_path")
 
@@ -72,13 +73,16 @@ class _OpenFile:
 
 
 class VirtualDisk:
-    """Implements storage.disk.Disk. ``latency``: typical nanoseconds of a sync; ``slowdown`` multiplies it.
+    """An implementation of ``common.disk.Disk`` in virtual time.
 
-    ``on_step(what)`` is called before and after every single operation that is carried out, never in the midst of a call
-    by the process; it may call :meth:`crash`, and if that was before the operation, this is the one under way.
+    Several disks may share ``files``, for example a member's log and data in one folder. They must then crash together:
+    each disk is killed, and then ``files`` loses power.
 
-    Disks may share ``files``, as a member's log and data do that are in one folder. They then crash all together: each is
-    killed, and after that ``files`` loses power.
+    Attributes:
+        latency: the typical duration of a sync, in nanoseconds.
+        slowdown: a factor on all delays.
+        on_step: called with the step's name before and after each operation, never during a call by the process. It may
+            call :meth:`crash`. If it does so before the operation, that operation is the one in progress.
     """
 
     __slots__ = (
@@ -112,26 +116,27 @@ class VirtualDisk:
         self._post: Callable[[Callable[[], None]], None] = _drop
         self._incarnation = 0
         self._background: dict[tuple[int, Sync | Remove, Done], None] = {}
-        """Syncs and removals that no batch waits for, with the life in which they were asked for."""
+        """The syncs and removals that no batch waits for, each with the incarnation that requested it."""
         self._wait_id = 0
-        """Of the call that the disk waits for; an older one comes to nothing."""
+        """The id of the scheduled call that the disk waits for. Calls with an older id are ignored."""
         self._next: Callable[[], None] | None = None
         self._mean = 0
         self._waiting: list[_Submission] = []
         self._batch: list[_Submission] = []
-        """What is being carried out; [] while nothing is."""
+        """The batch that is being executed; empty while the disk is idle."""
         self._remaining: deque[Operation] = deque()
-        """The batch's operations that are still to be carried out."""
+        """The operations of the batch that have not been executed yet."""
         self._to_sync: dict[str, None] = {}
         self._in_progress: Operation | None = None
         self._error: StorageError | None = None
 
-    # ---- lives
+    # ---- incarnations
 
     def open(self, post: Callable[[Callable[[], None]], None]) -> None:
-        """A new process has the disk from here on; ``post(call)`` lets a completion into it, now, later or never.
+        """Attach a new process. ``post(call)`` delivers a completion to it, now, later or never.
 
-        What an earlier one left in the queue is treated as if it had been killed, and it hears nothing more.
+        Operations that the previous process left in the queue are treated as if it had been killed, and it gets no more
+        completions.
         """
         if self._batch or self._waiting:
             self.crash(power_lost=False)
@@ -140,7 +145,7 @@ class VirtualDisk:
         self._error = None
 
     def crash(self, power_lost: bool = False) -> None:
-        """The process was killed or, with ``power_lost``, the power was lost; see the module's text."""
+        """Simulate a killed process or, with ``power_lost``, a power loss. See the module docstring."""
         self._execute_unfinished()
         self._forget_process()
         if power_lost:
@@ -157,7 +162,7 @@ class VirtualDisk:
         self._to_sync.clear()
         self._in_progress = None
 
-    # ---- storage.disk.Disk
+    # ---- common.disk.Disk
 
     def list(self, folder: str) -> list[str]:
         return self.files.list(folder)
@@ -186,7 +191,7 @@ class VirtualDisk:
         self._scheduler.after(delay, self._read, self._incarnation, path, file, offset, length, done)
 
     def peek(self, file: VirtualFile, offset: int, length: int) -> bytes | None:
-        """Half of all data is in memory, but none while reads fail."""
+        """Simulate a read from the page cache. It hits half of the time, and never while reads fail."""
         if self.files.reads_to_fail or offset + length > file.size or self._stream.chance(0.5):
             return None
         return file.read(offset, length)
@@ -201,7 +206,7 @@ class VirtualDisk:
     def make_folder(self, folder: str) -> None:
         self.files.make_folder(folder)
 
-    # ---- storage.disk.LogDisk
+    # ---- common.disk.LogDisk
 
     def flush(self, path: str, done: Done) -> None:
         self._start_background(Sync(path), self.latency, done)
@@ -217,7 +222,7 @@ class VirtualDisk:
 
     def _execute_background(self, work: tuple[int, Sync | Remove, Done]) -> None:
         if work not in self._background:
-            return  # the disk was well again before that
+            return  # restore_speed has already executed it.
         del self._background[work]
         incarnation, operation, done = work
         if incarnation != self._incarnation:
@@ -241,7 +246,7 @@ class VirtualDisk:
         if not self._batch:
             self._next_batch()
 
-    # ---- a batch: begun, carried out, synced, reported
+    # ---- the stages of a batch: start, execute, sync, complete
 
     def _next_batch(self) -> None:
         self._batch = self._waiting
@@ -267,7 +272,7 @@ class VirtualDisk:
             callback()
 
     def restore_speed(self) -> None:
-        """The disk is well again: what it is at need not take the time it seemed to need."""
+        """End the slowdown, and reschedule pending operations at normal speed."""
         self.slowdown = 1
         if self._next is not None:
             self._wait(self._next, self._mean)
@@ -281,7 +286,7 @@ class VirtualDisk:
             while remaining:
                 operation = remaining[0]
                 if to_sync and isinstance(operation, Rename | Remove):
-                    # what was to be synced before must not come after
+                    # Earlier syncs must finish before a rename or removal.
                     self._wait(self._sync_batch, self.latency)
                     return
                 remaining.popleft()
@@ -310,12 +315,12 @@ class VirtualDisk:
             self._wait(self._report, self.latency // 8)
 
     def _paths_to_sync(self) -> Sequence[str]:
-        """They are synced side by side, and end in any order."""
+        """Return the paths in random order, because syncs run in parallel."""
         paths = [*self._to_sync]
         return paths if len(paths) < 2 else self._stream.shuffled(paths)
 
     def _step(self, operation: Operation) -> bool:
-        """Carry it out; False if the process ended over it."""
+        """Execute one operation. Return False if the process crashed meanwhile."""
         on_step = self.on_step
         if on_step is None:
             self._execute(operation)
@@ -358,15 +363,15 @@ class VirtualDisk:
         self._remaining.clear()
         self._to_sync.clear()
 
-    # ---- the end of a process
+    # ---- process exit
 
     def _execute_unfinished(self) -> None:
-        """Carry out what the system may still carry out of what it was given."""
+        """Execute a random part of the pending operations, as the kernel may after the process has died."""
         if self._error is not None or self.files.syncs_to_fail:
             return
         stream = self._stream
         self._touch()
-        with contextlib.suppress(StorageError):  # nobody is left to be told
+        with contextlib.suppress(StorageError):  # No process is left to receive the error.
             if self._in_progress is not None:
                 self.files.execute_partially(self._in_progress)
             elif stream.chance(0.5):

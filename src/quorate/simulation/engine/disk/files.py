@@ -1,10 +1,10 @@
-"""The files of a virtual disk: what programs see now, and what would surely be there after a loss of power.
+"""The files of a virtual disk: the state that processes see, and the state that is certain to survive a power loss.
 
-Content is in ``content``; folders are one list of names and a journal of the changes to them.
+File contents are in ``content``. Folders are one table of names, with a journal of the changes to it.
 
-A file that was created, renamed or removed is so for sure only when its folder was synced; a sync of the file itself is no
-promise about its name (POSIX). Of what was not synced some beginning is there after a loss of power, for each folder. A
-rename is one change: there is no moment without the old or the new file.
+The creation, rename or removal of a file is durable only after its folder is synced. A sync of the file itself
+guarantees nothing about its name (POSIX). In each folder, some prefix of the unsynced changes survives a power loss. A
+rename is atomic: either the old or the new file exists at every moment.
 """
 
 from collections.abc import Sequence
@@ -41,7 +41,7 @@ _RENAME: Final = 2
 
 
 class _JournalEntry:
-    """A change to a folder, or, for some renames, two."""
+    """A change to one folder, or to two for a rename across folders."""
 
     __slots__ = ("file", "folders", "kind", "path", "target")
 
@@ -66,40 +66,43 @@ class _JournalEntry:
 
 
 class BitFlip(NamedTuple):
-    """A bit of a file that has changed by itself."""
+    """A bit flip in a file."""
 
     path: str
     file: VirtualFile
     offset: int
     bit: int
     value: int
-    """The byte as it has become."""
+    """The byte after the flip."""
 
     def __str__(self) -> str:
         return f"{self.path}: bit {self.bit} of byte {self.offset}"
 
 
 class VirtualFiles:
-    """Paths are relative, with ``/`` between parts; ``root`` is put before them in messages. All methods raise StorageError."""
+    """A virtual file system. Its methods raise StorageError.
+
+    Paths are relative and separated by ``/``. Error messages prefix them with ``root``.
+    """
 
     def __init__(self, stream: RandomStream, root: str = "") -> None:
         self.root = root
         self.full = False
-        """No write succeeds; some part of each is carried out."""
+        """If True, every write fails after a random part of it is written."""
         self.syncs_to_fail = 0
-        """So many syncs from now on fail."""
+        """The number of upcoming syncs that fail."""
         self.reads_to_fail = 0
-        """So many reads from now on fail."""
+        """The number of upcoming reads that fail."""
         self.reads_failed = 0
         self.now_ms = 0
-        """The modification time that changed files get; the disk sets it."""
+        """The modification time for changed files. The disk sets it."""
         self.files: dict[str, VirtualFile] = {}
         self.folders: dict[str, None] = {"": None}
         self.changes = 0
-        """How many times what a loss of power leaves may have changed."""
+        """A counter that increases whenever the durable state may have changed."""
         self._durable: dict[str, VirtualFile] = {}
         self._unsynced_folders: dict[str, None] = {}
-        """Folders that a loss of power may take away again."""
+        """The folders that a power loss may remove."""
         self._journal: list[_JournalEntry] = []
         self._stream = stream
 
@@ -119,7 +122,7 @@ class VirtualFiles:
                 raise self.error(operation.path, IO_ERROR)
             self.sync(operation.path)
         elif isinstance(operation, Allocate):
-            # without space for it this is a hole, as with a real file
+            # On a full disk this creates a hole, as in a real file.
             self.get_or_create(operation.path).extend(operation.size)
         elif isinstance(operation, Truncate):
             self.file(operation.path).resize(operation.size)
@@ -136,7 +139,7 @@ class VirtualFiles:
             self.file(operation.path).modified_ms = self.now_ms
 
     def read_error(self, path: str) -> StorageError | None:
-        """What the next read fails with."""
+        """Return the error of the next read, or None if it succeeds."""
         if self.reads_to_fail == 0:
             return None
         self.reads_to_fail -= 1
@@ -144,7 +147,7 @@ class VirtualFiles:
         return self.error(path, IO_ERROR)
 
     def execute_partially(self, operation: Operation) -> None:
-        """The whole, or nothing, or, of a write, its data up to any byte."""
+        """Execute the operation completely or not at all. A write is executed up to a random byte."""
         if isinstance(operation, Write):
             data = b"".join(operation.data)
             self._write(operation.path, operation.offset, data[: self._stream.between(0, len(data))])
@@ -159,7 +162,7 @@ class VirtualFiles:
             raise self.error(path, NO_SPACE)
         file.write(offset, data)
 
-    # ---- what programs do
+    # ---- file system calls
 
     def exists(self, path: str) -> bool:
         return path in self.files or path in self.folders
@@ -179,12 +182,12 @@ class VirtualFiles:
         return _MISSING
 
     def check_path(self, path: str) -> None:
-        """Raises StorageError if the path leads through a file, which is an error even where a missing file is none."""
+        """Raise StorageError if the path leads through a file. This is an error even where a missing file is not."""
         if self._missing_reason(path) == _NO_FOLDER:
             raise self.error(path, _NO_FOLDER)
 
     def get_or_create(self, path: str) -> VirtualFile:
-        """The file, created if need be."""
+        """Return the file, and create it if it does not exist."""
         file = self.files.get(path)
         if file is None:
             if path in self.folders:
@@ -217,7 +220,7 @@ class VirtualFiles:
             self._journal.append(entry)
 
     def _rename_folder(self, source: str, target: str) -> None:
-        """Durable at once: what a real disk might bring back is only a folder that was given up."""
+        """Rename a folder, durably at once. A real disk could only bring back a folder that was abandoned."""
         if self.exists(target):
             raise self.error(source, "file exists")
         self._check_parent(target, source)
@@ -238,7 +241,7 @@ class VirtualFiles:
         self.changes += 1
 
     def discard(self, path: str) -> None:
-        """Remove a file, or a folder with all that is in it."""
+        """Remove a file, or a folder with its contents."""
         if path not in self.folders:
             self.remove(path)
             return
@@ -268,7 +271,7 @@ class VirtualFiles:
 
     def _sync_folder(self, folder: str) -> None:
         self._unsynced_folders = {path: None for path in self._unsynced_folders if _parent(path) != folder}
-        # a rename from one folder to another is in both at once, and so is all that came before it
+        # A rename across folders becomes durable in both at once, together with all earlier changes.
         whole = 0
         for index, entry in enumerate(self._journal):
             if entry.crosses_folders and folder in entry.folders:
@@ -282,11 +285,11 @@ class VirtualFiles:
         self._journal = rest
 
     def free_bytes(self) -> int:
-        """Plenty: that the disk is full is found out by writing."""
+        """Return a large constant. A process detects a full disk only when it writes."""
         return _FREE_SPACE
 
     def make_folder(self, folder: str, durable: bool = True) -> None:
-        """Durable at once, or when its parent is synced."""
+        """Create a folder and its parents. Unless ``durable``, each becomes durable when its parent is synced."""
         path = ""
         for part in folder.split("/"):
             path = f"{path}/{part}" if path else part
@@ -310,20 +313,20 @@ class VirtualFiles:
         return _FOLDER_SIZE if path in self.folders else self.file(path).size
 
     def _check_parent(self, path: str, reported: str = "") -> None:
-        """Raises StorageError, which names ``reported`` or else ``path``, unless the parent folder exists."""
+        """Raise StorageError unless the parent folder exists. The error names ``reported``, or else ``path``."""
         if _parent(path) not in self.folders:
             raise self.error(reported or path, self._missing_reason(path))
 
-    # ---- what happens to them
+    # ---- faults
 
     def _sync_failed(self, path: str) -> None:
-        """The system has given up on this file's changes: some are gone, and the others as unsure as before."""
+        """Simulate a failed sync: some of the file's changes are lost, and the others stay unsynced."""
         file = self.files.get(path)
         if file is not None:
             file.lose_unsynced(self._stream, power_lost=False)
 
     def lose_power(self) -> None:
-        """Processes on it must have been ended before."""
+        """Lose a random part of all unsynced changes. Processes that use the files must have ended already."""
         stream = self._stream
         if any(entry.crosses_folders for entry in self._journal):
             groups = [self._journal]
@@ -356,13 +359,13 @@ class VirtualFiles:
         self.changes += 1
 
     def flip_bit(self, stream: RandomStream, path: str) -> "BitFlip | None":
-        """Flip some bit of the file; None if it has no content."""
+        """Flip a random bit of the file. Return None if the file is empty."""
         file = self.files[path]
         if file.size == 0:
             return None
         zeros = min(file.size - len(file.data), _ZEROS_MAX)
         if not file.data or (zeros and stream.chance(0.25)):
-            # mostly not far behind the data, where the next are going to be written
+            # Prefer a position shortly after the data, where the next write goes.
             offset = len(file.data) + stream.log_uniform(1, zeros) - 1
             file.data += bytes(offset + 1 - len(file.data))
         else:
@@ -373,7 +376,7 @@ class VirtualFiles:
         return BitFlip(path, file, offset, bit, file.data[offset])
 
     def undo_flip(self, flip: "BitFlip") -> None:
-        """Take back a flip, if the file is still there and nothing else has changed the byte since (a loss of power may have)."""
+        """Undo a flip, unless the file is gone or the byte has changed since (for example by a power loss)."""
         data = flip.file.data
         if self.files.get(flip.path) is flip.file and flip.offset < len(data) and data[flip.offset] == flip.value:
             data[flip.offset] ^= 1 << flip.bit
@@ -384,7 +387,10 @@ class VirtualFiles:
 
 
 class DurableView:
-    """The files as a loss of power would surely leave them; a ``Disk`` to read from, until the disk itself goes on."""
+    """A read-only ``Disk`` with the state that is certain to survive a power loss.
+
+    It is valid until the underlying files change.
+    """
 
     def __init__(self, files: VirtualFiles, names: dict[str, VirtualFile], folders: dict[str, None]) -> None:
         self._error = files.error
@@ -418,17 +424,17 @@ class DurableView:
         return _FREE_SPACE
 
     def make_folder(self, folder: str) -> None:
-        """Only here; the disk does not get it."""
+        """Create the folder in this view only."""
         path = ""
         for part in folder.split("/"):
             path = f"{path}/{part}" if path else part
             self._folders[path] = None
 
     def file(self, path: str) -> File:
-        raise LocalProtocolError("a view of what is durable has no process to tell")
+        raise LocalProtocolError("a durable view does not support asynchronous reads")
 
     def submit(self, operations: Sequence[Operation], done: Done) -> None:
-        raise LocalProtocolError("a view of what is durable cannot be written to")
+        raise LocalProtocolError("a durable view is read-only")
 
 
 def names_in(folder: str, files: dict[str, VirtualFile], folders: dict[str, None]) -> list[str]:

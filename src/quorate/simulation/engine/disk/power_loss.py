@@ -1,16 +1,16 @@
-"""What a loss of power, or a failed sync, leaves of the changes to one file that were not synced.
+"""Chooses the unsynced changes of one file that survive a power loss or a failed sync.
 
-The model is that of a journalling file system such as ext4 with ``data=ordered``, over a drive that writes sectors of 512
-bytes whole or not at all:
+The model is a journaling file system, such as ext4 with ``data=ordered``, on a drive that writes 512-byte sectors
+atomically:
 
-- Data wait in the system's cache and go to the drive when it pleases, sector by sector or page by page, in any order. What
-  is written of a sector is its content at one moment: a later write to it is never there without an earlier one.
-- A write may have been caught in the midst of being copied into the cache: the last of what is there may end at any byte.
-- A file's size is part of the journal: it may have grown less far than the data, which are not seen then, or further: what
-  is missing reads as zeros (never as somebody else's old blocks, which ``data=ordered`` rules out).
-- The journal keeps order: of a truncation that is not there nothing that was written after it is there either.
+- Data waits in the page cache and reaches the drive at any time, by sector or by page, in any order. A sector on the
+  drive shows its content at one moment: a later write to it never survives without an earlier one.
+- A write may be interrupted while it is copied into the cache, so the surviving data may end at any byte.
+- The file size is journaled. It may have grown less than the data, which is then invisible. It may also have grown
+  more, and the gap reads as zeros (never as old blocks of another file, which ``data=ordered`` rules out).
+- The journal is ordered: if a truncation is lost, so is everything written after it.
 
-Zookeeper's log relies on just this (see ``zookeeper.persistence.txn_log``: "What a crash explains").
+ZooKeeper's transaction log relies on exactly this model (see ``zookeeper.persistence.txn_log``).
 """
 
 from typing import Final
@@ -22,14 +22,20 @@ EXTEND: Final = 1
 RESIZE: Final = 2
 
 Change = tuple[int, int, bytes]
-"""(WRITE, offset, data), (EXTEND, size, b"") for a file that is at least that long then, or (RESIZE, size, b"")."""
+"""``(WRITE, offset, data)``, ``(RESIZE, size, b"")``, or ``(EXTEND, size, b"")``, which sets a minimum size."""
 
 SECTOR: Final = 512
 PAGE: Final = 4096
 
 
 def survivors(changes: list[Change], size: int, stream: RandomStream) -> list[Change]:
-    """Which of ``changes``, made in this order to a file of ``size`` bytes, are there; to be made in the order given."""
+    """Return the surviving changes, in the order in which to apply them.
+
+    Args:
+        changes: the unsynced changes, oldest first.
+        size: the file size before the changes, in bytes.
+        stream: the source of randomness.
+    """
     mode = stream.between(0, 7)
     if mode == 0:
         return []
@@ -41,7 +47,7 @@ def survivors(changes: list[Change], size: int, stream: RandomStream) -> list[Ch
 
 
 def _prefix(changes: list[Change], size: int, stream: RandomStream) -> list[Change]:
-    """All up to some byte."""
+    """Keep a prefix of the changes, which may end at any byte."""
     count = stream.between(0, len(changes) - 1)
     kept = changes[:count]
     kind, offset, data = changes[count]
@@ -53,15 +59,15 @@ def _prefix(changes: list[Change], size: int, stream: RandomStream) -> list[Chan
 
 
 def _sectors(changes: list[Change], size: int, stream: RandomStream) -> list[Change]:
-    """Any sectors or pages, each as it was at some moment."""
+    """Keep a random set of sectors or pages, each as it was at some moment."""
     unit = stream.choice((SECTOR, SECTOR, PAGE))
     probability = stream.choice((0.1, 0.5, 0.9))
     last = len(changes) - 1
     moments: dict[int, int] = {}
-    """Sector: the last change that it shows, -1 for none."""
+    """For each sector, the index of the last change that it shows; -1 for none."""
     result: list[Change] = []
     kept: list[Change] = []
-    """What survives since the last truncation."""
+    """The surviving changes since the last truncation."""
     base = end = size
     for index, (kind, offset, data) in enumerate(changes):
         if kind == RESIZE:
@@ -101,7 +107,7 @@ def _sectors(changes: list[Change], size: int, stream: RandomStream) -> list[Cha
 
 
 def _tear(kept: list[Change], stream: RandomStream) -> None:
-    """Cut the data that reach furthest at any byte."""
+    """Simulate a torn write: cut the write that reaches furthest at a random byte."""
     furthest = len(kept) - 1
     for index in range(len(kept) - 2, -1, -1):
         if kept[index][1] + len(kept[index][2]) > kept[furthest][1] + len(kept[furthest][2]):

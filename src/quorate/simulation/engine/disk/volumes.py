@@ -1,4 +1,4 @@
-"""The disks of one member, over all its lives, and what may go wrong with them."""
+"""The disks of one member across all its incarnations, with their faults."""
 
 from collections.abc import Callable, Sequence
 
@@ -9,9 +9,11 @@ from quorate.simulation.engine.scheduler import RandomStream, Scheduler
 
 
 class Volumes:
-    """``files``: what is stored; several of ``disks`` may share it, as a member's log and data do that are in one folder.
+    """The disks of one member.
 
-    ``failing``: a fault made a disk fail, now or for its next sync; the member is right to stop.
+    Attributes:
+        files: the file systems. Several disks may share one, for example a log and data in the same folder.
+        failing: True once a fault has made a disk fail, now or at its next sync. The member may then stop.
     """
 
     def __init__(self, machine: Machine, files: Sequence[VirtualFiles], disks: Sequence[VirtualDisk]) -> None:
@@ -19,7 +21,7 @@ class Volumes:
         self.disks = disks
         self.failing = False
         self._reads_failed = 0
-        """Before the present process."""
+        """The number of failed reads before the current incarnation."""
         self._machine = machine
         self._steps_left = -1
         self._crash: Callable[[], None] | None = None
@@ -27,7 +29,7 @@ class Volumes:
             disk.on_step = self._stepped
 
     def open(self, env: SimulatedEnvironment) -> None:
-        """For the process of ``env``, which is about to start."""
+        """Attach the disks to the process of ``env``, which is about to start."""
         self._crash = None
         self._reads_failed = self._failed_reads()
 
@@ -38,7 +40,7 @@ class Volumes:
             disk.open(post)
 
     def crash(self, power_lost: bool) -> None:
-        """The process is gone, and with it, if the power was lost, what was not synced."""
+        """Detach the dead process. If ``power_lost``, unsynced data may be lost too."""
         self._crash = None
         for disk in self.disks:
             disk.crash()
@@ -49,13 +51,13 @@ class Volumes:
     # ---- faults
 
     def crash_after(self, operations: int, crash: Callable[[], None]) -> None:
-        """Call ``crash`` in the midst of the disks' next operation but ``operations``."""
+        """Let ``operations`` more disk steps pass, and call ``crash`` at the next one."""
         self._steps_left = operations
         self._crash = crash
 
     @property
     def crashing(self) -> bool:
-        """Whether a crash is still to come."""
+        """Whether a crash from ``crash_after`` is pending."""
         return self._crash is not None
 
     def _stepped(self, step: str) -> None:
@@ -85,13 +87,13 @@ class Volumes:
         self.files[0].syncs_to_fail = 1
 
     def fail_reads(self, count: int) -> None:
-        """The next reads of each of the files' disks fail; those after them succeed."""
+        """Make the next ``count`` reads of each file system fail."""
         for files in self.files:
             files.reads_to_fail = count
 
     @property
     def unreadable(self) -> bool:
-        """Whether a read of the present process has failed, so that it is right to stop."""
+        """Whether a read of the current incarnation has failed. The member may then stop."""
         return self._failed_reads() > self._reads_failed
 
     def _failed_reads(self) -> int:
@@ -102,7 +104,7 @@ class Volumes:
             files.wipe()
 
     def heal(self) -> None:
-        """All is well with the disks again."""
+        """End all disk faults."""
         self._crash = None
         self.free()
         for files in self.files:
@@ -114,8 +116,8 @@ class Volumes:
 class WatermarkedVolumes(Volumes):
     """The disks of a member that keeps a watermark (``consensus.watermark``).
 
-    The watermark has a fast volume of its own. That is the adversarial case: it reaches the disk before any write to
-    the log that it does not wait for. It survives every second ``wipe``: an operator removes only the log's folder.
+    The watermark has its own fast volume. This is the adversarial case: the watermark becomes durable before any log
+    write that it does not wait for. It survives half of all wipes, as when an operator removes only the log folder.
     """
 
     def __init__(
